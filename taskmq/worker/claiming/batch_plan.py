@@ -3,6 +3,10 @@
 A batch is normally one call. A call that fails as a whole is replaced by one for each half, until the failure belongs
 to a single task. The calls of a batch run one after another in one worker slot. In an ordered partition, the first task
 that does not succeed ends the batch, and the tasks behind it are handed back.
+
+A *job* (``core/jobs.py``) is the worker's record of one claimed task. A call with several tasks gets one more job,
+which the pool runs in their place. ``execution/batch_calls.py`` describes the outcome of such a job: ``Ack`` if the
+call has produced the outcomes of its tasks, ``Yield`` if it never started, and anything else if it failed as a whole.
 """
 
 from __future__ import annotations
@@ -59,6 +63,7 @@ class BatchPlan:
         if type(call.outcome) is not Ack:
             for job in jobs:
                 job.started, job.call = 0.0, None
+            # ``extendleft`` reverses its argument, so the first half runs first.
             self.calls.extendleft((jobs[len(jobs) // 2 :], jobs[: len(jobs) // 2]))
             self.is_split = True
             return self.release() if type(call.outcome) is Yield else []
@@ -106,6 +111,7 @@ def _calls(jobs: list[Job], ordered: bool) -> Iterator[list[Job]]:
     """Split a batch into calls. A task on its last attempt runs alone, so that no other can make it fail by a crash."""
     shared: list[Job] = []
     for job in jobs:
+        # A last attempt is not cleared yet. A workflow step that must first read from the store also runs alone.
         if job.cleared and not (is_step(job.delivery.id) and _needs_store(job.delivery)):
             shared.append(job)
             continue

@@ -6,6 +6,10 @@ worker slot and a *gathering*, which still waits for items, takes none. A gather
 
 Tasks of an ordered partition do not gather. The store delivers them as one run (``Reserve.batches``). The exception
 is a debounced task that is alone in the partition of its key.
+
+Terms. The *ledger* is the set of the worker's unsettled jobs. Of the tasks that one claim takes from an ordered
+partition, the first is the *head* and the others are its *followers*. Together they are a *run*. To *mark* a task is to
+record in the store that it has started.
 """
 
 from __future__ import annotations
@@ -41,7 +45,7 @@ class Gathering:
 class Batcher:
     """The batches of one worker.
 
-    * ``held``: The number of tasks in gatherings and batches. If it is 0, no method but ``gather`` has anything to do.
+    * ``task_count``: The number of tasks in gatherings and batches. If it is 0, only ``gather`` has anything to do.
     * ``max_heads``: A limit for the next claim that leaves room for full batches of ordered partitions, or None.
     * ``growth``: How many tasks the next claim may take for a gathering, if the store has no separate claims for it.
       This doubles the gathering while claims bring nothing else.
@@ -129,6 +133,7 @@ class Batcher:
         return unbatched_jobs, other_followers[::-1]
 
     def _add(self, job: Job, has_more_tasks: bool) -> None:
+        """Add a job to the gathering of its kind, and end that gathering if it is full."""
         delivery = job.delivery
         kind = delivery.queue, delivery.handler, delivery.version
         gathering = self._gatherings.get(kind)
@@ -137,6 +142,7 @@ class Batcher:
             gathering = self._gatherings[kind] = Gathering(task.batch_size, job.claimed + task.batch_wait)
         gathering.jobs.append(job)
         if job.start_by != FOREVER and delivery.expires_at is not None:
+            # The term in parentheses is the time at which the claim was sent (``jobs_of``).
             round_trip = job.claimed - (job.start_by - (delivery.expires_at - job.at) / 1e6)
             gathering.due = min(gathering.due, job.start_by - EXPIRY_MARGIN - EXPIRY_ROUND_TRIPS * round_trip)
         if len(gathering.jobs) >= gathering.size:

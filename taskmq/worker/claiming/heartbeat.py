@@ -9,6 +9,9 @@ renewal.
 
 Results are recorded in the job. A job that is lost or cancelled before it starts gets a ``usable_until`` in the past,
 so no thread will run it. A running job has its context cancelled.
+
+The *ledger* is the set of the worker's unsettled jobs (``core/jobs.py``). Leases are in microseconds, and other times
+in seconds. Progress reports are keyed by the ``id()`` of their deliveries.
 """
 
 from __future__ import annotations
@@ -60,7 +63,7 @@ class Heartbeat:
         self._idle = idle
         self._watch_loop = watch_loop
         self._default_lease = self._shortest = lease
-        self._last = monotonic()
+        self._last = monotonic()  # when all leases were last renewed
         self._outage = Outage("heartbeat: the store", RETRY_DELAY, RETRY_DELAY, shared_failures)
         self._stopped = False
         self._event = AutoResetEvent()

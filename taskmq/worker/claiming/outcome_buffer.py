@@ -26,6 +26,7 @@ from taskmq.worker.core.unhandled import UnhandledTasks
 log = logging.getLogger("taskmq.worker")
 
 _NEED_CHECK = frozenset({Leave, Rerun, DeferLimit})
+"""The outcomes that ``_check_outcome`` may replace before they are settled."""
 
 
 class OutcomeBuffer:
@@ -35,10 +36,11 @@ class OutcomeBuffer:
     * ``run_time``: The average duration of recent runs in seconds, or None before the first.
     * ``gap``: The average seconds between recent outcomes, or None before the second.
     * ``short_run_share``: The share of recent runs that were too short to have blocked on anything.
-    * ``left``: The tasks that this worker leaves to others.
+    * ``unhandled``: The tasks that this worker leaves to others.
     * ``batcher``: The tasks of batch handlers, whose outcomes come from the calls that they share.
     * ``isolation``: The tasks that must run alone.
     * ``meter``: The outcome counters.
+    * ``store_reruns``, ``store_pauses_limits``: Whether the store supports the outcomes ``Rerun`` and ``DeferLimit``.
     """
 
     def __init__(self, queue: LocalQueue, stats: Stats, unhandled: UnhandledTasks, batcher: Batcher) -> None:

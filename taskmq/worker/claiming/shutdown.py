@@ -27,7 +27,7 @@ SETTLE_TIMEOUT = 2.0
 
 
 class Shutdown:
-    """The state of a shutdown. After ``ask``, each ``step`` does what is due, until ``over`` returns True."""
+    """The state of a shutdown. After ``request``, each ``step`` does what is due, until ``is_finished`` is true."""
 
     def __init__(
         self, queue: LocalQueue, outcome_buffer: OutcomeBuffer, pool: Pool, grace: float, runtime: Runtime
@@ -94,7 +94,7 @@ class Shutdown:
         return True
 
     def next_time(self, now: float) -> float:
-        """Return the next time at which ``step`` or ``over`` may act without any other event."""
+        """Return the next time at which ``step`` or ``is_finished`` may act without any other event."""
         times = (self._grace_end, self._grace_end + STOP_DELAY, self.latest_end)
         return min((time for time in times if time > now), default=now + SETTLE_TIMEOUT)
 
@@ -114,6 +114,7 @@ class Shutdown:
                 self._pool.cancel(job, Stop.SHUTDOWN)
 
     def _give_up(self) -> None:
+        """Stop waiting for the jobs that still run, and give each the outcome of an interrupted attempt."""
         running = [job for job in self._outcome_buffer.ledger if job.started and job.outcome is None]
         self._pool.abandon()
         self._outcome_buffer.give_up(running)

@@ -28,7 +28,7 @@ MAX_NAMES = 5
 class Subscription:
     """A worker's subscription. ``queues`` has the names that it currently claims from.
 
-    ``found`` is called with the names of newly discovered queues before any task is claimed from them.
+    ``on_new_queues`` is called with the names of newly discovered queues before any task is claimed from them.
     """
 
     def __init__(self, store: Store, queues: Sequence[str], on_new_queues: Callable[[Sequence[str]], None]) -> None:

@@ -47,14 +47,14 @@ class Waiter:
         self._without: Sequence[tuple[str, str]] = ()
         self._timeout = MAX_WAIT
         self._wake = wake
-        self._go = AutoResetEvent()
+        self._go = AutoResetEvent()  # signalled by ``arm`` and ``stop``
         self._armed = False
         self._woken = False
         self._stopped = False
         self._false_alarms = 0
         self._outage = Outage("waiter: the store", MIN_BACKOFF, MAX_BACKOFF, shared_failures)
         self._backoff = 0.0
-        self._soon = False
+        self._soon = False  # whether the last wait reported work within FALSE_ALARM_TIME
 
     # ── the fetch loop calls ──
 

@@ -1,6 +1,9 @@
 """The state of one attempt and of its suspensions.
 
 The executor creates them, and pools and the event loop resume them.
+
+A ``Pause`` lets the synchronous executor use ``await``: it returns the thing to await together with the function to
+call next. This is unrelated to the suspension of a long task, which ends the attempt.
 """
 
 from __future__ import annotations

@@ -38,8 +38,9 @@ def without_numbers(error: BaseException) -> str:
 
 
 def pause(failures: int, first: float, longest: float) -> float:
-    """Return the delay in seconds after consecutive failures: doubling from ``first``, capped, with up to 50%
-    jitter.
+    """Return the delay in seconds after consecutive failures.
+
+    The delay doubles from ``first`` up to ``longest``, and is then randomly shortened by up to half.
     """
     return exponential(failures, first, longest) * random.uniform(0.5, 1.0)
 
@@ -54,8 +55,8 @@ class SharedFailures:
     def __init__(self) -> None:
         self.failures = 0
         self._mutex = Lock()
-        self._failed: dict[str, float] = {}
-        self._reporter = ""
+        self._failed: dict[str, float] = {}  # the time of each failing component's last failure
+        self._reporter = ""  # the component that logs non-retryable errors
         self._logged: set[str] = set()
         self._tries = 0
 
@@ -89,11 +90,11 @@ class SharedFailures:
 
 
 class Outage:
-    """The consecutive failures of one component, which is named ``what`` in the log.
+    """The consecutive failures of one component, which is named ``operation`` in the log.
 
     A new problem is logged as a warning, repeats at debug level, and the recovery once. ``failures`` counts the
-    failures since the last call of ``over``. ``shared_failures`` is shared with components that fail for the same
-    reasons.
+    failures since the last success. ``shared_failures`` is shared with components that fail for the same reasons.
+    ``first`` and ``longest`` are the first and the longest delay between retries, in seconds.
     """
 
     def __init__(

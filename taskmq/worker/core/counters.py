@@ -2,6 +2,9 @@
 
 Only the fetch loop writes the counters. Other threads read them without a lock, so one counter may briefly be ahead of
 another.
+
+A histogram is a list with one count for each upper bound, and a last count for larger values. ``WAITS`` has the bounds
+for the time that a task waited before it started, in microseconds.
 """
 
 from __future__ import annotations
@@ -19,9 +22,12 @@ from taskmq.worker.core.jobs import Job
 MAX_PAIRS = 200
 """The maximum number of (queue, handler) pairs that are counted separately. The rest are counted together."""
 OVERFLOW_NAME = ""
+"""The queue and handler name under which the pairs beyond ``MAX_PAIRS`` are counted."""
 ENDS = ("succeeded", "failed", "dead", "deferred", "handed_back", "lost")
 SUCCEEDED, FAILED, DEAD, DEFERRED, HANDED_BACK, LOST = range(len(ENDS))
+"""The indexes of the outcomes in ``Counts.ends``. FAILED is an attempt that will be retried, and DEAD a final one."""
 BOUNDS = tuple(bound / 1e6 for bound in WAITS)
+"""``WAITS`` in seconds."""
 DURATIONS = sorted(
     {*WAITS, *(step * 10**power for step in (10, 12, 15, 20, 25, 30, 40, 50, 60, 80) for power in range(2, 10))}
 )
@@ -79,11 +85,13 @@ class AttemptCounters:
             ran = job.ended - started
             counts.durations[0 if ran <= shortest else bisect_left(_DURATION_SECONDS, ran)] += 1
             counts.seconds += ran
+            # A wait is counted once, for a first attempt that has succeeded or failed.
             if delivery.attempt == 1 and outcome_index <= DEAD:
                 if delivery.priority != priority:
                     priority = delivery.priority
                     key = delivery.queue if pair in self.handlers else OVERFLOW_NAME, priority
                     waits = self.waits.get(key) or self.waits.setdefault(key, WaitHistogram())
+                # The wait in this worker by its own clock, plus the wait in the store by the store's clock.
                 waited = (started - job.claimed) * 1e6 + (job.at - delivery.available_at)
                 if waited <= above or waited > up_to:
                     bucket = bisect_left(WAITS, waited)
@@ -100,7 +108,7 @@ class AttemptCounters:
         """Return the attempts of each handler that has succeeded or failed."""
         by_handler: dict[str, Attempts] = {}
         for (_, handler), counts in self.handlers.copy().items():
-            bounds = (*DURATIONS, 10 * DURATIONS[-1])
+            bounds = (*DURATIONS, 10 * DURATIONS[-1])  # the last bucket has no real bound
             durations = {bound: count for bound, count in zip(bounds, counts.durations, strict=True) if count}
             attempts = Attempts(counts.ends[SUCCEEDED], counts.ends[FAILED] + counts.ends[DEAD], durations)
             if attempts.total:
@@ -109,7 +117,7 @@ class AttemptCounters:
 
     def totals(self) -> dict[str, Totals]:
         """Return the current totals for each queue."""
-        ends: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0, 0])
+        ends: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0, 0])  # SUCCEEDED, FAILED and DEAD
         for (queue, _), counts in self.handlers.copy().items():
             ends[queue] = [a + b for a, b in zip(ends[queue], counts.ends, strict=False)]
         waits: defaultdict[str, dict[int, list[int]]] = defaultdict(dict)

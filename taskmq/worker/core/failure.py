@@ -102,6 +102,7 @@ def _shorten_messages(chunks: Iterable[str], limit: int) -> bytes:
     sizes = sorted(len(data) for is_frame, data in parts if not is_frame)
     room = limit - sum(len(data) for is_frame, data in parts if is_frame)
     share = room
+    # Find the largest equal share: a text that is shorter than its share leaves the difference to the longer ones.
     for index, size in enumerate(sizes):
         share = room // (len(sizes) - index)
         if size > share:

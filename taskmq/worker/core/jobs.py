@@ -1,4 +1,8 @@
-"""Jobs, the deliveries that a worker holds. ``local_queue.py`` describes which thread may modify them."""
+"""Jobs, the deliveries that a worker holds. ``local_queue.py`` describes which thread may modify them.
+
+A *delivery* is a claimed task as the store returns it, and a job adds the worker's own state. To *hand back* a job is
+to return its task to the store unstarted. To *mark* a job is to record in the store that it has started.
+"""
 
 from __future__ import annotations
 

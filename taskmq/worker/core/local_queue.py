@@ -54,7 +54,7 @@ class LocalQueue:
         """Marked jobs that no thread is waiting for. They are taken before all others."""
         self.closed = False
         self._by_priority: tuple[deque[Job], ...] = tuple(deque() for _ in range(MAX_PRIORITY + 1))
-        self._bands = self._by_priority[::-1]
+        self._bands = self._by_priority[::-1]  # the same deques, highest priority first
         self._used: tuple[deque[Job], ...] = ()
         """The priority levels that have ever had a job, highest first. Most programs use only one or two."""
         self._priorities: set[int] = set()

@@ -1,8 +1,8 @@
 """Pass messages from any thread to the single thread of a pool that must never block.
 
 Waking that thread costs a system call, so it is woken only once for all messages that arrive before it reads them. The
-reader calls ``opened`` before reading, and a writer appends its message before waking the reader. A message that the
-reader misses therefore wakes it again.
+reader calls ``begin_read`` before reading, and a writer appends its message before waking the reader. A message that
+the reader misses therefore wakes it again.
 """
 
 from __future__ import annotations

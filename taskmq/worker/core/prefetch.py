@@ -45,8 +45,10 @@ MAX_GAP = 0.010
 NON_BLOCKING_RUN_TIME = 50e-6
 """A run shorter than this many seconds cannot have blocked on anything."""
 NON_BLOCKING_SHARE = 0.9
+"""The share of such short runs from which only one thread is woken for new jobs."""
 
 _KEEP = 0.9
+"""The weight that a moving average keeps with each new value."""
 
 
 def smooth(average: float | None, mean: float, count: int) -> float:

@@ -10,6 +10,9 @@ finds it immediately, in its original position.
 
 Once a minute the worker checks whether the last task that it left is still waiting, and drops the exclusion if not. A
 mismatched task whose wait has expired is claimed once more, by any worker, and fails.
+
+A mismatch is called a *misfit* in the code. A signature's *mark* is a hash of six hex digits, and the assigned version
+is ``!`` followed by the marks, as in ``!03fa1c,9b20e7``.
 """
 
 from __future__ import annotations
@@ -38,7 +41,8 @@ class _Exclusion(NamedTuple):
 
     * ``since``: The monotonic time at which the first task of the pair was left.
     * ``until``: When the earliest mismatch of the pair expires.
-    * ``known``: Whether the handler was registered at the time. It may be registered later, while the worker runs.
+    * ``had_handler``: Whether the handler was registered at the time. It may be added while the worker runs.
+    * ``misfit``: The signature mismatch, or None if the handler is unknown.
     """
 
     task_id: str
@@ -73,9 +77,8 @@ class UnhandledTasks:
         else:
             until = job.claimed + (misfit.until - job.at) / 1e6
         exclusion = self._exclusions.get((delivery.handler, delivery.version))
-        if (
-            exclusion is not None and job.claimed > exclusion.since
-        ):  # claimed despite the exclusion, as with a damaged record
+        # The task was claimed despite the exclusion, as with a damaged record.
+        if exclusion is not None and job.claimed > exclusion.since:
             job.outcome = Defer(round(REVIEW_INTERVAL * SECOND))
         before = self._exclusions.get(pair)
         if before is None:
@@ -104,19 +107,21 @@ class UnhandledTasks:
 
     def _update_pairs(self) -> None:
         self.pairs = tuple(self._exclusions)
-        self.misfits = {pair[0]: met.misfit.error for pair, met in self._exclusions.items() if met.misfit is not None}
-        self._review_at = min([monotonic() + REVIEW_INTERVAL, *(met.until for met in self._exclusions.values())])
+        self.misfits = {
+            pair[0]: entry.misfit.error for pair, entry in self._exclusions.items() if entry.misfit is not None
+        }
+        self._review_at = min([monotonic() + REVIEW_INTERVAL, *(entry.until for entry in self._exclusions.values())])
 
     def review(self, get_tasks: Callable[[Sequence[str]], list[TaskInfo | None]]) -> None:
         """Drop the exclusions whose tasks are no longer waiting or whose wait has expired."""
         now = monotonic()
         if now < self._review_at:
             return
-        tasks = get_tasks([met.task_id for met in self._exclusions.values()])
-        for (pair, met), task in zip(list(self._exclusions.items()), tasks, strict=True):
+        tasks = get_tasks([entry.task_id for entry in self._exclusions.values()])
+        for (pair, entry), task in zip(list(self._exclusions.items()), tasks, strict=True):
             waits = task is not None and not task.state.terminal and task.state is not TaskState.RUNNING
-            learned = not met.had_handler and pair[0] in self._handlers
-            if not waits or learned or now >= met.until:
+            learned = not entry.had_handler and pair[0] in self._handlers
+            if not waits or learned or now >= entry.until:
                 del self._exclusions[pair]
         self._update_pairs()
 

@@ -3,6 +3,9 @@
 Because the thread waits, a coroutine occupies a worker slot like any other task, and leases, prefetch and shutdown
 apply to it in the same way. Unlike a function in a thread, it can be stopped: a timeout or a cancel request raises
 ``CancelledError`` at its next ``await``.
+
+The executor returns a ``Pause`` (``core/attempt.py``) whenever something must be awaited, and one ``CoroutineRun``
+awaits one ``Pause``. The asyncio pool, which already runs on the loop, uses ``pools/coroutine_runner.py`` instead.
 """
 
 from __future__ import annotations

@@ -81,7 +81,7 @@ class EagerStore(MemoryTransport):
         self._caller = caller
         self._claiming = threading.RLock()
         self._changing = False
-        self._postponed = 0
+        self._postponed = 0  # the number of changes at MAX_DEPTH, whose tasks were left for an outer call to run
         self.on_error: Callable[[str, BaseException], object] = lambda task_id, error: None
         """Receives each exception that a handler raises."""
 
@@ -123,6 +123,7 @@ class EagerStore(MemoryTransport):
         return super().watch(task_id, min(timeout, POLL_INTERVAL))
 
     def _immediate(self, messages: Sequence[Message]) -> list[Message]:
+        """Return the messages without delays and limits. The root of a workflow stays unchanged."""
         for message in messages:
             if message.handler != ROOT and message.handler not in self._app.handlers:
                 raise ConfigError(

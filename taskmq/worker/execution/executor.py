@@ -10,6 +10,9 @@ same way, and run in a thread (worker/execution/workflows.py).
 
 Each attempt has its own ``contextvars`` context for its hooks, its handler and whatever they await. A variable set by
 ``before_run`` is visible to the handler and to ``after_run``, but not to other tasks.
+
+A *misfit* is a task whose arguments do not match this worker's signature of the handler. ``ROOT`` is the built-in
+handler of the task that represents a whole workflow. The *journal* has the stored values of a long task.
 """
 
 from __future__ import annotations
@@ -67,6 +70,7 @@ MAX_MISFIT = 1000
 """The maximum length, in characters, of the stored description of a signature mismatch."""
 
 _NOTHING = outcome.Ack()
+"""The outcome of a handler that has returned None."""
 _DATA = frozenset({bool, int, float, str, list, tuple, dict})
 """Common result types, none of which is awaitable. Testing these is ten times faster than ``inspect.isawaitable``."""
 
@@ -261,6 +265,7 @@ class Executor:
         if (
             task is not None
             and not task.attempt_limits
+            # The fast path: a body with only positional arguments needs no envelope.
             and (args := task.signature.plain_args(delivery.body)) is not None
         ):
             context = Context(delivery, None, self._report, self._host, self.runtime)
@@ -288,6 +293,7 @@ class Executor:
         ]
         if delivery.handler in self.runtime.parents:
             checks.append(partial(long_tasks.continued_wait, self.runtime, delivery))
+        # The call runs the checks in order, and returns the first outcome or None.
         return partial(next, filter(None, (check() for check in checks)), None) if checks else None
 
     def _after_read(self, attempt: Execution, read_result: Any, error: BaseException | None) -> Outcome | Pause:
@@ -593,6 +599,7 @@ class Executor:
             return self._retry_for_key(task, delivery, error)
         now = delivery.lease_until - delivery.lease  # the store's time at the claim
         last = envelope.misfit
+        # Keep the deadline if the previous claim also ended in a mismatch.
         until = last.until if last is not None and last.epoch == delivery.epoch - 1 else now + self._misfit_wait
         version = version_for_others(delivery.version, task.signature.mark)
         if now >= until or version is None:

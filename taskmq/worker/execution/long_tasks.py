@@ -1,4 +1,9 @@
-"""The worker's part of long tasks: end an attempt that has used its journal, and connect children to parents."""
+"""The worker's part of long tasks: end an attempt that has used its journal, and connect children to parents.
+
+A *long task* stores values, such as the results of its *steps* (checkpoints), through a *journal*
+(``_handlers/journal.py``). It *suspends* itself to wait in the store without a worker slot, and its handler later runs
+again from the top. Its *children* are the tasks that it has spawned.
+"""
 
 from __future__ import annotations
 
@@ -185,6 +190,7 @@ def _cancel_late_children(journal: Journal) -> None:
 
 
 def _suspension(waits: list[Pending]) -> Defer:
+    """Return the outcome that makes the task wait for any key of these waits, for at most their shortest delay."""
     if HAND_BACK in waits:
         return Defer(0)
     keys = dict.fromkeys(key for wait in waits for key in wait.keys)
@@ -233,6 +239,7 @@ def shutdown_outcome(runtime: Runtime, delivery: Delivery) -> Outcome:
     """Return ``after_shutdown``, counting only the claims since the task last suspended itself or made progress."""
     if type(ended := after_shutdown(delivery)) is Defer:
         return ended
+    # The value of SUSPENDED begins with the epoch of the last suspension.
     suspended_in = int(_read_value(runtime, delivery, SUSPENDED).get(SUSPENDED, "0").partition(" ")[0])
     first_epoch = max(suspended_in, renewal_in(_read_value(runtime, delivery, RENEWED)).epoch)
     recent = replace(with_renewed_budget(runtime, delivery), epoch=delivery.epoch - first_epoch)

@@ -4,6 +4,10 @@ All of this calls the store, so it runs in a thread and not on the worker's even
 
 A root and a task whose handler returned steps finish in the same way. The store makes them due when no step of their
 workflow can run any more, and this module checks whether all steps of their value have succeeded.
+
+A *step* is a task of a workflow, and the *root* is the task that represents the whole workflow. Steps with the same
+dependencies and dependents form a *stage* (``policy/workflow.py``). In a step's envelope, ``places`` says where the
+results of other steps go in its arguments, and ``guards`` has the ids of the enclosing tasks that have deadlines.
 """
 
 from __future__ import annotations
@@ -110,6 +114,7 @@ def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments
         return Arguments(envelope.args, envelope.kwargs)
     placeholders, workflow, optional = envelope.places, workflow_of(delivery.id), set(envelope.optional)
     wire = []
+    # A placeholder's path begins with an index for a positional argument, and with a name for a keyword argument.
     for kind, values in ((int, envelope.args), (str, envelope.kwargs)):
         positions = [at for at, placeholder in enumerate(placeholders) if isinstance(placeholder.path[0], kind)]
         own_optional = [position for position, at in enumerate(positions) if at in optional]
@@ -160,6 +165,7 @@ def publish(
     reject_old_workers(store)
     guards = envelope.guards if delivery.deadline_at is None else (*envelope.guards, delivery.id)
     try:
+        # Keep the outermost guard and the innermost ones, MAX_GUARDS in all.
         for piece in plan.pieces(workflow, delivery.id, gated=True, guards=guards[:1] + guards[1:][1 - MAX_GUARDS :]):
             workflows_in(store).start_steps(piece)
     except QueueFull:
@@ -182,6 +188,7 @@ def _reject_own_partition(plan: Plan, delivery: Delivery) -> None:
 
 
 def _await(delivery: Delivery, envelope: Envelope, returned: Returned) -> Await:
+    """Return the outcome that makes the task wait for its steps. ``UNKNOWN`` is a due time in the far future."""
     body = encode_envelope(msgspec.structs.replace(envelope, returned=returned))
     return Await(UNKNOWN, workflow=returned.workflow, body=body)
 

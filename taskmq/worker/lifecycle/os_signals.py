@@ -41,6 +41,7 @@ def shutdown_signals(signals: Iterable[signal.Signals] = SIGNALS) -> list[signal
 
 
 def _is_kept(number: signal.Signals, handler: Any) -> bool:
+    """Return whether a signal keeps its handler: it is ignored, or has a custom handler and is not SIGINT."""
     return handler == signal.SIG_IGN or (number != signal.SIGINT and handler != signal.SIG_DFL)
 
 
@@ -106,7 +107,7 @@ system.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_
 
 
 class SignalWaiter:
-    """A context manager that calls ``first`` on the first shutdown signal and ``again`` on each later one.
+    """A context manager that calls ``first`` on the first shutdown signal and ``on_repeated_signal`` on later ones.
 
     ``wait`` sleeps until a signal arrives or another thread calls ``signal``. Outside the main thread no handlers are
     installed, because Python does not allow it.

@@ -52,7 +52,7 @@ class AsyncioPool(Pool):
     def __init__(self, queue: LocalQueue, executor: Executor, loop: LoopThread) -> None:
         super().__init__(queue, executor)
         self._thread = loop
-        self._free = list(reversed(range(len(queue.running))))
+        self._free = list(reversed(range(len(queue.running))))  # the indexes of the free worker slots
         self._has_runner = False
         self._mail: Mailbox[tuple[int, Job | None]] = Mailbox(self._wake)
         """Messages of a slot and the job to continue with, or of a slot and None if it is free again."""
@@ -84,8 +84,8 @@ class AsyncioPool(Pool):
 
     def _ensure_runner(self) -> None:
         """Start a runner if there is none and a job may be able to start."""
-        open_ = self._free and not self._mail.parked and not self._queue.closed
-        if not self._has_runner and (self._mail.messages or open_):
+        may_take_job = self._free and not self._mail.parked and not self._queue.closed
+        if not self._has_runner and (self._mail.messages or may_take_job):
             self._has_runner = True
             runner = self._loop.create_task(self._run())
             self._runners.add(runner)
@@ -143,6 +143,7 @@ class AsyncioPool(Pool):
         if not job.startable(now):  # includes jobs that the store refused to mark
             self._end(slot_index, job, YIELD)
             return None
+        # A last attempt comes back through the mailbox once the store has marked it as started.
         if not job.cleared:
             self._queue.send_mark(job, self._mail.gate((slot_index, job)))
             return None

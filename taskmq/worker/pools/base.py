@@ -22,7 +22,7 @@ STOP_DELAY = 0.2
 
 
 class FetchLoop(Protocol):
-    """The part of the fetch loop that pools use. The holder of ``turn`` may call ``step`` until ``over`` is set."""
+    """The part of the fetch loop that pools use. The holder of ``turn`` may call ``step`` until ``is_finished``."""
 
     is_finished: bool
     turn: Lock

@@ -54,7 +54,7 @@ class Drive:
         self._task: asyncio.Task[Any] | None = None
 
     def begin(self, delivery: Delivery) -> Outcome | None:
-        """Run the first step. Return the outcome if the attempt finished, or None if ``rest`` must be awaited."""
+        """Run the first step. Return the outcome if the attempt ended, or None if ``run_to_end`` must follow."""
         return self._advance(self._context.run(self._executor.start, delivery))
 
     async def run_to_end(self) -> Outcome:

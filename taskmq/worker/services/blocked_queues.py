@@ -46,6 +46,7 @@ class BlockedQueueLog:
             if self._only_partitions and finding.check != "partitions":
                 continue
             key = (finding.check, finding.fix)  # the text has counts that change
+            # None means that the finding is new and is logged only if the next check has it too.
             due = (
                 previous_log_times.get(key, now) if key in previous_log_times or finding.check == "partitions" else None
             )

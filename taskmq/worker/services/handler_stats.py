@@ -12,10 +12,15 @@ INTERVAL = 15.0
 """Seconds between reports. A worker that has finished no attempt since the last one writes nothing."""
 LOCK = "handler-stats"
 LEASE = 10_000_000
+"""The duration of the lock, in microseconds."""
 
 
 class HandlerStatsReporter:
-    """Reports the increase of a meter's counts. If another worker holds the lock, the next call reports it."""
+    """Reports how much the worker's counters (``meter``) have grown since the last report.
+
+    The store keeps statistics by hour and by day, and the named lease ``LOCK`` lets one worker update them at a time.
+    If another worker holds it, the next call reports the increase.
+    """
 
     def __init__(self, store: Store, owner: str, meter: AttemptCounters) -> None:
         self._store = store

@@ -123,6 +123,7 @@ def app_label(spec: str) -> str:
 
 def find_workers(label: str | None = None) -> list[int]:
     """Return the process ids of this container's workers, or of those with ``label``. Raises OSError outside Linux."""
+    # The name of an abstract socket begins with a zero byte, which /proc/net/unix shows as "@".
     start = f"@{_names(label)[1:]}"
     names = {connection.rpartition(" ")[2] for connection in Path("/proc/net/unix").read_text().splitlines()}
     return sorted(int(name.removeprefix(start)) for name in names if name.startswith(start))

@@ -6,6 +6,9 @@ own contact with the store as one. Leases that expired after the start of the ga
 been reachable for a grace period. A worker that is cut off alone still loses its tasks, to processes that saw no gap.
 
 The limit is a time by the store's clock and not a flag, because a frozen store runs a call long after it was sent.
+
+To *reap* a lease is to take its task back after the lease has expired. The *limit* is ``reap_until``, which claims and
+maintenance pass to the store: only leases that expired by then are reaped.
 """
 
 from __future__ import annotations
@@ -60,6 +63,7 @@ class OutageGrace:
                 # A store whose clock jumps forward expires all leases, as an outage does.
                 elapsed = now - self._contact_at
                 gap_length = max(elapsed, (store_time - self._store_time) / SECOND)
+                # The grace period is as long as the gap, up to ``period``.
                 grace_ends = self._reachable_time + min(self.period, gap_length)
                 if gap_length <= self._max_gap:
                     self._reachable_time += elapsed

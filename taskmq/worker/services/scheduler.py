@@ -3,6 +3,9 @@
 Any worker or server may process any tick, and the first write wins. To avoid contention, only the holder of the
 maintenance lease sleeps until the next tick. The others poll occasionally for overdue ticks, in case the holder has
 died.
+
+A *tick* is one time at which a schedule is due. The *maintenance lease* is a lock in the store that one process holds
+at a time (maintenance.py).
 """
 
 from __future__ import annotations
@@ -32,9 +35,9 @@ MIGRATION_POLL_INTERVAL = 60.0
 
 
 class SchedulePoller:
-    """A poller for due ticks. ``mine`` returns whether this process holds the maintenance lease.
+    """A poller for due ticks. ``is_leader`` returns whether this process holds the maintenance lease.
 
-    ``some`` says whether the last poll found that there will be more ticks.
+    ``has_schedules`` says whether the last poll found that there will be more ticks.
     """
 
     def __init__(self, store: Store, is_leader: Callable[[], bool]) -> None:

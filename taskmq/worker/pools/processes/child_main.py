@@ -98,7 +98,11 @@ def _import(hello: protocol.Hello) -> App:
 
 
 class ChildMain:
-    """The child's main loop, which runs the tasks received on ``line`` and records their status in ``box``."""
+    """The child's main loop, which runs the tasks that arrive on the socket ``line``.
+
+    ``box`` is the memory shared with the worker (shared_status.py). It has the number of the running task, and *keeps*
+    the outcomes that have not been sent yet, so that several go out together and none is lost in a crash.
+    """
 
     def __init__(self, line: socket.socket, box: SharedStatus) -> None:
         self._socket = line
@@ -138,8 +142,8 @@ class ChildMain:
         except ConfigError as error:
             self._send(protocol.frame(protocol.Failed(str(error), trace(error), "open its resources")))
             return 1
-        waits = BlockingGuard(hello.worker, hello.queues, self._loop, resources)
-        self._executor = Executor(app, self._loop, report=self._report, host=waits, pool="processes")
+        guard = BlockingGuard(hello.worker, hello.queues, self._loop, resources)
+        self._executor = Executor(app, self._loop, report=self._report, host=guard, pool="processes")
         me = ChildWorker(app, hello.worker, os.getpid(), hello.index)
         hook_problems = app.hooks.fire_worker_start(me, self._loop.run)
         # Imported before the app, so this starts a native thread even after gevent's monkey patching.
@@ -192,6 +196,7 @@ class ChildMain:
         return protocol.Ended(work.number, now, monotonic(), outcome, self._progress, delivery.reported_cost)
 
     def _keep(self, ended: protocol.Ended) -> None:
+        """Buffer an outcome in the shared memory, first sending the earlier ones if it does not fit."""
         data = protocol.frame(ended)
         with self._sending:
             if not self._box.keep(data):
@@ -279,7 +284,7 @@ class ChildMain:
         self._send(protocol.frame(protocol.Returned([work.number for work in back if isinstance(work, protocol.Work)])))
 
     def _messages(self) -> Iterator[Any]:
-        cut = protocol.Frames()
+        frames = protocol.Frames()
         while True:
             try:
                 data = self._socket.recv(RECV_SIZE)
@@ -287,5 +292,5 @@ class ChildMain:
                 data = b""
             if not data:
                 self._exit_orphaned()
-            for encoded in cut.feed(data):
+            for encoded in frames.feed(data):
                 yield protocol.to_child.decode(encoded)

@@ -26,12 +26,14 @@ _START = (
     "sys.exit(main(int(sys.argv[2]), int(sys.argv[3])))"
 )
 _ROOT = str(Path(__file__).resolve().parents[4])
+"""The directory that contains the taskmq package, so that the child imports the same copy."""
 
 
 class Process:
     """A child process. No method blocks, except ``freeze`` and ``reap`` briefly.
 
-    ``box`` remains readable after the process has exited, and is released with the last reference to this object.
+    ``line`` is the socket to the child, and ``hello`` the first message for it. ``box`` is the shared status memory. It
+    remains readable after the process has exited, and is released with the last reference to this object.
     """
 
     def __init__(self, hello: bytes, fork_server: ForkServer | None = None) -> None:

@@ -1,4 +1,8 @@
-"""The process pool's records of its children and worker slots."""
+"""The process pool's records of its children and worker slots.
+
+The *children thread* is the worker's thread that talks to all child processes (pool.py). It gives each job that it
+sends a *number*, which is unique across the children.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,18 @@ class KillReason(NamedTuple):
 
 
 class ChildState:
-    """A child process and its jobs in flight. Only the children thread modifies it."""
+    """A child process and its jobs in flight. Only the children thread modifies it.
+
+    * ``ready``: Whether it has imported the app and can run jobs.
+    * ``retiring``: Whether it has reached its limit of tasks or memory, and gets no more jobs.
+    * ``leaving``: Whether it has been asked to exit.
+    * ``running``: The number of the last job that it was seen to start, or 0.
+    * ``count``: How many jobs it has been sent and has not returned unstarted.
+    * ``signalled``: Whether it has been asked to send its buffered outcomes since its last message.
+    * ``revoking``: Whether it has been asked to return its unstarted jobs and has not replied.
+    * ``recently_revoked``: Whether that was asked since its last outcome.
+    * ``marking``: The last attempt for which it is reserved while the store marks that job as started.
+    """
 
     def __init__(self, process: Process) -> None:
         self.process = process
@@ -63,7 +78,11 @@ class ChildState:
 
 
 class Slot:
-    """A worker slot: its active child, and the replacement that is starting or on standby."""
+    """A worker slot: its active child, and the replacement that is starting or on standby.
+
+    ``failures`` counts the consecutive children that failed to start, and ``not_before`` is the monotonic time of the
+    next try.
+    """
 
     def __init__(self, index: int) -> None:
         self.index = index

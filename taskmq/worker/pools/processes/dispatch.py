@@ -2,6 +2,9 @@
 
 ``room`` is a pure function, like those in ``prefetch.py``, and everything else runs on the children thread. ``pool.py``
 explains why a child holds at most two batches.
+
+A job on its last attempt is not ``cleared`` to start until the store has *marked* it as started. Such a job goes only
+to an idle child, so that it is not lost to the crash of another job.
 """
 
 from __future__ import annotations
@@ -75,7 +78,7 @@ class Dispatch:
                 if self._mail.parked or self._mail.park(queue):
                     return
                 continue
-            share = -(-queue.available_count() // len(openings))
+            share = -(-queue.available_count() // len(openings))  # an equal share, rounded up
             for slot, child, maximum in openings:
                 if not self._fill(slot, child, min(maximum, share), now):
                     return

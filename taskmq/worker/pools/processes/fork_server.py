@@ -131,11 +131,15 @@ class ForkedChild:
                 os.kill(self.pid, number)
 
     def _reaches_state(self, states: str, timeout: float | None, *, in_all_threads: bool = False) -> bool:
-        """Wait until the process is in one of these states of proc(5), or no longer exists."""
+        """Wait until the process is in one of these states of proc(5), or no longer exists.
+
+        ``states`` has their letters: T is stopped, Z is a zombie, and X is dead.
+        """
         folder, deadline = Path(f"/proc/{self.pid}"), None if timeout is None else monotonic() + timeout
         while True:
             with suppress(OSError):  # the process, or one of its threads, has just disappeared
                 paths = list(folder.glob("task/*/stat")) if in_all_threads else [folder / "stat"]
+                # The state is the first letter after the command name, which is in parentheses.
                 if all(chr(path.read_bytes().rpartition(b") ")[2][0]) in states for path in paths):
                     return True
             if not folder.exists():

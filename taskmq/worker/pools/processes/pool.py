@@ -13,7 +13,7 @@ other pools. This module contains that thread and handles the children's message
 
 State. ``ChildState.in_flight`` holds every job that was sent and has not come back, and only this thread changes it.
 Jobs are identified by numbers that increase across all children. Each child records its current job in shared memory
-that survives it (``shared_status.py``).
+that survives it (``process.box``, see ``shared_status.py``).
 
 Shared memory. When a child dies, the worker must know which task was running, and must not lose the outcomes of earlier
 tasks. A message at every start and end would cost two system calls and a wake-up per task, which is more than a short
@@ -123,9 +123,9 @@ class ProcessesPool(Pool):
         self._dispatch = Dispatch(queue, self._supervisor, self._mail, max_tasks)
         self._enforcement = Enforcement(executor)
         self._withdrawing = False
-        self._awaited: set[ChildState] = set()
+        self._awaited: set[ChildState] = set()  # at shutdown, the children that have yet to return their jobs
         self._await_until = 0.0
-        self._returned: dict[int, Job] = {}
+        self._returned: dict[int, Job] = {}  # the jobs that they have returned so far, by number
         self._is_finished = False
         self._thread: Thread | None = None
         self._end_at = 0.0
@@ -327,6 +327,7 @@ class ProcessesPool(Pool):
     # ── messages from children ──
 
     def _on_line(self, slot: Slot, child: ChildState, events: int) -> None:
+        """Write to a child's socket or read from it, as the selector's ``events`` allow."""
         if child.dead:
             return
         if events & selectors.EVENT_WRITE:

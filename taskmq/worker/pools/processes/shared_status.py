@@ -23,8 +23,11 @@ SIZE = 1 << 18
 _NUMBER = Layout("<q")
 _TIME = Layout("<d")
 _NOTE = Layout("<qII")
+"""The header of a progress report: the job's number, and the length and checksum of the data that follows."""
 _STARTED, _STARTED_AT, _LENGTH, _MEMORY, _PROGRESS = 0, 8, 16, 24, 32
+"""Byte offsets: the latest job's number, its start time, the size of the unsent outcomes, memory use, and progress."""
 _OUTCOMES = 4096
+"""The byte offset of the unsent outcomes."""
 ROOM = SIZE - _OUTCOMES
 """The space for outcomes, in bytes."""
 

@@ -1,8 +1,11 @@
 """Start, replace and restart the children of the process pool.
 
 Each worker slot has at most one active child. Unless children are forked, its successor is started in advance and waits
-on standby. A retiring
-child finishes its jobs and then exits, and the successor takes over the slot at the same moment.
+on standby. A child *retires* when it has reached its limit of tasks or memory: it finishes its jobs and then exits, and
+the successor takes over the slot at the same moment.
+
+``slot.child`` is the active child and ``slot.next`` its successor (child_state.py). Of a child's ``process``, ``line``
+is the socket, ``box`` the shared memory, and ``death`` a descriptor that signals the exit (child_process.py).
 """
 
 from __future__ import annotations
@@ -127,9 +130,7 @@ class Supervisor:
             self._selector.register(child.process.line, events, data)
 
     def supervise(self, slot: Slot, now: float) -> None:
-        """Fill an empty slot, start a successor for a child that is near its limit, and retire one that has reached
-        it.
-        """
+        """Fill an empty slot, start a successor for a child near its limit, and retire a child at its limit."""
         child = slot.child
         if self.needs_child(slot) and now >= slot.not_before:
             self._spawn(slot)

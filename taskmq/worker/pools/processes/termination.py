@@ -2,6 +2,9 @@
 
 ``pool.py`` explains why a process is frozen before it is killed. Everything here runs on the children thread, except
 that the fetch thread sets ``abandoned``.
+
+A child's ``deadline`` is when to kill it, and its ``verdict`` says for which job and why (child_state.py). Jobs are
+identified by their numbers, and ``child.running`` is that of the current one.
 """
 
 from __future__ import annotations
