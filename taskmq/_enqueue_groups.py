@@ -3,6 +3,8 @@
 The calls of one iteration of an event loop are handed to a thread, which also takes any calls that are still waiting.
 It builds each message and calls the hooks in that caller's context, and stores the messages with one store call. If the
 store rejects them, it splits them until each error has reached only the caller that caused it.
+
+A *carrier* is a context manager around an enqueue that provides headers, such as a trace context (``App.carry``).
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The rules are in ``policy/schedule.py``. Every change is a compare-and-swap: read the schedule, compute its new state,
 and write that with the revision that was read. If another process wrote first, start again.
+
+A *tick* is one time at which a schedule is due. A schedule is *declared* if it is written in the workers' code, and
+each live worker then lists the *digest* (content hash) of its version. A row has two JSON texts: the schedule's
+versions and its state.
 """
 
 from __future__ import annotations
@@ -127,9 +131,9 @@ def build_write(
     row = ScheduleRow(
         name=name,
         queue=schedule.queue,
-        revision=random.getrandbits(53),
+        revision=random.getrandbits(53),  # the most bits that a double holds exactly
         due_at=due_at,
-        versions="" if same else _versions_text(schedule.versions),
+        versions="" if same else _versions_text(schedule.versions),  # an empty text keeps the stored versions
         state=_state_text(schedule.state),
     )
     return WriteSchedule(name=name, seen=revision, queue=queue, row=row, messages=messages)

@@ -3,6 +3,9 @@
 A store may use ``Find.text`` to skip records whose stored form cannot match, which makes a scan fast. ``Matcher`` then
 decides on the decoded task, so that a search gives the same result on every store and never finds a hidden value.
 The stored form does contain hidden values, so ``search_page`` makes sure that they do not affect its cursor either.
+
+The store's *candidates* are the tasks that it returns, and the *selected* tasks are those that really match.
+``Find.look`` limits how many tasks one store call examines, and ``Find.limit`` how many it returns.
 """
 
 from __future__ import annotations

@@ -67,7 +67,11 @@ def _migrators(op: Any, backend: _RevisionBackend) -> list[Migrator]:
 
 
 class _RevisionBackend:
-    """Runs a migration through Alembic, in the revision's transaction."""
+    """Runs a migration through Alembic, in the revision's transaction.
+
+    ``Migrator`` calls these methods. ``together`` runs statements in the transaction, and ``alone`` runs one that
+    PostgreSQL does not allow in a transaction. ``lacks`` returns the names that the database does not have.
+    """
 
     def __init__(self, op: Any) -> None:
         self._op = op

@@ -507,6 +507,7 @@ class App:
             from taskmq._enqueue_groups import EnqueueGroups  # imported lazily, because it imports asyncio
 
             self._enqueue_groups = EnqueueGroups()
+        # A group would bypass an ``enqueue_many`` that the program has replaced, so such calls run alone.
         is_overridden = getattr(self.enqueue_many, "__module__", None) not in (__name__, "taskmq.django.app")
         return await self._enqueue_groups.enqueue(self, None if is_overridden else build, enqueue)
 

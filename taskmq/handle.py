@@ -300,9 +300,8 @@ class Handle(StoreUser, Generic[R]):
                         raise self._timed_out(timeout, info)
                     about_to_block(*_BLOCKING)
                     about_to_wait(info.queue if info else self._queue or "")
-                    self._store.watch(
-                        self.id, min(remaining_seconds, MAX_WATCH_SECONDS)
-                    )  # may return early, so check the state again
+                    # The watch may return early, so the loop checks the state again.
+                    self._store.watch(self.id, min(remaining_seconds, MAX_WATCH_SECONDS))
                     outage.record_success()
                 return self._result(info)
             about_to_block(*_BLOCKING)

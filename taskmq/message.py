@@ -1,4 +1,8 @@
-"""The two values that pass between app, store and worker: Message (enqueued) and Delivery (claimed)."""
+"""The two values that pass between app, store and worker: Message (enqueued) and Delivery (claimed).
+
+A message's *digest* is a hash of its content. A store keeps it with the idempotency key, to tell a repeated enqueue
+from a conflict. The *bare* digest leaves out the *labels*: headers, tags and timeouts.
+"""
 
 from __future__ import annotations
 
@@ -171,6 +175,7 @@ def _hash(content: bytes) -> str:
 
 
 def _terms(limit: Limit) -> tuple[object, ...]:
+    """Return the fields of a limit that the digest covers."""
     rate = limit.pace
     terms = (limit.key, limit.n) if rate is None else (limit.key, limit.n, rate.count, rate.period_us, rate.burst)
     return terms if limit.budget is None else (*terms, limit.budget, limit.cost)

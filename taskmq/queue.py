@@ -71,7 +71,7 @@ class Rate:
     @property
     def is_window(self) -> bool:
         """Return whether this is a sliding window and not a token bucket."""
-        return self.burst is None and self.per_us % 1000 == 1
+        return self.burst is None and self.per_us % 1000 == 1  # the extra microsecond that ``window`` adds
 
     @property
     def period_us(self) -> int:

@@ -94,7 +94,7 @@ def _act_as_init(child_pid: int) -> NoReturn:
         while (reaped := _linux_os.waitpid(-1, _linux_os.WNOHANG))[0]:
             if reaped[0] == child_pid:
                 code = os.waitstatus_to_exitcode(reaped[1])
-                os._exit(code if code >= 0 else 128 - code)
+                os._exit(code if code >= 0 else 128 - code)  # 128 plus the signal's number, as a shell reports it
 
 
 # ── subprocesses ──
@@ -112,6 +112,7 @@ def kill_subprocesses(started_after: float) -> int:
     for path in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError, IndexError):  # the process has exited
             fields = path.read_bytes().rpartition(b")")[2].split()
+            # Of the fields after the command name, index 1 is the parent's id and index 19 the start time in ticks.
             if int(fields[19]) >= math.floor(started_after * ticks_per_second):
                 children.setdefault(int(fields[1]), []).append(int(path.parent.name))
     pids = children.pop(os.getpid(), [])

@@ -32,6 +32,7 @@ def new_id() -> str:
         if now_ms > _last_ms or _counter == _LAST_COUNT:
             ms, chance = max(now_ms, _last_ms + 1), os.urandom(11)
             digits = chance.hex()
+            # The time, the version digit 7, three random digits, the variant digit, and seven more random digits.
             stem = f"{ms.to_bytes(6).hex()}7{digits[:3]}{'89ab'[chance[6] & 3]}{digits[3:10]}"
             # clear the top bit to leave room for counting
             _last_ms, _stem, _counter = ms, stem, int.from_bytes(chance[7:]) >> 1
@@ -49,6 +50,7 @@ def new_workflow() -> str:
     """Return the id prefix for a new workflow's steps: 48 bits of time and 50 random bits."""
     entropy = int.from_bytes(os.urandom(7), "big")
     time_ms = time.time_ns() // 1_000_000
+    # The time, the version digit 8, three random digits, the variant digit, and nine more random digits.
     return f"{time_ms:012x}8{entropy >> 44 & 0xFFF:03x}{8 | entropy >> 42 & 3:x}{entropy & (1 << 36) - 1:09x}"
 
 
@@ -59,7 +61,7 @@ def step_id(workflow: str, number: int) -> str:
 
 def is_step(task_id: str) -> bool:
     """Return whether a task is a workflow step or root."""
-    return task_id[12] == "8"
+    return task_id[12] == "8"  # the UUID's version digit
 
 
 def workflow_of(task_id: str) -> str:

@@ -101,7 +101,7 @@ def redacted(
 
 def without_deep_levels(value: Any) -> Any:
     """Return a value in which the parts below ``MAX_DEPTH`` are left out, and nothing is masked."""
-    return redacted(value, re.compile("(?!)"))
+    return redacted(value, re.compile("(?!)"))  # this pattern never matches
 
 
 def redacted_call(

@@ -196,7 +196,7 @@ def peer_is_owner_or_root(connection: socket.socket) -> bool:
     """Return whether the peer of a Unix socket runs as this user or as root. Always False outside Linux."""
     if sys.platform == "linux":
         credentials = memoryview(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
-        return credentials.cast("I")[1] in (0, os.getuid())
+        return credentials.cast("I")[1] in (0, os.getuid())  # the credentials are the pid, uid and gid
     return False
 
 

@@ -39,6 +39,7 @@ _SCHEME_ALIASES = {
 }
 """Schemes of hosting services and other libraries. A store uses its own driver, whichever one the URL names."""
 
+# The name of an option whose value is a secret.
 _MASKED_NAME = (
     r"(?:[\w.-]{0,40}(?:passw|passphrase|pwd|secret|token|signature|credential|api.?key)\w{0,40}|pass|key|sig|auth)"
 )
@@ -50,6 +51,7 @@ _TEXT_OPTION = re.compile(
     re.IGNORECASE,
 )
 """An option whose value may contain an ``@``. Any ``@`` before the first such option may end a password."""
+# The start of an option whose value is another URL. Splitting by it gives the outer URL, then options and values.
 _NESTED_URL = re.compile(
     rf"(?i)([?&](?:state|management)=|[?&](?!{_MASKED_NAME}=)[a-z_]{{1,40}}="
     r"(?=[a-z][\w+]{0,31}(?::|%3A)(?:/|%2F){2}))"
@@ -60,9 +62,11 @@ _NO_USERINFO = re.compile(
 )
 """A file, a web address whose host is complete, or a libpq ``key=value`` string."""
 _HOSTS = re.compile(r"(?:[^:/\[]|\[[^\]]*\]|:\d*(?=[,/]|\Z))*+(?:/|\Z)")
+"""A list of hosts, in which every colon outside brackets begins a numeric port."""
 _SECRET_USER = re.compile(r"(?i)^((?:rediss?|valkey|https?)://)[^:/?@]+@")
 """With these schemes, a user without a password is usually a password or token in the wrong position."""
 _TOKEN = re.compile(r"(tmq_[0-9a-f]{16}_|whsec_)[\w+/=-]{20,}", re.ASCII)
+"""A server token or a webhook secret. The group is its prefix, which is not masked."""
 _URL_IN_TEXT = re.compile(
     r"(?<![\w+])[\w+]{1,32}://(?:[^\s:/\[]{0,128}:(?!\*\*\*@|\d{1,5}(?![^/?,;:.)'\"\s]))(?:(?!://)[^\t\n]){0,256}@)?\S*"
 )

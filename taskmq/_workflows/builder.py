@@ -11,6 +11,10 @@ expects that value, and the graph needs no separate declaration. At run time it 
 
 ``Plan`` numbers the calls that a value needs, each after its dependencies, and converts them to messages. They are
 stored from last to first, so the dependents of any step that starts already exist.
+
+Terms. A *gap* is a position in a value that a step's result will fill, and a ``Place`` is its stored form. The *root*
+is the extra task, with step number 0, that finishes with the workflow. A *piece* is the part of a workflow that one
+store call writes. *Edges* and *stages* are defined in ``policy/workflow.py``.
 """
 
 from __future__ import annotations
@@ -61,6 +65,7 @@ _ROOT_ONLY_OPTIONS = ("key", "key_ttl", "key_until", "retention", "connection")
 _ROOT_OPTIONS = frozenset(("queue", "priority", "partition", "deadline", "headers", "tags", *_ROOT_ONLY_OPTIONS))
 
 _TOKEN_PREFIX = re.compile(r"[0-9a-f]{16}/")
+"""The start of the id of a worker that connects to a server with a token."""
 _created = itertools.count()
 NO_HEADERS: Mapping[str, str] = {}
 
@@ -324,8 +329,8 @@ class Plan:
 
     ``queue`` is the root's queue if there are no steps, and ``annotation`` the declared type of the value.
 
-    Raises InvalidArgument for a value that has neither steps nor
-    an empty group, for a step that was started before, and for too many steps.
+    Raises InvalidArgument for a value that has neither steps nor an empty group, for a step that was started before,
+    and for too many steps.
     """
 
     raised_priorities: Mapping[str, int] = {}
@@ -447,7 +452,7 @@ class Plan:
         ``root`` is the id of the task that finishes with the workflow, and ``first`` is its message if it is new. With
         ``gated``, no step starts before the root has begun to wait. ``headers`` are added to every message.
         """
-        zero, *stages = arrange([_edges(call) for call in self.calls], root)
+        root_stage, *stages = arrange([_edges(call) for call in self.calls], root)
         for stage in stages:
             if len(stage.opens) > MAX_FOLLOWERS:
                 call = self.calls[stage.first - 1]
@@ -456,7 +461,8 @@ class Plan:
                     "them from a handler that takes its result"
                 )
         opening = [first] if first is not None else []
-        piece_stages = [zero]
+        piece_stages = [root_stage]
+        # A workflow without steps still has one piece, for its root.
         for end in range(len(self.calls), 0, -PUBLISH_BATCH) or [0]:
             begin = max(0, end - PUBLISH_BATCH)
             while stages and stages[-1].last > begin:
@@ -478,6 +484,7 @@ class Plan:
             opening, piece_stages = [], []
 
     def _root(self, workflow: str, options: PublishOptions) -> Message:
+        """Validate the options of ``app.start`` and return the root's message. This also sets ``heritage``."""
         fields = check_options(options)
         for name, value in options.items():
             if name not in _ROOT_OPTIONS and value is not None:

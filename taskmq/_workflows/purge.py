@@ -2,6 +2,9 @@
 
 A purge must not start a step: cancelling ``charge`` would satisfy ``failed(charge)``. Deleting records must not remove
 a result that a workflow still needs.
+
+A workflow's *root* is the task with step number 0, and a *stage* is a group of steps with the same dependencies and
+dependents (``policy/workflow.py``). A handler may also return steps, and its task then waits for them as a root does.
 """
 
 from __future__ import annotations
@@ -71,6 +74,7 @@ def _disarm(store: Inspect, workflow: str, selects: Selector) -> int:
     view = WorkflowView(store, workflow)
     (root,) = store.get([step_id(workflow, 0)])
     selected = {0} if root is not None and _is_purged(root, selects) else set()
+    # If every step waits only for successes, a cancellation cannot start any.
     if not selected and all(when == "ok" for stage in view.stages for when, _ in stage.opens):
         return 0
     failing = set()

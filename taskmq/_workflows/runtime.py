@@ -1,4 +1,10 @@
-"""Operations on stored workflows: read steps and results, cancel, recover, and explain what a step is waiting for."""
+"""Operations on stored workflows: read steps and results, cancel, recover, and explain what a step is waiting for.
+
+A workflow is stored as one task for each *step*, and as *stages*: groups of steps with counters
+(``policy/workflow.py``). ``stages[0]`` belongs to the *root*, the task that waits for the workflow. That is either the
+task that ``app.start`` creates as step 0, or a task whose handler has returned steps. The root's ``returned`` field
+names the workflow, and has the value into which the results of the steps are filled.
+"""
 
 from __future__ import annotations
 
@@ -79,6 +85,7 @@ def fill(
 
     Raises TaskNotFound if the record of a step is missing, unless its position in ``placeholders`` is in ``optional``.
     """
+    # The list gives the whole value a container, so that it can be replaced like any of its parts.
     top = [value]
     unfilled: list[tuple[Any, int | str, Sequence[Place], str, Collection[int]]] = [
         (top, 0, placeholders, workflow, optional)
@@ -312,6 +319,7 @@ def recover_workflows(store: Inspect) -> None:
 
 
 def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
+    """Check one workflow, and delete, cancel or recover its steps according to the state of its root."""
     while workflows.open_steps(workflow):
         pass
     stages = workflows.stages(workflow)
