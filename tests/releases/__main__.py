@@ -30,6 +30,8 @@ RELEASES = ("6114b79", "a19ad39", "4f55eea9")
 PARTS = ("tests", "examples", "manual", "store", "upgrade")
 WITHOUT_STORE = "6114b79"
 """The memory store of this release predates schedules and workflows, and uses helpers that the next one replaced."""
+RESPECTS_BUDGETS = ("4f55eea9",)
+"""The releases whose workers never start a task with a budget. A worker of 6114b79 on Redis ignores the budget."""
 NEEDS_SERVER = re.compile(
     "redis|valkey|postgres|pgbouncer|maria|mysql|amqp|rabbit|nginx|browser|strangers|server_probe|other_languages"
 )
@@ -67,7 +69,11 @@ def main() -> int:
                     continue
                 print(f"\n── {release} {part} ──", flush=True)
                 start = time.monotonic()
-                passed = _upgrade(folder, options.k) if part == "upgrade" else _pytest(release, part, folder, options)
+                passed = (
+                    _upgrade(release, folder, options.k)
+                    if part == "upgrade"
+                    else _pytest(release, part, folder, options)
+                )
                 results[f"{release} {part}"] = passed, time.monotonic() - start
     print()
     for name, (passed, seconds) in results.items():
@@ -123,14 +129,15 @@ def _pytest(release: str, part: str, folder: Path, options: argparse.Namespace) 
     return process.returncode == 0 or (process.returncode == 5 and bool(options.k))  # 5: no test was selected
 
 
-def _upgrade(folder: Path, selection: str) -> bool:
+def _upgrade(release: str, folder: Path, selection: str) -> bool:
     passed = True
     for store in [name for name in STORES if selection in name]:
         (folder / store).mkdir()
         try:
             check_upgrade(store, folder / "package", folder / store)
-            (folder / store / "budget").mkdir()
-            check_budget(store, folder / "package", folder / store / "budget")
+            if release in RESPECTS_BUDGETS:
+                (folder / store / "budget").mkdir()
+                check_budget(store, folder / "package", folder / store / "budget")
         except (AssertionError, subprocess.TimeoutExpired):
             traceback.print_exc()
             passed = False
