@@ -22,6 +22,8 @@ from taskmq.transport.base import Reserve, Settle, Settlement
 ASKS_NOTHING = {
     App: {
         "handle",
+        "limit",
+        "resource",
         "on",
         "task",
         "ref",

@@ -194,7 +194,7 @@ REFUSED = [
     Refused("a limit of nothing", lambda _: Limit("a"), "limit 'a' needs n, a rate"),
     Refused("a limit's rate of another unit", lambda _: Limit("a", rate="1/y"), "rate '1/y' is not of the form"),
     Refused("a limit's rate that is a number", lambda _: Limit("a", rate=5), "rate 5 must be a string"),  # type: ignore[arg-type]
-    Refused("a long key with a rate", lambda _: Limit("a" * 471, rate="1/s"), "too long for a rate: 470 bytes"),
+    Refused("a long key with a rate", lambda _: Limit("a" * 471, rate="1/s"), "too long for a rate.*470 bytes"),
     Refused("rate 0", made(QueueConfig, rate="0/s"), "rate count 0 is not"),
     Refused("rate of another unit", made(QueueConfig, rate="1/y"), "rate '1/y' is not of the form"),
     Refused("rate per 0", made(Rate, count=1, per=0.0), "rate per 0.0 is not within"),

@@ -44,5 +44,6 @@ LIMITATIONS: Mapping[str, str] = {
     "steps": _STEPS,
     "schedules": _TICKS,
     "budgets": _BUDGETS,
+    "key_rate_with_a_lower_count_gets_its_turn": _BUDGETS,
     "limit_control": _BUDGETS,
 }

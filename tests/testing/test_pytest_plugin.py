@@ -94,7 +94,10 @@ def test_unused_plugin_imports_nothing_else(tmp_path: Path) -> None:
     plain, used = ran.stdout.splitlines()[-2:]
     assert plain == "['taskmq', 'taskmq._compat', 'taskmq.testing', 'taskmq.testing.plugin']"
     assert used == str(
-        [f"taskmq.testing.{name}" for name in ("clock", "enqueued", "inline", "plugin", "sandbox", "sandbox_store")]
+        [
+            f"taskmq.testing.{name}"
+            for name in ("clock", "enqueued", "inline", "plugin", "rollbacks", "sandbox", "sandbox_store")
+        ]
     )
 
 
