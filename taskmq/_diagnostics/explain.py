@@ -239,7 +239,7 @@ def _quota(store: Store) -> Iterator[Reason]:
 def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | None) -> Iterator[Reason]:
     """Evaluate whether the task's partition is paused, held, blocked or busy."""
     if partition is None:
-        text = "it has no partition" if task.partition is None else f"its partition {task.partition} is not blocked"
+        text = "it has no partition" if task.partition is None else f"its partition {task.partition} is not paused"
         yield Reason("partition", text)
         return
     subject = f"its partition {partition.code}"
@@ -260,7 +260,7 @@ def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | No
         text = f"{subject} is ordered and held by worker {partition.worker}, with {partition.running} of its tasks"
         yield Reason("partition", text, "partition_busy", running=partition.running)
     elif not is_stopped and partition.blocked_until is None:
-        yield Reason("partition", f"{subject} is not blocked")
+        yield Reason("partition", f"{subject} is not paused, and no other task holds it")
 
 
 def _handler_known(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
@@ -316,7 +316,7 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         )
         return
     if info is not None and (budget := task.limit._budget) and info.spent + (task.limit.cost or 0) > budget.amount:
-        usage = f"{info.spent} of {budget} are spent"
+        usage = f"{info.spent} of {budget.amount} are spent, and each cost counts for about {budget.per:g} s"
         text = f"its cost of {task.limit.cost} does not fit the budget of its limit {key} yet: {usage}"
         yield Reason("limit", text, "resource_rate")
         return

@@ -68,6 +68,7 @@ def test_a_spent_budget_is_named(app):
     assert_both_pages_say(app, "does not fit the budget of its limit llm")
     with opened(app) as visitor:
         assert "/limits?key=llm" in links(visitor.get(CUSTOMER))
+        assert "Waiting, or raising the limit llm" in text(visitor.get(CUSTOMER))
         assert "Reached 1 4" in text(visitor.get("/limits?key=llm"))
 
 

@@ -41,13 +41,17 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
         "application_max_running": Remedy("A higher max_running in its application's quota"),
         "application_start_rate": Remedy("A higher start rate in its application's quota"),
     }
-    if task.limit is not None:
-        key = task.limit.key
-        raise_limit = Remedy(
-            f"Resuming the limit {key} if it is paused, or a higher limit", context.url("/limits", key=key)
-        )
-        remedies_by_rule |= dict.fromkeys(("resource_key", "resource_rate"), raise_limit)
+    for rule in {"resource_key", "resource_rate"}.intersection(holding):
+        assert task.limit is not None
+        remedies_by_rule[rule] = _limit_remedy(context, task.limit.key)
     return list(dict.fromkeys(remedies_by_rule[rule] for rule in holding if rule in remedies_by_rule))
+
+
+def _limit_remedy(context: PageContext, key: str) -> Remedy:
+    page = context.url("/limits", key=key)
+    if any(info.paused_until is not None for info in context.store.limits([key])):
+        return Remedy(f"Resuming the limit {key}", page, f"taskmq limit resume {shlex.quote(key)}")
+    return Remedy(f"Waiting, or raising the limit {key} in the code that enqueues these tasks", page)
 
 
 def _suggest_aging(context: PageContext, task: TaskInfo) -> Iterator[Remedy]:
