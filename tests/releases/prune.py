@@ -110,6 +110,8 @@ def _uses_private_name(statement: ast.stmt, removed: set[str]) -> bool:
                 return True
             case ast.Attribute(attr=name, value=owner) if re.match(r"_[a-z]", name) and ast.unparse(owner) != "self":
                 return True
+            case ast.Attribute(attr=name, value=ast.Name(id="taskmq")) if f"taskmq.{name}" in removed:
+                return True
             case ast.Import() | ast.ImportFrom() if _private_aliases(node):
                 return True
             case ast.Call(func=ast.Attribute(attr="setattr" | "delitem", value=ast.Name(id="monkeypatch"))):

@@ -56,7 +56,7 @@ class Deployment:
         return process.stdout.strip()
 
     @contextmanager
-    def worker(self, exit_codes: tuple[int, ...] = (0,)) -> Iterator[None]:
+    def worker(self, *, may_fail: bool = False) -> Iterator[None]:
         """Run a worker, and stop it with SIGTERM."""
         command = [sys.executable, "-m", "taskmq", "worker", "--app", "program:app", "--concurrency", "2"]
         with (self._folder / "workers.log").open("a") as log:
@@ -64,7 +64,7 @@ class Deployment:
         try:
             yield
             process.terminate()
-            assert process.wait(TIMEOUT) in exit_codes, (self._folder / "workers.log").read_text()
+            assert process.wait(TIMEOUT) == 0 or may_fail, (self._folder / "workers.log").read_text()
         finally:
             process.kill()
             process.wait()
@@ -78,7 +78,7 @@ def check_budget(store: str, package_folder: Path, folder: Path) -> None:
     if store == "postgresql":
         new.run("taskmq", "migrate", "up", "--database", url)
     new.run("program", "budget", "10")
-    with old.worker(exit_codes=(0, 1)):
+    with old.worker(may_fail=True):  # on SQL stores, the worker exits when it meets such a task
         until(lambda: re.search("WARNING|ERROR|CRITICAL", log.read_text()), f"no error in {log}", TIMEOUT)
     assert not ledger.read_text(), "the old worker has started a task with a budget"
     new.run("taskmq", "worker", "--app", "program:app", "--burst")
