@@ -1,6 +1,6 @@
 """Concurrency limits by key, and the parking of tasks whose key is full (model.md §8).
 
-A task's ``Limit`` has a key, and any of: ``n``, the number of the key's tasks that may run at once (its *slots*), a
+A task's ``Limit`` has a key, and any of: ``n``, the number of the key's tasks that may be running (its *slots*), a
 rate (``Limit.pace``), and a budget. A parked task *returns* when it moves back to its queue's ready list.
 
 A claim cannot simply skip a task whose key is full, or every claim might scan a million such tasks. The task is
