@@ -76,6 +76,7 @@ class Attempts:
     def __init__(self, file: IO[str], worker: subprocess.Popen[bytes]) -> None:
         self._file = file
         self._worker = worker
+        self._unfinished_line = ""
         self.succeeded = 0
         self.latencies: dict[int, float] = {}
 
@@ -86,7 +87,8 @@ class Attempts:
             if self._worker.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"the worker stopped or timed out after {self.succeeded} tasks")
             time.sleep(0.01)
-            for line in self._file.readlines():
+            *lines, self._unfinished_line = (self._unfinished_line + self._file.read()).split("\n")
+            for line in lines:
                 number, attempt, success, latency = line.split()
                 self.succeeded += int(success)
                 if attempt == "1":
