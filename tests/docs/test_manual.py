@@ -162,8 +162,8 @@ AROUND = {
         for user, status in (("kim", 200), ("lee", 403)):
             async def signed_in(scope, receive, send):
                 await api({**scope, "session": {"user": user}}, receive, send)
-            assert TestClient(signed_in).get("/tasks/workers").status_code == status
-        request, route = RequestFactory().get("/tasks/workers"), urlpatterns[0].resolve("tasks/workers")
+            assert TestClient(signed_in).get("/dashboard/workers").status_code == status
+        request, route = RequestFactory().get("/dashboard/workers"), urlpatterns[0].resolve("dashboard/workers")
         request.user = SimpleNamespace(username="kim", is_active=True, is_staff=True)
         assert route.func(request, **route.kwargs).status_code == 200
         """,
