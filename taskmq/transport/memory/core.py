@@ -1,6 +1,6 @@
 """The state of the memory store and helpers shared by its operations. Callers must hold the store's lock.
 
-``MemoryCore`` is the base class. The modules beside it each add one group of operations, and transport.py combines
+``MemoryCore`` is the base class. The other modules each add one group of operations, and transport.py combines
 them. records.py defines the task and queue records.
 """
 
