@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from typing import Any
 
 _WATCH = 'read word || { kill -9 "$0"; sleep 1; rm -rf "$1"; }'
@@ -44,9 +43,9 @@ class GuardedProcess(subprocess.Popen[bytes]):
 def freeze(process: subprocess.Popen[Any], frozen: bool = True) -> None:
     """Freeze or resume a child process.
 
-    On Linux, return when all of its threads have stopped. The signal wakes only one thread, and the others keep
-    responding until that one is scheduled.
+    Where the platform has ``waitid``, return when all threads have stopped. The signal wakes only one thread, and the
+    others keep responding until that one is scheduled.
     """
     process.send_signal(signal.SIGSTOP if frozen else signal.SIGCONT)
-    if sys.platform == "linux" and frozen and process.returncode is None:  # macOS lacks waitid before Python 3.13
+    if frozen and process.returncode is None and hasattr(os, "waitid"):  # macOS lacks waitid before Python 3.13
         os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
