@@ -31,11 +31,11 @@ from taskmq.queue import Budget
 
 SLOTS = 100
 """The number of time slots per period in which charges are summed."""
-ALREADY = 1
+IN_THE_PAST = 1
 """A time that has always passed."""
 
 
-def span(period: int) -> int:
+def charge_lifetime(period: int) -> int:
     """Return how long a charge counts. The margin allows for the time that a handler needs to make its request."""
     return period + min(period // 120, MAX_MARGIN)
 
@@ -65,7 +65,7 @@ class Reservation(msgspec.Struct, array_like=True):
     granted_cost: int = 0
 
 
-class Need(msgspec.Struct, frozen=True):
+class Demand(msgspec.Struct, frozen=True):
     """A task's demand on a budget. ``owner`` identifies the list in which the task would be parked."""
 
     owner: str
@@ -86,7 +86,7 @@ class Spending(msgspec.Struct, array_like=True):
 
     def prune(self, now: int) -> None:
         """Drop the charges that no longer count and the reservations that have expired."""
-        while self.charges and self.charges[0].at + span(self.period) <= now:
+        while self.charges and self.charges[0].at + charge_lifetime(self.period) <= now:
             del self.charges[0]
         if not self.charges:
             self.period = 0
@@ -95,12 +95,12 @@ class Spending(msgspec.Struct, array_like=True):
     @property
     def kept_until(self) -> int:
         """The time from which nothing here matters."""
-        charged_until = self.charges[-1].at + span(self.period) if self.charges else 0
+        charged_until = self.charges[-1].at + charge_lifetime(self.period) if self.charges else 0
         return max([charged_until, *(reservation.expires_at for reservation in self.reservations)])
 
     def spent(self, period: int, now: int) -> int:
         """Return the sum of the charges that count against a budget with this period."""
-        cutoff = now - span(period)
+        cutoff = now - charge_lifetime(period)
         return sum(charge.amount for charge in self.charges if charge.at > cutoff)
 
     def room_at(self, budget: Budget, amount: int) -> int | None:
@@ -111,26 +111,26 @@ class Spending(msgspec.Struct, array_like=True):
         for charge in reversed(self.charges):
             amount += charge.amount
             if amount > budget.amount:
-                return charge.at + span(min(budget.period_us, self.period))
-        return ALREADY
+                return charge.at + charge_lifetime(min(budget.period_us, self.period))
+        return IN_THE_PAST
 
     def _charge(self, budget: Budget, amount: int, at: int) -> None:
         """Add an amount to the charge of the time slot that contains ``at``, keeping the charges in time order."""
         if not amount:
             return
         self.period = max(self.period, budget.period_us)
-        width = self.period // SLOTS
+        slot_width = self.period // SLOTS
         index = len(self.charges)
-        while index and self.charges[index - 1].at // width > at // width:
+        while index and self.charges[index - 1].at // slot_width > at // slot_width:
             index -= 1
-        if index and (charge := self.charges[index - 1]).at // width == at // width:
+        if index and (charge := self.charges[index - 1]).at // slot_width == at // slot_width:
             charge.at, charge.amount = max(charge.at, at), charge.amount + amount
         else:
             self.charges.insert(index, Charge(at, amount))
 
     def correct(self, budget: Budget, estimate: int, cost: int, claimed_at: int, started_at: int, now: int) -> None:
         """Replace a claim's charge by the attempt's cost. The part above the estimate is charged now."""
-        if claimed_at + span(budget.period_us) > now:
+        if claimed_at + charge_lifetime(budget.period_us) > now:
             for index, charge in enumerate(self.charges):
                 # The first such charge is the slot to which the claim added the estimate.
                 if charge.at >= claimed_at:
@@ -138,7 +138,7 @@ class Spending(msgspec.Struct, array_like=True):
                     if charge.amount <= 0:
                         del self.charges[index]
                     break
-        if started_at + span(budget.period_us) > now:
+        if started_at + charge_lifetime(budget.period_us) > now:
             self._charge(budget, min(estimate, cost), started_at)
         self._charge(budget, max(0, cost - estimate), now)
 
@@ -148,7 +148,7 @@ class Spending(msgspec.Struct, array_like=True):
         """Return a list's reservation, if it has one."""
         return next((reservation for reservation in self.reservations if reservation.owner == owner), None)
 
-    def _ahead(self, owner: str, priority: int) -> list[Reservation]:
+    def _reservations_ahead(self, owner: str, priority: int) -> list[Reservation]:
         """Return the reservations of other lists for which a task must leave room."""
         ahead, lowest_priority = [], priority
         for reservation in self.reservations:
@@ -158,67 +158,68 @@ class Spending(msgspec.Struct, array_like=True):
                 ahead.append(reservation)
         return ahead
 
-    def _has_room(self, need: Need, extra: int, now: int) -> bool:
-        """Return whether a task fits with the spending, the reservations ahead of it, and ``extra`` of its own list."""
-        reserved = sum(reservation.cost for reservation in self._ahead(need.owner, need.priority))
-        return self.spent(need.budget.period_us, now) + reserved + extra + need.cost <= need.budget.amount
+    def _has_room(self, demand: Demand, own_reserved: int, now: int) -> bool:
+        """Return whether a task fits with the spending, the reservations ahead of it, and that of its own list."""
+        reserved = sum(reservation.cost for reservation in self._reservations_ahead(demand.owner, demand.priority))
+        return self.spent(demand.budget.period_us, now) + reserved + own_reserved + demand.cost <= demand.budget.amount
 
-    def fits(self, need: Need, now: int) -> bool:
+    def fits(self, demand: Demand, now: int) -> bool:
         """Return whether a ready task may start."""
-        reservation = self.reservation(need.owner)
-        return self._has_room(
-            need, 0 if reservation is None or _takes_over(need, reservation) else reservation.cost, now
-        )
+        reservation = self.reservation(demand.owner)
+        if reservation is None or _may_use_reservation(demand, reservation):
+            return self._has_room(demand, 0, now)
+        return self._has_room(demand, reservation.cost, now)
 
-    def start(self, need: Need, now: int) -> None:
+    def start(self, demand: Demand, now: int) -> None:
         """Charge a claimed task."""
-        self._charge(need.budget, need.cost, now)
-        reservation = self.reservation(need.owner)
+        self._charge(demand.budget, demand.cost, now)
+        reservation = self.reservation(demand.owner)
         if reservation is not None and reservation.granted:
-            if _takes_over(need, reservation):
+            if _may_use_reservation(demand, reservation):
                 reservation.cost = 0
                 self.reservations.remove(reservation)
                 self.reservations.append(reservation)
-            self.revoke(need)
+            self.revoke(demand)
 
-    def reserve(self, need: Need, now: int) -> Reservation:
+    def reserve(self, demand: Demand, now: int) -> Reservation:
         """Return the reservation of a task's list. If there is none, reserve the task's cost."""
-        reservation = self.reservation(need.owner)
+        reservation = self.reservation(demand.owner)
         if reservation is None:
-            reservation = Reservation(need.owner, now + 2 * span(need.budget.period_us), need.cost, need.priority)
+            reservation = Reservation(
+                demand.owner, now + 2 * charge_lifetime(demand.budget.period_us), demand.cost, demand.priority
+            )
             self.reservations.append(reservation)
         return reservation
 
-    def block(self, need: Need, now: int) -> None:
+    def block(self, demand: Demand, now: int) -> None:
         """Make the tasks behind a ready task wait, because a claim has found that it cannot start."""
-        reservation = self.reserve(need, now)
-        if not reservation.cost or need.priority > reservation.priority:
-            reservation.cost, reservation.priority = need.cost, need.priority
+        reservation = self.reserve(demand, now)
+        if not reservation.cost or demand.priority > reservation.priority:
+            reservation.cost, reservation.priority = demand.cost, demand.priority
         reservation.granted = reservation.granted_cost = 0
 
-    def grant(self, need: Need, now: int) -> bool:
+    def grant(self, demand: Demand, now: int) -> bool:
         """Return whether a list's next task fits with those that it has already returned, and count it if so."""
-        reservation, lifetime = self.reserve(need, now), span(need.budget.period_us)
+        reservation, lifetime = self.reserve(demand, now), charge_lifetime(demand.budget.period_us)
         if not reservation.granted:
-            reservation.cost, reservation.priority, reservation.is_stale = need.cost, need.priority, False
+            reservation.cost, reservation.priority, reservation.is_stale = demand.cost, demand.priority, False
             # Renew the reservation once the first of its two periods has passed.
             if reservation.expires_at - lifetime <= now:
                 reservation.expires_at = now + 2 * lifetime
-        if not self._has_room(need, reservation.granted_cost, now):
+        if not self._has_room(demand, reservation.granted_cost, now):
             return False
-        reservation.granted, reservation.granted_cost = reservation.granted + 1, reservation.granted_cost + need.cost
+        reservation.granted += 1
+        reservation.granted_cost += demand.cost
         return True
 
-    def revoke(self, need: Need) -> None:
+    def revoke(self, demand: Demand) -> None:
         """Stop counting a granted task. The reservation ends with the last."""
-        reservation = self.reservation(need.owner)
+        reservation = self.reservation(demand.owner)
         if reservation is not None:
-            reservation.granted, reservation.granted_cost = (
-                reservation.granted - 1,
-                max(0, reservation.granted_cost - need.cost),
-            )
+            reservation.granted -= 1
+            reservation.granted_cost = max(0, reservation.granted_cost - demand.cost)
             if reservation.granted <= 0:
-                self.cancel(need.owner)
+                self.cancel(demand.owner)
 
     def cancel(self, owner: str) -> None:
         """End a list's reservation."""
@@ -230,14 +231,14 @@ class Spending(msgspec.Struct, array_like=True):
         if reservation is not None and reservation.granted:
             return reservation.expires_at
         if reservation is None or reservation.is_stale:
-            return ALREADY
-        ahead = self._ahead(owner, reservation.priority)
+            return IN_THE_PAST
+        ahead = self._reservations_ahead(owner, reservation.priority)
         room_at = self.room_at(budget, reservation.cost + sum(other.cost for other in ahead))
-        renewal_at = reservation.expires_at - span(budget.period_us)
+        renewal_at = reservation.expires_at - charge_lifetime(budget.period_us)
         # The earliest of: the cost fits, the reservation needs renewal, or a reservation ahead of it expires.
         return min(room_at or renewal_at, renewal_at, *(other.expires_at for other in ahead))
 
 
-def _takes_over(need: Need, reservation: Reservation) -> bool:
+def _may_use_reservation(demand: Demand, reservation: Reservation) -> bool:
     """Return whether a task may use the room that its list has reserved."""
-    return need.priority > reservation.priority or (reservation.granted > 0 and need.cost >= reservation.cost)
+    return demand.priority > reservation.priority or (reservation.granted > 0 and demand.cost >= reservation.cost)

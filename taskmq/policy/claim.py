@@ -172,10 +172,10 @@ class Queue:
     """
 
     __slots__ = (
+        "_admitted_count",
         "_heap",
-        "_last",
-        "_last_read",
-        "_unread",
+        "_last_picked",
+        "_last_read_key",
         "aging",
         "flows",
         "gate",
@@ -222,15 +222,15 @@ class Queue:
         self.flows = flows
         self.plain = plain
         self.read = read
-        self._unread = 0  # the index in ``flows`` of the first flow that ``_admit`` has not seen
-        self._last_read: _HeapKey | None = None
+        self._admitted_count = 0
+        self._last_read_key: _HeapKey | None = None
         self._heap: list[tuple[_HeapKey, Flow]] = []
-        self._last: Flow | None = None  # the flow of the last pick, which ``best`` pushes back onto the heap
+        self._last_picked: Flow | None = None  # ``best`` pushes this flow back onto the heap
         if plain is not None:
             self._push(plain)
         self._admit()
 
-    def _key(self, flow: Flow) -> _HeapKey:
+    def _heap_key(self, flow: Flow) -> _HeapKey:
         key = flow.keys[flow.position]
         return (key[0], key[1], key[2], flow.code) if self.aging else (key[0], flow.tag, 0, flow.code)
 
@@ -238,34 +238,34 @@ class Queue:
         """Push the flow onto the heap with its next key, if it has one that this claim may take."""
         key = flow.head()
         if key is not None and flow.room != 0 and (self.gate is None or not self.gate.hides(key)):
-            heappush(self._heap, (self._key(flow), flow))
+            heappush(self._heap, (self._heap_key(flow), flow))
 
     def _admit(self) -> None:
         """Push the newly read flows onto the heap."""
-        for flow in self.flows[self._unread :]:
+        for flow in self.flows[self._admitted_count :]:
             flow.head()
-            self._last_read = self._key(flow)
+            self._last_read_key = self._heap_key(flow)
             self._push(flow)
-        self._unread = len(self.flows)
+        self._admitted_count = len(self.flows)
 
     def best(self) -> Flow | None:
         """Return the flow whose turn it is, or None if none is eligible. Park heads whose limit is full."""
-        flow = self._last
+        flow = self._last_picked
         if flow is not None:
-            self._last = None
+            self._last_picked = None
             self._push(flow)
-        while (
-            (flow := self._first()) is not None and self.gate is not None and self.gate.full(flow.keys[flow.position])
-        ):
+        while (flow := self._best_flow()) is not None:
+            if self.gate is None or not self.gate.full(flow.keys[flow.position]):
+                break
             if not self.gate.may_park():
                 raise _StopClaim
             self._park(heappop(self._heap)[1])
         return flow
 
-    def _first(self) -> Flow | None:
+    def _best_flow(self) -> Flow | None:
         """Return the best flow, reading more flows while an unread one could be better."""
         while self.read is not None and (
-            not self._heap or self._last_read is None or self._heap[0][0] > self._last_read
+            not self._heap or self._last_read_key is None or self._heap[0][0] > self._last_read_key
         ):
             next_flows = self.read(max(1, len(self.flows)))
             if not next_flows:
@@ -293,11 +293,11 @@ class Queue:
         """Take the best flow's head and charge its turn. Valid only while ``best`` is not None."""
         flow = heappop(self._heap)[1]
         key = flow.keys[flow.position]
-        self._count(flow, key)
+        self._record_pick(flow, key)
         if self.turns:
             self.v, flow.tag = after_turn(self.v, flow.tag, flow.weight)
         if not flow.ordered:
-            self._last = flow
+            self._last_picked = flow
         return flow, key
 
     def is_line(self) -> bool:
@@ -306,28 +306,28 @@ class Queue:
 
     def take_line(self, n: int) -> list[Pick]:
         """Take up to n tasks from the only candidate queue, for which ``is_line`` must be true."""
-        plain = self.plain
-        if plain is None:
+        unpartitioned = self.plain
+        if unpartitioned is None:
             return []
         n = n if self.room is None else min(n, self.room)
-        while len(plain.keys) < n and plain.read is not None:
-            plain.position = len(plain.keys)  # makes ``head`` read more keys
-            plain.head()
-        keys = plain.keys[:n]
-        plain.position = plain.taken = self.taken = len(keys)
+        while len(unpartitioned.keys) < n and unpartitioned.read is not None:
+            unpartitioned.position = len(unpartitioned.keys)  # makes ``head`` read more keys
+            unpartitioned.head()
+        keys = unpartitioned.keys[:n]
+        unpartitioned.position = unpartitioned.taken = self.taken = len(keys)
         self.served += len(keys)
-        return [(self, plain, key) for key in keys]
+        return [(self, unpartitioned, key) for key in keys]
 
     def follow(self, flow: Flow) -> Key | None:
         """Take a follower of a claimed ordered partition, without charging a turn. Return None to end the run."""
         key = flow.head()
         if key is None or (self.gate is not None and (self.gate.hides(key) or self.gate.full(key))):
             return None
-        self._count(flow, key)
+        self._record_pick(flow, key)
         self.served += 1
         return key
 
-    def _count(self, flow: Flow, key: Key) -> None:
+    def _record_pick(self, flow: Flow, key: Key) -> None:
         flow.position += 1
         flow.taken += 1
         self.taken += 1
@@ -399,20 +399,20 @@ def _take_heads(
 ) -> list[tuple[Queue, Flow]]:
     """Pick tasks in turn until there are n or none is eligible. Return the ordered partitions that were claimed."""
     claimed: list[tuple[Queue, Flow]] = []
-    gated = any(queue.gate is not None for queue in queues)
+    has_gates = any(queue.gate is not None for queue in queues)
     candidates = [queue for queue in queues if queue.room != 0 and queue.best() is not None]
     while candidates:
-        alone = len(candidates) == 1 and unopened is None
-        queue = candidates[0] if alone else _next_queue(candidates, unopened)
+        is_only_candidate = len(candidates) == 1 and unopened is None
+        queue = candidates[0] if is_only_candidate else _next_queue(candidates, unopened)
         flow, key = queue.take()
-        if alone:
+        if is_only_candidate:
             queue.served += 1
         picks.append((queue, flow, key))
         if flow.ordered:
             claimed.append((queue, flow))
         if len(picks) == n:
             break
-        if gated:  # queues may share a limit key, so another queue's head may now be blocked
+        if has_gates:  # queues may share a limit key, so another queue's head may now be blocked
             candidates = [queue for queue in candidates if queue.room != 0 and queue.best() is not None]
         elif queue.room == 0 or queue.best() is None:
             candidates.remove(queue)
@@ -421,19 +421,23 @@ def _take_heads(
 
 def _next_queue(candidates: Sequence[Queue], unopened: UnopenedQueue | None) -> Queue:
     """Return the queue whose turn it is, and add the turn to its ``served``."""
-    bands = [queue.band() for queue in candidates]
-    band = max(bands)
-    if unopened is not None and unopened.band < band:
+    priorities = [queue.band() for queue in candidates]
+    top_priority = max(priorities)
+    if unopened is not None and unopened.band < top_priority:
         unopened = None
     competitors = [
-        (queue.served / queue.weight, queue) for queue, level in zip(candidates, bands, strict=True) if level == band
+        (queue.served / queue.weight, queue)
+        for queue, priority in zip(candidates, priorities, strict=True)
+        if priority == top_priority
     ]
-    top = max(service for service, _ in competitors)
-    floor = (top if unopened is None else max(top, unopened.top)) - CATCH_UP
-    service, queue = min(competitors, key=lambda competitor: (max(competitor[0], floor), competitor[1].name))
-    if unopened is not None and (unopened.band > band or unopened.key(floor) < (max(service, floor), queue.name)):
+    leader_service = max(service for service, _ in competitors)
+    catch_up_floor = (leader_service if unopened is None else max(leader_service, unopened.top)) - CATCH_UP
+    service, queue = min(competitors, key=lambda competitor: (max(competitor[0], catch_up_floor), competitor[1].name))
+    if unopened is not None and (
+        unopened.band > top_priority or unopened.key(catch_up_floor) < (max(service, catch_up_floor), queue.name)
+    ):
         raise _StopClaim
-    queue.served = queue.served + 1 if service >= floor else floor * queue.weight + 1
+    queue.served = queue.served + 1 if service >= catch_up_floor else catch_up_floor * queue.weight + 1
     return queue
 
 

@@ -12,7 +12,7 @@ The interval is rounded up to whole microseconds, so the arithmetic uses integer
 A sliding-window rate books in the same way, and also counts its own starts in a ``Window`` of the key. A queue has only
 one rate, and uses the bucket in queue_rate.py.
 
-In every function, ``booked`` is the time until which the key is booked. ``-(-a // b)`` divides and rounds up.
+``-(-a // b)`` divides and rounds up.
 """
 
 from __future__ import annotations
@@ -23,11 +23,8 @@ from taskmq.policy.window import Window
 from taskmq.queue import Rate
 
 
-def _cost(rate: Rate) -> int:
-    """Return the token interval in microseconds.
-
-    That is the time for which one start books the key.
-    """
+def _token_interval(rate: Rate) -> int:
+    """Return the number of microseconds for which one start books the key."""
     return -(-rate.period_us // rate.count)
 
 
@@ -36,9 +33,11 @@ def burst(rate: Rate) -> int:
     return rate.burst or rate.count
 
 
-def tokens(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) -> int:
-    """Return how many tasks may start if the key is booked until ``booked``. Other rates can make this negative."""
-    in_bucket = burst(rate) - -(-max(0, booked - now) // _cost(rate))
+def tokens(rate: Rate, booked_until: int, now: int, windows: Sequence[Window] = ()) -> int:
+    """Return how many tasks may start at ``now``. Other rates can make this negative."""
+    booked_ahead = max(0, booked_until - now)
+    tokens_in_use = -(-booked_ahead // _token_interval(rate))
+    in_bucket = burst(rate) - tokens_in_use
     if not rate.is_window:
         return in_bucket
     window = _window(rate, windows)
@@ -50,7 +49,9 @@ def _window(rate: Rate, windows: Sequence[Window]) -> Window:
     """Return the key's window for this rate: the stored one, one that 1.0.0 stored, or else an empty one."""
     empty = Window.of(rate)
     by_period = {window.period: window for window in windows if window.size == empty.size}
-    return by_period.get(empty.period) or by_period.get(Window.legacy_period(rate), empty)._replace(period=empty.period)
+    if empty.period in by_period:
+        return by_period[empty.period]
+    return by_period.get(Window.legacy_period(rate), empty)._replace(period=empty.period)
 
 
 def count_start(rate: Rate, windows: Sequence[Window], now: int) -> list[Window]:
@@ -59,33 +60,33 @@ def count_start(rate: Rate, windows: Sequence[Window], now: int) -> list[Window]
     return [window for window in windows if window is not current_window] + [current_window.add(1, now)]
 
 
-def book(rate: Rate, booked: int, now: int, count: int = 1) -> int:
+def book(rate: Rate, booked_until: int, now: int, count: int = 1) -> int:
     """Return the time until which the key is booked after ``count`` more starts."""
-    return max(booked, now) + count * _cost(rate)
+    return max(booked_until, now) + count * _token_interval(rate)
 
 
-def room_at(rate: Rate, booked: int, count: int) -> int:
+def room_at(rate: Rate, booked_until: int, count: int) -> int:
     """Return when ``count`` tasks may start in one burst. ``count`` must not exceed ``burst``."""
-    return booked - (burst(rate) - count) * _cost(rate)
+    return booked_until - (burst(rate) - count) * _token_interval(rate)
 
 
-def next_token_at(rate: Rate, booked: int, seen: int, windows: Sequence[Window] = ()) -> int | None:
-    """Return when the first token comes that was not there at ``seen``, or None if none was missing."""
-    token_count = max(0, tokens(rate, booked, seen, windows)) + 1
+def next_token_at(rate: Rate, booked_until: int, counted_at: int, windows: Sequence[Window] = ()) -> int | None:
+    """Return when the first token comes that was not there at ``counted_at``, or None if none was missing."""
+    token_count = max(0, tokens(rate, booked_until, counted_at, windows)) + 1
     if token_count > burst(rate):
         return None
-    in_bucket = room_at(rate, booked, token_count)
-    return max(in_bucket, _window(rate, windows).room_at(token_count)) if rate.is_window else in_bucket
+    bucket_ready_at = room_at(rate, booked_until, token_count)
+    return max(bucket_ready_at, _window(rate, windows).room_at(token_count)) if rate.is_window else bucket_ready_at
 
 
-def opens_at(rate: Rate, booked: int, now: int, windows: Sequence[Window] = ()) -> int | None:
+def opens_at(rate: Rate, booked_until: int, now: int, windows: Sequence[Window] = ()) -> int | None:
     """Return when the next task may start, or None if one may start now."""
-    return next_token_at(rate, booked, now, windows) if tokens(rate, booked, now, windows) <= 0 else None
+    return next_token_at(rate, booked_until, now, windows) if tokens(rate, booked_until, now, windows) <= 0 else None
 
 
-def tokens_gained(rate: Rate, booked: int, seen: int, now: int, windows: Sequence[Window] = ()) -> int:
-    """Return how many tokens have come since ``seen``."""
-    return max(0, tokens(rate, booked, now, windows)) - max(0, tokens(rate, booked, seen, windows))
+def tokens_gained(rate: Rate, booked_until: int, counted_at: int, now: int, windows: Sequence[Window] = ()) -> int:
+    """Return how many tokens have come since ``counted_at``."""
+    return max(0, tokens(rate, booked_until, now, windows)) - max(0, tokens(rate, booked_until, counted_at, windows))
 
 
 # Names of 0.1.0, which third-party stores import.

@@ -7,32 +7,34 @@ A claim cannot simply skip a task whose key is full, or every claim might scan a
 *parked* instead: it moves from its ready list to a list that belongs to its key. There is one such list per (handler,
 limit), because tasks with the same key may have different limits, and a claim may be unable to run some handlers.
 
-When a slot is freed, each parked list is *owed* the return of one task. The next claim on its queue moves that task
+When a slot is freed, one *return is due* in each parked list. The next claim on its queue moves that task
 back to its original position, and the claim rule then applies as usual. For each handler, the ready lists thus hold at
 least as many of a key's best tasks as the key has free slots, which is all that a claim needs.
 
-* A task is owed instead of being returned immediately, because only a claim on its queue holds the locks for that
-  queue's ready lists, and a queue without workers should not refill them. The number owed never exceeds n or the
-  number of free slots.
+* A task does not return immediately, because only a claim on its queue holds the locks for that
+  queue's ready lists, and a queue without workers should not refill them. The number of returns due never exceeds n or
+  the number of free slots.
 * A limit with a rate is also full when it has no token, and a new token frees a slot (key_rate.py). No process is
   involved at that instant, so the list records when the token is due. The first later claim on its queue counts the
-  tokens that arrived since ``seen``. While n is reached, no time is recorded; it is set again when a slot is freed.
+  tokens that arrived since ``tokens_counted_at``. While n is reached, no time is recorded; it is set again when a slot
+  is freed.
 * A returned task may be unable to start after all: it was cancelled, its partition is paused, blocked or full, or a
-  more urgent task entered its ordered partition. Another return is then owed, or the slot would stay idle.
+  more urgent task entered its ordered partition. Another return is then due, or the slot would stay idle.
 * A task whose key is already full is parked as soon as it would enter a ready list, so it costs claims nothing. In an
   ordered partition it waits behind the head instead.
 * An ordered partition waits with its parked head, unless a more urgent task enters it. In a parallel partition, the
   next task can proceed.
 * A limit with a budget is also full for a task whose cost does not fit (budget.py). Tasks that differ only in their
   cost share a list. Such a list does not count freed slots and tokens: when it opens, it returns all tasks that fit.
-* A paused key is full. The first claim after the end of the pause owes returns to all of the key's lists.
+* A paused key is full. The first claim after the end of the pause makes returns due in all of the key's lists.
 
 Order of return
     Partitions that share a key take turns at its slots, as they do for workers (partition_fairness.py). Otherwise the
-    tenant that enqueued first would occupy every slot until it was done. Each task gets a *tag* when it is parked: its
-    partition's last tag plus one turn, or the list's join counter if the partition has no task in the list. The highest
-    priority returns first, then the smallest tag, so tags never change while tasks wait. A tag represents a turn of the
-    partition, and the task that returns is that partition's first. An aging queue is already fair and uses no tags.
+    tenant that enqueued first would occupy every slot until it was done. Each task gets a *fairness tag* when it is
+    parked: its partition's last tag plus one turn, or the list's join counter if the partition has no task in the list.
+    The highest priority returns first, then the smallest tag, so tags never change while tasks wait. A tag represents a
+    turn of the partition, and the task that returns is that partition's first. An aging queue is already fair and uses
+    no tags.
 
 Stores keep the parked tasks, in the order of their lists. This module contains only the arithmetic.
 """
@@ -42,13 +44,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Generic, TypeVar
 
+from taskmq._utils.aliases import add_aliases
 from taskmq.policy import key_rate
-from taskmq.policy.budget import Need, Spending
-from taskmq.policy.partition_fairness import U
+from taskmq.policy.budget import Demand, Spending
+from taskmq.policy.partition_fairness import TURN_LENGTH
 from taskmq.policy.window import Window
 from taskmq.queue import Limit
 
-L = TypeVar("L")
+HandlerT = TypeVar("HandlerT")
 """The type with which a store identifies a handler of a queue."""
 
 MAX_SCANNED = 100
@@ -68,54 +71,58 @@ class ParkedCounters:
     """The counters of the parked tasks for one key, handler and limit.
 
     * ``parked``: The number of tasks in the list.
-    * ``owed``: How many of them are due to return to the ready list.
-    * ``v``: The virtual time, which is the largest tag that has left the list.
-    * ``j``: The join counter, which is the last tag given to a partition that had no task in the list.
-    * ``seen``: For a limit with a rate, the time up to which new tokens have been added to ``owed``.
+    * ``returns_due``: How many of them are due to return to the ready list.
+    * ``virtual_time``: The largest fairness tag that has left the list.
+    * ``join_counter``: The last fairness tag given to a partition that had no task in the list.
+    * ``tokens_counted_at``: For a limit with a rate, the time up to which new tokens have been added to
+      ``returns_due``.
     """
 
-    __slots__ = ("j", "owed", "parked", "seen", "v")
+    __slots__ = ("join_counter", "parked", "returns_due", "tokens_counted_at", "virtual_time")
 
-    def __init__(self, parked: int = 0, owed: int = 0, v: int = 0, j: int = 0, seen: int = 0) -> None:
+    def __init__(
+        self,
+        parked: int = 0,
+        returns_due: int = 0,
+        virtual_time: int = 0,
+        join_counter: int = 0,
+        tokens_counted_at: int = 0,
+    ) -> None:
         self.parked = parked
-        self.owed = owed
-        self.v = v
-        self.j = j
-        self.seen = seen
+        self.returns_due = returns_due
+        self.virtual_time = virtual_time
+        self.join_counter = join_counter
+        self.tokens_counted_at = tokens_counted_at
 
-    def tag(self, last: int | None, weight: int) -> int:
-        """Return the tag for a newly parked task. ``last`` is its partition's largest tag in this list, if any."""
-        if last is not None:
-            return last + round(U / weight)  # one turn later (partition_fairness.py)
-        self.j = max(self.j + 1, self.v)
-        return self.j
+    def next_fairness_tag(self, last_tag: int | None, weight: int) -> int:
+        """Return the tag for a newly parked task. ``last_tag`` is its partition's largest in this list, if any."""
+        if last_tag is not None:
+            return last_tag + round(TURN_LENGTH / weight)
+        self.join_counter = max(self.join_counter + 1, self.virtual_time)
+        return self.join_counter
 
 
-class LimitedKey(Generic[L]):
+class LimitedKey(Generic[HandlerT]):
     """The state of one limit key: its claimed tasks, its rate bookings, and its parked lists by (handler, limit).
 
-    ``booked`` is the time until which the key is booked (``key_rate.py``), ``windows`` holds the recent starts of its
+    Each start under a rate *books* one token interval, and ``booked_until`` is the end of the last one (key_rate.py).
+    ``windows`` holds the recent starts of its
     sliding-window rates, and ``now`` is the caller's current time. ``paused_until`` is 0 unless the key is paused, or
     its lists have not been resumed since the pause ended.
 
     A ``priority`` argument is that of the task, or 0 in an aging queue. Only budgets use it.
     """
 
-    __slots__ = ("booked", "now", "parked_lists", "paused_until", "running", "spending", "windows")
+    __slots__ = ("booked_until", "now", "parked_lists", "paused_until", "running", "spending", "windows")
 
-    def __init__(self, running: int = 0, booked: int = 0, now: int = 0) -> None:
+    def __init__(self, running: int = 0, booked_until: int = 0, now: int = 0) -> None:
         self.running = running
-        self.booked = booked
+        self.booked_until = booked_until
         self.windows: list[Window] = []
         self.now = now
         self.paused_until = 0
         self.spending = Spending()
-        self.parked_lists: dict[tuple[L, Limit], ParkedCounters] = {}
-
-    @property
-    def lines(self) -> dict[tuple[L, Limit], ParkedCounters]:
-        """Return ``parked_lists``. This is its name in 0.1.0."""
-        return self.parked_lists
+        self.parked_lists: dict[tuple[HandlerT, Limit], ParkedCounters] = {}
 
     def free(self, limit: Limit) -> int:
         """Return how many tasks with this limit may start, whatever their costs. The result may be negative."""
@@ -127,7 +134,7 @@ class LimitedKey(Generic[L]):
             return MAX_PARKED if limit.n is None else limit.n - self.running
         if self._yields_until(limit) > self.now:
             return 0
-        tokens = key_rate.tokens(rate, self.booked, self.now, self.windows)
+        tokens = key_rate.tokens(rate, self.booked_until, self.now, self.windows)
         return tokens if limit.n is None else min(tokens, limit.n - self.running)
 
     def _yields_until(self, limit: Limit) -> int:
@@ -139,87 +146,93 @@ class LimitedKey(Generic[L]):
         rate = limit.pace
         if rate is None or limit.budget is not None:
             return 0
-        lists = [(other.pace, counters.seen) for (_, other), counters in self.parked_lists.items() if not other.budget]
-        own_seen = min((seen for other, seen in lists if other == rate), default=self.now)
-        times = (
-            key_rate.room_at(other, self.booked, 1)
-            for other, seen in lists
-            if other is not None and other.per_us == rate.per_us and other.count < rate.count and seen < own_seen
+        waiting_rates = [
+            (other_limit.pace, counters.tokens_counted_at)
+            for (_, other_limit), counters in self.parked_lists.items()
+            if other_limit.pace is not None and not other_limit.budget
+        ]
+        waiting_since = min((since for other_rate, since in waiting_rates if other_rate == rate), default=self.now)
+        yield_until = (
+            key_rate.room_at(other_rate, self.booked_until, 1)
+            for other_rate, since in waiting_rates
+            if other_rate.per_us == rate.per_us and other_rate.count < rate.count and since < waiting_since
         )
-        return max(times, default=0)
+        return max(yield_until, default=0)
 
-    def _need(self, handler: L | None, limit: Limit, priority: int = 0) -> Need | None:
+    def _budget_demand(self, handler: HandlerT | None, limit: Limit, priority: int = 0) -> Demand | None:
         """Return a task's demand on the budget, or None if its limit has no budget."""
         budget = limit._budget
         if budget is None:
             return None
         self.spending.prune(self.now)
         rate = limit.pace
-        of_rate = None if rate is None else (rate.count, rate.per_us, rate.burst)
-        owner = str((handler, limit.n, of_rate, budget.amount, budget.period_us))
-        return Need(owner, budget, limit.cost or 0, priority)
+        rate_terms = None if rate is None else (rate.count, rate.per_us, rate.burst)
+        owner = str((handler, limit.n, rate_terms, budget.amount, budget.period_us))
+        return Demand(owner, budget, limit.cost or 0, priority)
 
-    def admits(self, handler: L, limit: Limit, priority: int) -> bool:
+    def admits(self, handler: HandlerT, limit: Limit, priority: int) -> bool:
         """Return whether a task may start now."""
-        need = self._need(handler, limit, priority)
-        return self.free(limit) > 0 and (need is None or self.spending.fits(need, self.now))
+        demand = self._budget_demand(handler, limit, priority)
+        return self.free(limit) > 0 and (demand is None or self.spending.fits(demand, self.now))
 
-    def block(self, handler: L, limit: Limit, priority: int) -> None:
+    def block(self, handler: HandlerT, limit: Limit, priority: int) -> None:
         """Record that a claim has found a ready task that may not start."""
-        if need := self._need(handler, limit, priority):
-            self.spending.block(need, self.now)
+        if demand := self._budget_demand(handler, limit, priority):
+            self.spending.block(demand, self.now)
 
     @property
     def kept_until(self) -> int:
         """Return the time from which its past starts and its pause no longer matter."""
-        return max(self.booked, self.paused_until, self.spending.kept_until, *(window.end for window in self.windows))
+        return max(
+            self.booked_until, self.paused_until, self.spending.kept_until, *(window.end for window in self.windows)
+        )
 
-    def empty(self) -> bool:
+    def is_unused(self) -> bool:
         """Return whether the key has no state left and can be deleted."""
         return not self.running and not self.parked_lists and self.kept_until <= self.now
 
-    def start(self, limit: Limit, handler: L | None = None, priority: int = 0) -> None:
+    def start(self, limit: Limit, handler: HandlerT | None = None, priority: int = 0) -> None:
         """Take a slot, a token if the limit has a rate, and the task's cost if it has a budget."""
         self.running += 1
         if limit.pace is not None:
-            self.booked = key_rate.book(limit.pace, self.booked, self.now)
+            self.booked_until = key_rate.book(limit.pace, self.booked_until, self.now)
             if limit.pace.is_window:
                 # parked lists still count from earlier times
                 needed = [window for window in self.windows if self.parked_lists or window.end > self.now]
                 self.windows = key_rate.count_start(limit.pace, needed, self.now)
-        if need := self._need(handler, limit, priority):
-            self.spending.start(need, self.now)
+        if demand := self._budget_demand(handler, limit, priority):
+            self.spending.start(demand, self.now)
 
-    def correct(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
+    def correct_cost(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
         """Replace the charge of a finished attempt, before its slot is released. A cost of None keeps the estimate."""
-        if need := self._need(None, limit):
+        if demand := self._budget_demand(None, limit):
             started_at = claimed_at if started_ago is None else max(claimed_at, self.now - started_ago)
-            actual_cost = need.cost if cost is None else cost
-            self.spending.correct(need.budget, need.cost, actual_cost, claimed_at, started_at, self.now)
+            actual_cost = demand.cost if cost is None else cost
+            self.spending.correct(demand.budget, demand.cost, actual_cost, claimed_at, started_at, self.now)
 
     def release(self) -> None:
-        """Free a slot. Every parked list that can use it is owed a return."""
+        """Free a slot. A return becomes due in every parked list that can use the slot."""
         self.running -= 1
         for handler, limit in self.parked_lists:
-            self._owe(handler, limit)
+            self._add_return_due(handler, limit)
 
-    def missed(self, handler: L, limit: Limit) -> None:
-        """Owe this list another return, if a slot is free, because the task that could have used it cannot start."""
-        if need := self._need(handler, limit):
-            self.spending.cancel(need.owner)
-        self._owe(handler, list_limit(limit))
+    def replace_missed_return(self, handler: HandlerT, limit: Limit) -> None:
+        """Make another return due in this list, because the task that could have used a free slot cannot start."""
+        if demand := self._budget_demand(handler, limit):
+            self.spending.cancel(demand.owner)
+        self._add_return_due(handler, list_limit(limit))
 
-    def _owe(self, handler: L, limit: Limit) -> None:
-        """Owe a list one more return if a slot is free. A list with a budget is owed the maximum once it opens."""
+    def _add_return_due(self, handler: HandlerT, limit: Limit) -> None:
+        """Make one more return due if a slot is free. In a list with a budget, make the maximum due once it opens."""
         parked_list = self.parked_lists.get((handler, limit))
         if parked_list is None:
             return
         if limit.budget is not None:
             if (opens_at := self.opens_at(handler, limit)) is not None and opens_at <= self.now:
-                parked_list.owed = _max_starts(limit)
+                parked_list.returns_due = _max_starts(limit)
         # Also during a pause, so that a claim on the list's queue finds the pause and waits for its end.
-        elif parked_list.owed < _max_starts(limit) and self._free_unless_paused(limit) > 0:
-            parked_list.owed += 1
+        elif parked_list.returns_due < _max_starts(limit) and self._free_unless_paused(limit) > 0:
+            parked_list.returns_due += 1
 
     def pause(self, until: int) -> None:
         """Let no task start before this time, unless the key is already paused for longer."""
@@ -232,88 +245,96 @@ class LimitedKey(Generic[L]):
             self.paused_until = 0
             for (handler, limit), parked_list in self.parked_lists.items():
                 if limit.budget is None:
-                    parked_list.owed = _max_starts(limit)
-                self._owe(handler, limit)
+                    parked_list.returns_due = _max_starts(limit)
+                self._add_return_due(handler, limit)
 
-    def opens_at(self, handler: L, limit: Limit) -> int | None:
+    def opens_at(self, handler: HandlerT, limit: Limit) -> int | None:
         """Return when this list may next return a task, or None if it waits for an event and not for a time."""
         if self.paused_until:
             return None if self.paused_until == UNTIL_RESUMED else self.paused_until
         if limit.n is not None and self.running >= limit.n:
             return None
         rate = limit.pace
-        if need := self._need(handler, limit):
-            token_at = None if rate is None else key_rate.opens_at(rate, self.booked, self.now, self.windows)
-            return max(token_at or 0, self.spending.opens_at(need.owner, need.budget))
+        if demand := self._budget_demand(handler, limit):
+            token_at = None if rate is None else key_rate.opens_at(rate, self.booked_until, self.now, self.windows)
+            return max(token_at or 0, self.spending.opens_at(demand.owner, demand.budget))
         if rate is None:
             return None
-        token_at = key_rate.next_token_at(rate, self.booked, self.parked_lists[handler, limit].seen, self.windows)
+        token_at = key_rate.next_token_at(
+            rate, self.booked_until, self.parked_lists[handler, limit].tokens_counted_at, self.windows
+        )
         return None if token_at is None else max(token_at, self._yields_until(limit))
 
-    def open(self, handler: L, limit: Limit) -> None:
-        """Owe this list the returns that have become possible since it was last checked: one for each new token."""
+    def update_returns_due(self, handler: HandlerT, limit: Limit) -> None:
+        """Add the returns that have become possible since this list was last checked: one for each new token."""
         if self.paused_until <= self.now:
             self.resume()
         parked_list = self.parked_lists.get((handler, limit))
         if limit.budget is not None:
-            self._owe(handler, limit)
+            self._add_return_due(handler, limit)
         elif parked_list is not None and limit.pace is not None:
-            tokens_gained = key_rate.tokens_gained(limit.pace, self.booked, parked_list.seen, self.now, self.windows)
-            parked_list.owed = min(_max_starts(limit), parked_list.owed + tokens_gained)
-            parked_list.seen = self.now
+            tokens_gained = key_rate.tokens_gained(
+                limit.pace, self.booked_until, parked_list.tokens_counted_at, self.now, self.windows
+            )
+            parked_list.returns_due = min(_max_starts(limit), parked_list.returns_due + tokens_gained)
+            parked_list.tokens_counted_at = self.now
 
-    def park(self, handler: L, limit: Limit, priority: int = 0) -> ParkedCounters:
+    def park(self, handler: HandlerT, limit: Limit, priority: int = 0) -> ParkedCounters:
         """Count a newly parked task and return its list."""
         if self.paused_until <= self.now and not self.parked_lists:
             self.paused_until = 0  # no list has waited for this pause
-        if need := self._need(handler, limit, priority):
-            self.spending.reserve(need, self.now).is_stale = True
-        parked_list = self.parked_lists.setdefault((handler, list_limit(limit)), ParkedCounters(seen=self.now))
+        if demand := self._budget_demand(handler, limit, priority):
+            self.spending.reserve(demand, self.now).is_stale = True
+        parked_list = self.parked_lists.setdefault(
+            (handler, list_limit(limit)), ParkedCounters(tokens_counted_at=self.now)
+        )
         parked_list.parked += 1
         return parked_list
 
-    def unpark(self, handler: L, limit: Limit, tag: int) -> None:
+    def unpark(self, handler: HandlerT, limit: Limit, fairness_tag: int) -> None:
         """Remove a parked task from the counters, because it has returned or finished."""
         limit = list_limit(limit)
         parked_list = self.parked_lists[handler, limit]
         parked_list.parked -= 1
-        parked_list.v = max(parked_list.v, tag)
+        parked_list.virtual_time = max(parked_list.virtual_time, fairness_tag)
         if not parked_list.parked:
             del self.parked_lists[handler, limit]
-        need = self._need(handler, limit)
-        if need and (reservation := self.spending.reservation(need.owner)) and not reservation.granted:
+        demand = self._budget_demand(handler, limit)
+        if demand and (reservation := self.spending.reservation(demand.owner)) and not reservation.granted:
             reservation.is_stale = True
             if not parked_list.parked:
-                self.spending.cancel(need.owner)
+                self.spending.cancel(demand.owner)
 
-    def owed(self, handler: L, limit: Limit) -> int:
+    def count_returns_due(self, handler: HandlerT, limit: Limit) -> int:
         """Return how many of this list's tasks should return to their queue now, if their costs fit."""
         parked_list = self.parked_lists.get((handler, limit))
         if parked_list is None:
             return 0
-        parked_list.owed = max(0, min(parked_list.owed, self.free(limit)))
-        return min(parked_list.owed, parked_list.parked)
+        parked_list.returns_due = max(0, min(parked_list.returns_due, self.free(limit)))
+        return min(parked_list.returns_due, parked_list.parked)
 
-    def grant(self, handler: L, limit: Limit, priority: int) -> bool:
-        """Return whether the cost of a list's next task fits. If not, the list is owed nothing more."""
-        need = self._need(handler, limit, priority)
-        if need is None or self.spending.grant(need, self.now):
+    def grant(self, handler: HandlerT, limit: Limit, priority: int) -> bool:
+        """Return whether the cost of a list's next task fits. If not, no more returns are due in the list."""
+        demand = self._budget_demand(handler, limit, priority)
+        if demand is None or self.spending.grant(demand, self.now):
             return True
-        self.parked_lists[handler, list_limit(limit)].owed = 0
+        self.parked_lists[handler, list_limit(limit)].returns_due = 0
         return False
 
-    def returned(self, handler: L, limit: Limit, can_start: bool = True) -> None:
-        """Record that an owed task is back in its ready list. If it cannot start, the list stays owed a return."""
+    def record_return(self, handler: HandlerT, limit: Limit, can_start: bool = True) -> None:
+        """Record that a parked task is back in its ready list. If the task cannot start, the return stays due."""
         if not can_start:
-            if need := self._need(handler, limit):
-                self.spending.revoke(need)
+            if demand := self._budget_demand(handler, limit):
+                self.spending.revoke(demand)
         elif (parked_list := self.parked_lists.get((handler, list_limit(limit)))) is not None:
-            parked_list.owed -= 1
+            parked_list.returns_due -= 1
 
 
 def _max_starts(limit: Limit) -> int:
     """Return the maximum number of tasks with this limit that can start together, as far as it is known."""
-    return limit.n if limit.n is not None else key_rate.burst(limit.pace) if limit.pace is not None else MAX_PARKED
+    if limit.n is not None:
+        return limit.n
+    return MAX_PARKED if limit.pace is None else key_rate.burst(limit.pace)
 
 
 class Parking:
@@ -323,7 +344,7 @@ class Parking:
         self._parked = 0
 
     @property
-    def over(self) -> bool:
+    def is_over_limit(self) -> bool:
         """Whether the claim stopped early because it reached the parking limit."""
         return self._parked > MAX_PARKED
 
@@ -337,3 +358,23 @@ class Parking:
 LOOK = MAX_SCANNED
 PARK = MAX_PARKED
 ParkedLine = ParkedCounters
+add_aliases(
+    ParkedCounters,
+    owed="returns_due",
+    v="virtual_time",
+    j="join_counter",
+    seen="tokens_counted_at",
+    tag="next_fairness_tag",
+)
+add_aliases(
+    LimitedKey,
+    booked="booked_until",
+    correct="correct_cost",
+    empty="is_unused",
+    lines="parked_lists",
+    missed="replace_missed_return",
+    open="update_returns_due",
+    owed="count_returns_due",
+    returned="record_return",
+)
+add_aliases(Parking, over="is_over_limit")

@@ -56,10 +56,10 @@ class QueueRank(NamedTuple):
 
 def in_turn(ranks: Iterable[tuple[int, float, str]]) -> list[QueueRank]:
     """Sort queues, given as (priority level, service, name), by their next turn."""
-    entries, tops = [*ranks], dict[int, float]()
+    entries, leader_service_by_band = [*ranks], dict[int, float]()
     for band, service, _ in entries:
-        tops[band] = max(service, tops.get(band, 0.0))
-    queue_ranks = [QueueRank(band, service, name, tops[band]) for band, service, name in entries]
+        leader_service_by_band[band] = max(service, leader_service_by_band.get(band, 0.0))
+    queue_ranks = [QueueRank(band, service, name, leader_service_by_band[band]) for band, service, name in entries]
     return sorted(queue_ranks, key=lambda rank: (-rank.band, max(rank.service, rank.top - CATCH_UP), rank.name))
 
 

@@ -30,10 +30,10 @@ class Allowance:
 
     def free(self, now: int) -> int:
         """Return how many more tasks are allowed now, which may be negative. At least one limit must be set."""
-        rooms = [] if self.most is None else [self.most - self.current]
+        remaining_by_limit = [] if self.most is None else [self.most - self.current]
         if self.rate is not None:
-            rooms.append(key_rate.tokens(self.rate, self.booked, now))
-        return min(rooms)
+            remaining_by_limit.append(key_rate.tokens(self.rate, self.booked, now))
+        return min(remaining_by_limit)
 
     def take(self, count: int, now: int) -> None:
         """Record ``count`` more tasks."""

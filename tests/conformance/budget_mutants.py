@@ -21,22 +21,22 @@ def budget_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("budgets")
 def budget_forgets_costs_early(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(budget, "span", lambda period: period * 9 // 10)
+    patch.setattr(budget, "charge_lifetime", lambda period: period * 9 // 10)
 
 
 @mutant("budgets")
 def small_tasks_of_another_handler_overtake(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Spending, "_ahead", lambda *_: [])
+    patch.setattr(Spending, "_reservations_ahead", lambda *_: [])
 
 
 @mutant("budgets")
 def small_tasks_of_the_same_handler_overtake(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(budget, "_takes_over", lambda *_: True)
+    patch.setattr(budget, "_may_use_reservation", lambda *_: True)
 
 
 @mutant("budgets")
 def reservations_ignore_priorities(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, Spending, "_ahead", lambda original, spending, owner, _: original(spending, owner, 0))
+    wrap(patch, Spending, "_reservations_ahead", lambda original, spending, owner, _: original(spending, owner, 0))
 
 
 @mutant("budgets")
@@ -46,17 +46,19 @@ def reservation_outlives_its_task(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("budgets")
 def reported_cost_ignored(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, LimitedKey, "correct", lambda original, key, limit, _, *times: original(key, limit, None, *times))
+    wrap(patch, LimitedKey, "correct_cost", lambda original, key, limit, _, *times: original(key, limit, None, *times))
 
 
 @mutant("budgets")
 def late_report_reduces_newer_costs(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, LimitedKey, "correct", lambda original, key, limit, cost, *_: original(key, limit, cost, key.now, 0))
+    wrap(
+        patch, LimitedKey, "correct_cost", lambda original, key, limit, cost, *_: original(key, limit, cost, key.now, 0)
+    )
 
 
 @mutant("budgets")
 def cost_counts_from_the_claim(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, LimitedKey, "correct", lambda original, *arguments: original(*arguments[:-1], None))
+    wrap(patch, LimitedKey, "correct_cost", lambda original, *arguments: original(*arguments[:-1], None))
 
 
 @mutant("budgets", "limit_control")

@@ -150,7 +150,7 @@ def partitions_join_at_zero(patch: pytest.MonkeyPatch) -> None:
 @mutant("turns")
 def partitions_catch_up_on_missed_turns(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(partition_fairness, "join", lambda queue, partition: None)
-    patch.setattr(claim, "after_turn", lambda v, tag, weight: (v, tag + round(partition_fairness.U / weight)))
+    patch.setattr(claim, "after_turn", lambda v, tag, weight: (v, tag + round(partition_fairness.TURN_LENGTH / weight)))
 
 
 @mutant("partitions")

@@ -111,7 +111,7 @@ def limit_of_a_follower_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("limits")
 def limits_of_ended_keys_stay(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(LimitedKey, "empty", lambda key: False)
+    patch.setattr(LimitedKey, "is_unused", lambda key: False)
 
 
 # ── parking ──
@@ -147,12 +147,17 @@ def parked_return_last_in_first_out(patch: pytest.MonkeyPatch) -> None:
 @mutant("parking")
 def parked_return_first_in_first_out(patch: pytest.MonkeyPatch) -> None:
     """Return parked tasks in parking order, regardless of their partition."""
-    patch.setattr(ParkedCounters, "tag", lambda parked_list, last, weight: 0)
+    patch.setattr(ParkedCounters, "next_fairness_tag", lambda parked_list, last, weight: 0)
 
 
 @mutant("parking")
 def parked_return_without_weights(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, ParkedCounters, "tag", lambda original, parked_list, last, weight: original(parked_list, last, 1))
+    wrap(
+        patch,
+        ParkedCounters,
+        "next_fairness_tag",
+        lambda original, parked_list, last, weight: original(parked_list, last, 1),
+    )
 
 
 @mutant("parking")
@@ -161,7 +166,7 @@ def parked_partitions_join_at_zero(patch: pytest.MonkeyPatch) -> None:
     wrap(
         patch,
         ParkedCounters,
-        "tag",
+        "next_fairness_tag",
         lambda original, parked_list, last, weight: 0 if last is None else original(parked_list, last, weight),
     )
 
@@ -187,14 +192,14 @@ def parked_tasks_all_return_together(patch: pytest.MonkeyPatch) -> None:
     def release(original: Any, key: Any) -> None:
         original(key)
         for parked_list in key.parked_lists.values():
-            parked_list.owed = parked_list.parked
+            parked_list.returns_due = parked_list.parked
 
-    def owed(key: Any, queue: str, n: int) -> int:
+    def count_returns_due(key: Any, queue: str, n: int) -> int:
         parked_list = key.parked_lists.get((queue, n))
-        return min(parked_list.owed, parked_list.parked) if parked_list is not None else 0
+        return min(parked_list.returns_due, parked_list.parked) if parked_list is not None else 0
 
     wrap(patch, LimitedKey, "release", release)
-    patch.setattr(LimitedKey, "owed", owed)
+    patch.setattr(LimitedKey, "count_returns_due", count_returns_due)
 
 
 @mutant("parking")
@@ -202,7 +207,7 @@ def parked_return_to_one_queue_only(patch: pytest.MonkeyPatch) -> None:
     def release(key: Any) -> None:
         key.running -= 1
         for queue, n in list(key.parked_lists)[:1]:
-            key.missed(queue, n)
+            key.replace_missed_return(queue, n)
 
     patch.setattr(LimitedKey, "release", release)
 
@@ -242,7 +247,7 @@ def parking_is_unbounded(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("parking")
 def parking_stops_silently(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Parking, "over", False)
+    patch.setattr(Parking, "is_over_limit", False)
 
 
 @mutant("parking")
@@ -321,7 +326,7 @@ def key_rate_ignored(patch: pytest.MonkeyPatch) -> None:
 @mutant("key_rates")
 def key_rate_token_returned_at_the_end(patch: pytest.MonkeyPatch) -> None:
     def release(original: Any, key: LimitedKey[Any]) -> None:
-        key.booked = key.now
+        key.booked_until = key.now
         original(key)
 
     wrap(patch, LimitedKey, "release", release)
@@ -350,12 +355,12 @@ def key_rate_of_each_rate_its_own(patch: pytest.MonkeyPatch) -> None:
             booked[at] = key_rate.book(limit.pace, booked.get(at, 0), key.now)
 
     def free(original: Any, key: LimitedKey[Any], limit: Limit) -> int:
-        whole = key.booked
-        key.booked = booked.get((id(key), limit.pace), 0) if limit.pace is not None else 0
+        whole = key.booked_until
+        key.booked_until = booked.get((id(key), limit.pace), 0) if limit.pace is not None else 0
         try:
             return int(original(key, limit))
         finally:
-            key.booked = whole
+            key.booked_until = whole
 
     wrap(patch, LimitedKey, "start", start)
     wrap(patch, LimitedKey, "free", free)
@@ -405,13 +410,13 @@ def slot_of_an_overtaken_head_is_not_passed_on(patch: pytest.MonkeyPatch) -> Non
 def return_to_a_stopped_partition_counts(patch: pytest.MonkeyPatch) -> None:
     """A task that returns to a partition which cannot give it counts as the return that was owed."""
 
-    def first_owed(original: Any, limits: Limits, parked_list: ParkedList) -> Key | None:
+    def next_to_return(original: Any, limits: Limits, parked_list: ParkedList) -> Key | None:
         key: Key | None = original(limits, parked_list)
         if key is not None:
-            limits._keys[parked_list.key].returned(parked_list.queue_handler, parked_list.limit)
+            limits._keys[parked_list.key].record_return(parked_list.queue_handler, parked_list.limit)
         return key
 
-    wrap(patch, Limits, "first_owed", first_owed)
+    wrap(patch, Limits, "next_to_return", next_to_return)
     patch.setattr(Limits, "returned", lambda *_: None)
 
 

@@ -501,8 +501,8 @@ class QueueRecord:
     def return_parked(self, limit: int) -> int:
         """Move parked tasks that are owed a slot back to their ready lists, in key order, and return the count."""
         moved, opened = 0, self.limits.open(self.name, limit)
-        for line in self.limits.lists_owed_slots(self.name):
-            while moved < limit and (key := self.limits.first_owed(line)) is not None:
+        for line in self.limits.lists_with_returns_due(self.name):
+            while moved < limit and (key := self.limits.next_to_return(line)) is not None:
                 task = self.tasks[key[SEQ]]
                 partition = task.partition
                 assert partition is not None

@@ -271,7 +271,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             for candidate in candidates:
                 self._write_back(candidate, now)
                 candidate.ref.release_missed_slots()
-            has_more |= parking.over
+            has_more |= parking.is_over_limit
             next_due = self._next_due(queues, now) if len(deliveries) < params.limit else None
             return Reserved(deliveries=deliveries, more=has_more, next_due=next_due)
 
@@ -463,7 +463,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             due = any(line and line[0][0] <= now for line in (queue.due, queue.leases))
             due |= opens_at is not None and opens_at <= now
             lines = queue.plain.ready.walk(runs), queue.turns.walk(runs)
-            work = any(next(line, None) for line in lines) or self._limits.lists_owed_slots(queue.name)
+            work = any(next(line, None) for line in lines) or self._limits.lists_with_returns_due(queue.name)
             if due or (work and not queue.paused and queue.room(now) != 0):
                 return True
         return False

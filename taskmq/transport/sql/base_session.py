@@ -162,7 +162,7 @@ class BaseSession:
         for row in rows:
             self.execute(INSERT_PARKED, **row._asdict())
 
-    def parked_lists_owed_slots(self, queue_id: int) -> list[tuple[int, str, int]]:
+    def parked_lists_with_returns_due(self, queue_id: int) -> list[tuple[int, str, int]]:
         return [(handler_id, key, n) for handler_id, key, n in self.query(OWING, queue=queue_id)]
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:

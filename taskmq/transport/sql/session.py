@@ -322,7 +322,7 @@ class Session(Protocol):
         """Replace the state of these keys. Delete a key that has no running or parked tasks."""
         ...
 
-    def parked_lists_owed_slots(self, queue_id: int) -> list[tuple[int, str, int]]:
+    def parked_lists_with_returns_due(self, queue_id: int) -> list[tuple[int, str, int]]:
         """Return handler, key and n of the queue's parked lists that are owed an unparking.
 
         Like ``parked_lists_with_tokens``, this may ignore the changes of this transaction.

@@ -265,7 +265,7 @@ class QueueState:
         # ``head[2]`` is the task's seq and ``head[3]`` its handler id.
         if head[3] in self.limited_handler_ids():
             for limit in self.session.limits_of([head[2]]).values():
-                self.limits.change(limit).missed(head[3], limit)
+                self.limits.change(limit).replace_missed_return(head[3], limit)
 
     def make_ready(self, partition: PartitionRow, key: Key) -> None:
         """Record a ready task without updating the partition's eligibility."""
@@ -340,7 +340,7 @@ class QueueState:
         limits = self.session.limits_of(sorted({key[SEQ] for key in keys}))
         self.limits.load(limits.values())
         for _, _, seq, handler_id in keys:
-            self.limits.change(limits[seq]).missed(handler_id, limits[seq])
+            self.limits.change(limits[seq]).replace_missed_return(handler_id, limits[seq])
 
     def block(self, partition: PartitionRow, until: int, seq: int) -> None:
         """Block a partition until the given time, unless it is already blocked for longer."""

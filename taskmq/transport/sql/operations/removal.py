@@ -47,4 +47,4 @@ def _remove_waiting(queue_state: QueueState, partition: PartitionRow, task: Task
         queue_state.unpark(partition, limit, task)
     elif limit is not None:
         # The task may have been unparked for a free slot, which must then go to another task.
-        queue_state.limits.change(limit).missed(task.handler_id, limit)
+        queue_state.limits.change(limit).replace_missed_return(task.handler_id, limit)

@@ -97,7 +97,7 @@ def reserve(
         _park(session, candidate)
         _write_back(session, candidate, now)
         candidate.ref.release_missed_slots()
-    has_more |= parking.over
+    has_more |= parking.is_over_limit
     if quota is not None and picks:
         quota.take(len(picks), now)
     if len(picks) >= params.limit:

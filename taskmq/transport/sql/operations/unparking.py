@@ -2,7 +2,7 @@
 
 The fronts of all parked lists are read together, and the order of return is worked out in memory.
 
-A *parked list* has the tasks of one handler that wait for one limit, and is *owed* one return for each freed slot. Its
+A *parked list* has the tasks of one handler that wait for one limit, and one return is due for each freed slot. Its
 *front* is its first entries. Each entry is a *turn* of a partition, ordered by priority and then by a fairness *tag*.
 The task that returns for a turn is the partition's first, which need not be the task that has that tag.
 """
@@ -21,51 +21,73 @@ from taskmq.transport.sql.session import Session
 
 
 def return_parked(session: Session, queue_state: QueueState, maximum: int) -> int:
-    """Move parked tasks that are owed a slot back to their ready lists, in key order, and return the count."""
-    row, limits = queue_state.row, queue_state.limits
-    if not row.limited:
+    """Move at most ``maximum`` parked tasks whose return is due to their ready lists.
+
+    Return the number of moved tasks, or the number of lists that gained rate tokens if that is larger.
+    """
+    queue, limits = queue_state.row, queue_state.limits
+    if not queue.limited:
         return 0
     handlers = {handler_id: (name, version) for (name, version, _), handler_id in queue_state.handlers.items()}
-    moved = 0
-    opened = limits.open(row.queue_id, handlers, maximum) if row.limited == RATED else 0
-    owing = limits.owed_unparkings(row.queue_id, handlers)
+    credited_list_count = limits.open(queue.queue_id, handlers, maximum) if queue.limited == RATED else 0
+    returns_due = {
+        parked_list: min(count, maximum)
+        for parked_list, count in limits.returns_due_by_list(queue.queue_id, handlers).items()
+    }
     limits.flush_turns()
-    fronts = session.parked_fronts({at: min(count, maximum) for at, count in islice(owing.items(), maximum)})
+    fronts = session.parked_fronts(dict(islice(returns_due.items(), maximum)))
     queue_state.load_ids(sorted({turn.lane for front in fronts.values() for turn in front.turns}))
-    for (handler_id, limit), count in owing.items():
-        key_state = limits.change(limit)
-        queue_state.see_limit(limit)
-        tasks = _in_turn(session, (handler_id, limit), fronts.get((handler_id, limit)), min(count, maximum))
-        while moved < maximum and key_state.owed(handler_id, limit):
-            task = next(tasks)
-            own_limit = task.limit or limit
-            if not key_state.grant(handler_id, own_limit, band_of(task.key)):
-                break
-            session.move([task.seq], READY)
-            queue_state.load_ids([task.lane])
-            partition = queue_state.lane(task.lane)
-            queue_state.unpark(partition, own_limit, task)
-            queue_state.make_ready(partition, task.key)
-            queue_state.update_eligibility(partition)
-            moved += 1
-            # If this task cannot use the slot, the next one is unparked as well.
-            is_displaced = partition.ordered and partition.head != task.key
-            key_state.returned(
-                handler_id, own_limit, partition is queue_state.plain or bool(partition.live and not is_displaced)
-            )
-    return max(moved, opened)
+
+    moved_count = 0
+    for parked_list, count in returns_due.items():
+        tasks = _in_return_order(session, parked_list, fronts.get(parked_list), count)
+        moved_count += _return_from_list(session, queue_state, parked_list, tasks, maximum - moved_count)
+    return max(moved_count, credited_list_count)
 
 
-def _in_turn(session: Session, at: ParkedList, front: ParkedFront | None, count: int) -> Iterator[TaskRow]:
+def _return_from_list(
+    session: Session, queue_state: QueueState, parked_list: ParkedList, tasks: Iterator[TaskRow], maximum: int
+) -> int:
+    """Move one list's tasks to their ready lists while a return is due and their costs fit. Return the count."""
+    handler_id, list_limit = parked_list
+    key_state = queue_state.limits.change(list_limit)
+    queue_state.see_limit(list_limit)
+    moved_count = 0
+    while moved_count < maximum and key_state.count_returns_due(handler_id, list_limit):
+        task = next(tasks)
+        task_limit = task.limit or list_limit  # only the task's own limit includes its cost
+        if not key_state.grant(handler_id, task_limit, band_of(task.key)):
+            break
+        session.move([task.seq], READY)
+        queue_state.load_ids([task.lane])
+        partition = queue_state.lane(task.lane)
+        queue_state.unpark(partition, task_limit, task)
+        queue_state.make_ready(partition, task.key)
+        queue_state.update_eligibility(partition)
+        moved_count += 1
+        # If this task cannot use the slot, the return stays due and the next task is unparked as well.
+        is_behind_head = partition.ordered and partition.head != task.key
+        can_start = partition is queue_state.plain or bool(partition.live and not is_behind_head)
+        key_state.record_return(handler_id, task_limit, can_start)
+    return moved_count
+
+
+def _in_return_order(
+    session: Session, parked_list: ParkedList, front: ParkedFront | None, count: int
+) -> Iterator[TaskRow]:
     """Yield a parked list's tasks in their order of return. Each must be unparked before the next is requested."""
     if front is not None and front.turns:
-        yield from _of_front(session, front)
+        yield from _tasks_of_front(session, front)
     # If more tasks are needed, read twice as many turns each time.
-    while (front := session.parked_fronts({at: (count := 2 * count)})[at]).turns:
-        yield from _of_front(session, front)
+    while True:
+        count *= 2
+        front = session.parked_fronts({parked_list: count})[parked_list]
+        if not front.turns:
+            return
+        yield from _tasks_of_front(session, front)
 
 
-def _of_front(session: Session, front: ParkedFront) -> Iterator[TaskRow]:
+def _tasks_of_front(session: Session, front: ParkedFront) -> Iterator[TaskRow]:
     """Yield the tasks that a front determines: for each turn, the first task of its partition, given that tag."""
     turns, last_turn = {turn.seq: turn for turn in front.turns}, max(front.turns)
     by_lane: dict[int, deque[TaskRow]] = {}

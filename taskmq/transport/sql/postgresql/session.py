@@ -484,10 +484,10 @@ class PgSession(PlainStatements, NetworkedSession):
         if rows:
             self._defer(statements.INSERT_RATES, (self.namespace, _json([row._asdict() for row in rows])))
 
-    def parked_lists_owed_slots(self, queue_id: int) -> list[tuple[int, str, int]]:
+    def parked_lists_with_returns_due(self, queue_id: int) -> list[tuple[int, str, int]]:
         rows = self._prefetch.rows(prefetch_statements.OWING) if self._prefetch else None
         return (
-            super().parked_lists_owed_slots(queue_id)
+            super().parked_lists_with_returns_due(queue_id)
             if rows is None
             else [row[1:4] for row in rows if row[0] == queue_id]
         )

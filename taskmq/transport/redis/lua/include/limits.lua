@@ -568,7 +568,7 @@ function limits.owed_ids(queue, list_id, maximum)
 end
 
 -- Return the ready member of the next task to unpark from this list, or nil if none is owed.
-function limits.first_owed(queue, list_id)
+function limits.next_to_return(queue, list_id)
   local limit_state = limit(list_id.key)
   local parked_list = limit_state.lines[parked_list_name(queue.name, list_id.spec, list_id.n)]
   if parked_list then

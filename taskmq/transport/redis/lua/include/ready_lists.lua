@@ -237,7 +237,7 @@ function return_parked(queue, maximum)
   for i = 1, #owing do
     load_with_partitions(queue, limits.owed_ids(queue, owing[i], maximum - moved))
     while moved < maximum do
-      local member = limits.first_owed(queue, owing[i])
+      local member = limits.next_to_return(queue, owing[i])
       if not member then break end
       local task = load_task(id_in(member))
       if not limits.grant(queue, task) then break end
