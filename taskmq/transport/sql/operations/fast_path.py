@@ -46,7 +46,7 @@ from taskmq.transport.sql.rows import PlainClaim, PlainSuccess
 from taskmq.transport.sql.session import Session
 
 FALLBACK_PERIOD = 0.25
-"""Seconds for which enqueues to a queue skip the fast path after falling back twice within that time."""
+"""Seconds for which enqueues to a queue skip the fast path after two consecutive fallbacks within that time."""
 GENERAL_CLAIMS = 4
 """How many claims must take tasks from a queue that is plain again before the next one tries the fast path."""
 PREPARED_ENQUEUES = 20
@@ -89,6 +89,8 @@ class FastPath:
             stored = self._store(write, messages, plain=False, lock=True)
         if not stored:
             self._record_fallback(keys)
+        elif self._skip_until:
+            self._skip_until = {key: end for key, end in self._skip_until.items() if key not in keys}
         return stored
 
     def _store(self, write: Write, messages: Sequence[Message], *, plain: bool, lock: bool) -> bool:
