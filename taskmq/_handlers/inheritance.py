@@ -11,7 +11,7 @@ from taskmq._utils.envelope import Envelope
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq.message import Delivery, Message
-from taskmq.options import Fields, check_labels
+from taskmq.options import MAX_TAGS, Fields, check_labels
 from taskmq.queue import Partition
 from taskmq.transport import aborted
 from taskmq.transport.base import Store
@@ -62,11 +62,15 @@ def has_own_priority(priority: int, default_priority: int, *, in_call: bool, in_
 def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Message:
     """Return the message with the inherited options that its handler or call has not set.
 
-    Headers are inherited one by one. A debounced message keeps the ordered partition that its key stands for.
+    Tags and headers are inherited one by one. A debounced message keeps the ordered partition that its key stands
+    for.
     """
     if heritage.tags or heritage.headers:
         envelope = decode_envelope(message.body)
-        tags, headers = list(envelope.tags or heritage.tags), {**heritage.headers, **envelope.headers}
+        # A task's own tags come last, so a deep chain of tasks that has no more room keeps those of its origin.
+        inherited_tags = [tag for tag in heritage.tags if tag not in envelope.tags]
+        tags = inherited_tags[: max(0, MAX_TAGS - len(envelope.tags))] + envelope.tags
+        headers = {**heritage.headers, **envelope.headers}
         check_labels({"headers": headers, "tags": tags})
         message = replace(
             message, tags=tuple(tags), body=encode_envelope(replace(envelope, tags=tags, headers=headers))

@@ -157,7 +157,7 @@ def test_child_inherits_unless_it_sets_its_own(app, quote):
         plain, own, handler = (app.get(item.value) for item in handle.checkpoints())
         assert app.store.published[1].partition == Partition("a", weight=3, max_running=2)
     assert (plain.priority, plain.tags, plain.headers, plain.key) == (7, ["t"], options["headers"], None)
-    assert (own.priority, own.partition, own.tags, own.headers) == (0, "b", ["own"], {"tenant": "a", "x": "2"})
+    assert (own.priority, own.partition, own.tags, own.headers) == (0, "b", ["t", "own"], {"tenant": "a", "x": "2"})
     assert (handler.priority, handler.parent) == (0, handle.id)
 
 

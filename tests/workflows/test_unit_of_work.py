@@ -113,10 +113,22 @@ def test_own_options_win_and_an_ordered_partition_and_a_limit_are_not_inherited(
         handle.result()
         assert [(step.partition, step.priority, step.tags, step.limit) for step in handle.steps()] == [
             (None, 8, ["acme"], None),
-            ("own", 0, ["own"], None),
+            ("own", 0, ["acme", "own"], None),
         ]
         with pytest.raises(InvalidArgument, match="no ordered partition"):
             app.start(page.step(1), partition="!acme")
+
+
+def test_a_deep_chain_of_steps_keeps_the_tag_of_its_origin():
+    app = App("memory://")
+
+    @app.task
+    def descend(depth: int) -> list[str]:
+        return descend.using(tags=[f"depth:{depth}"]).step(depth + 1) if depth < 20 else list(current().tags)
+
+    with Sandbox(app):
+        tags = descend.using(tags=["acme"]).enqueue(0).result()
+    assert (tags[0], tags[-1], len(tags)) == ("acme", "depth:19", 16)
 
 
 def test_the_key_of_a_workflow_from_release_1_0_still_matches():
