@@ -210,6 +210,23 @@ def reject_secrets_with_steps(subject: str, data: bytes, value: Any, annotation:
             )
 
 
+def reject_plaintext_step(name: str, step_annotation: Any, annotation: Any, path: Sequence[int | str]) -> None:
+    """Raise InvalidArgument if a step's result is stored as plaintext, although it is an encrypted part of a result.
+
+    ``annotation`` is the type of that result, and ``path`` leads to the position of the step in it.
+    """
+    annotations: tuple[Any, ...] = (annotation,)
+    for key in path:
+        if not is_encrypted(annotations):
+            annotations = part_of(annotations, key).annotations
+    needs_encryption = any(has_encrypted_part(part, in_classes=False) for part in annotations)
+    if needs_encryption and not has_encrypted_part(step_annotation):
+        raise InvalidArgument(
+            f"the result of the step {name} would be stored as plaintext, but the handler that returns the step has "
+            f"an encrypted result: annotate the result of {name} as Encrypted too"
+        )
+
+
 def _is_blank(data: Any) -> bool:
     return data is None or (isinstance(data, list) and all(map(_is_blank, data)))
 

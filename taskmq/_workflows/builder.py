@@ -31,7 +31,7 @@ import msgspec
 
 from taskmq._diagnostics.blockers import awaits_turn
 from taskmq._handlers.computed_options import Placeholder
-from taskmq._handlers.encryption import reject_secrets_with_steps
+from taskmq._handlers.encryption import reject_plaintext_step, reject_secrets_with_steps
 from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.inheritance import Heritage, inherit
 from taskmq._handlers.propagation import Carrier, carried, with_headers
@@ -41,6 +41,7 @@ from taskmq._utils.durations import TEN_YEARS, Moment
 from taskmq._utils.envelope import Envelope, Place, Returned
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
+from taskmq._utils.field_types import has_encrypted_part
 from taskmq._utils.ids import is_step, new_workflow, step_id, workflow_of
 from taskmq._utils.validation import short
 from taskmq._workflows.runtime import ROOT, STALLED_AFTER, START, tasks_of, withdraw, workflows_in
@@ -251,6 +252,13 @@ class Gap(NamedTuple):
     optional: bool
 
 
+def _reject_plaintext_steps(gaps: Sequence[Gap], annotation: Any) -> None:
+    for gap in gaps:
+        for index, call in enumerate(gap.calls):
+            path = (*gap.path, index) if gap.whole else gap.path
+            reject_plaintext_step(call.name, call.signature.result_annotation, annotation, path)
+
+
 def _cut(value: Any, path: tuple[int | str, ...], gaps: list[Gap]) -> Any:
     """Return the value with its steps removed, and append their positions to ``gaps``."""
     kind = type(value)
@@ -344,6 +352,8 @@ class Plan:
         remainder = _cut(value, (), gaps)
         self._value = msgspec.Raw(msgspec.json.encode(remainder))
         reject_secrets_with_steps("the value of the workflow", bytes(self._value), remainder, annotation)
+        if annotation is not Any and has_encrypted_part(annotation):
+            _reject_plaintext_steps(gaps, annotation)
         self._gaps = gaps
         if not gaps and not _has_empty_group(value):
             raise InvalidArgument(f"start takes a step, such as shop.fetch.step(7), not {short(value)}")

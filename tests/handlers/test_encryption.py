@@ -321,6 +321,34 @@ def test_errors_and_computed_options_do_not_reveal_plaintext(app, caplog):
         assert SECRET not in repr(list(app.tasks())) + caplog.text
 
 
+def test_a_handler_with_an_encrypted_result_cannot_return_a_plain_step(app):
+    @app.task
+    def secret() -> Secret:
+        return SECRET
+
+    @app.task
+    def plain() -> str:
+        return "public"
+
+    @app.task
+    def whole() -> Secret:
+        return plain.step()
+
+    @app.task
+    def group() -> list[Secret]:
+        return [secret.step(), plain.step()]
+
+    @app.task
+    def pair() -> tuple[Secret, str]:
+        return secret.step(), plain.step()
+
+    with Sandbox(app) as sandbox:
+        rejected, accepted = [whole.enqueue(), group.enqueue()], pair.enqueue()
+        sandbox.run(raise_errors=False)
+        assert all("plain would be stored as plaintext" in handle.info().error for handle in rejected)
+        assert accepted.result() == (SECRET, "public")
+
+
 def test_a_type_that_the_sender_cannot_know_is_rejected(app):
     @app.task
     def wait() -> None:
