@@ -64,6 +64,21 @@ def test_store_without_budgets_rejects_them_at_the_call(monkeypatch: pytest.Monk
         app.ref("ask").using(limit=Limit("llm", budget="1/s")).enqueue()
 
 
+def test_store_without_pauses_defers_only_the_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    app = App("memory://")
+    monkeypatch.setattr(app.store, "capabilities", Capabilities(durable=False, shared=False))
+
+    @app.task(limit=Limit("api", 1))
+    def call(is_throttled: bool) -> None:
+        if is_throttled:
+            raise Defer("1h", limit=True)
+
+    with app.worker():
+        throttled = call.enqueue(True)
+        call.enqueue(False).result(timeout=60)
+        assert (throttled.state(), throttled.info().attempt) == (TaskState.RETRYING, 0)
+
+
 def test_eager_app_ignores_budgets_and_checks_reported_costs() -> None:
     app = App("memory://", eager=True)
 

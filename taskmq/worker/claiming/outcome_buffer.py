@@ -101,7 +101,8 @@ class OutcomeBuffer:
             self.unhandled.add(job)
         elif type(job.outcome) is DeferLimit:
             if not self.store_pauses_limits:
-                job.outcome = Dead("limit", "this store cannot pause a limit: raise Defer without limit=True")
+                log.warning("task %s waits alone: this store cannot pause a limit key", job.delivery.id)
+                job.outcome = Defer(job.outcome.delay, partition=job.outcome.partition)
             elif job.delivery.limit_key is None:
                 log.warning("task %s raised Defer(limit=True) but has no limit, so only it waits", job.delivery.id)
         elif not self.store_reruns:
