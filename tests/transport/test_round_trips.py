@@ -9,6 +9,7 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from urllib.parse import urlsplit
 
 import psycopg
@@ -128,6 +129,20 @@ def test_failures_and_retries_stay_within_the_budget(proxy, name):
         workload.enqueue(200)
         counts = [proxy.count(lambda: workload.exchange(LARGE, lambda n: outcomes[n % 5])) for _ in range(7)]
     assert max(counts[2:]) <= budget(proxy.store_name, "exchange", name) + 5 * (proxy.store_name == "mariadb")
+
+
+def test_settle_without_server_scripts_reads_its_tasks_in_advance():
+    with (
+        closing(CountingProxy(redis_server().url(f"{uuid.uuid4().hex}:", lua="off"))) as proxy,
+        closing(Workload(proxy, "plain")) as workload,
+    ):
+        workload.enqueue(200)
+        counts = []
+        for _ in range(4):
+            deliveries = workload.store.reserve(Reserve(queues=["q"], limit=LARGE, worker="w")).deliveries
+            settle = Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])
+            counts.append(proxy.count(partial(workload.store.settle, settle)))
+    assert counts[-1] == 2
 
 
 @pytest.mark.parametrize("proxy", STORES, indirect=True)

@@ -27,7 +27,7 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 from weakref import WeakSet
@@ -346,6 +346,10 @@ def _watchable(command: Read) -> Read:
     return command[1:] if command[0] in _OF_MANY_KEYS else command[1:2]
 
 
+_OUTCOME_ARGUMENTS = {b"a": 1, b"r": 3, b"n": 5, b"d": 1, b"s": 2, b"x": 3, b"w": 2, b"l": 2, b"c": 1}
+"""The number of further arguments for each kind of outcome (lua/settle.lua)."""
+
+
 def _topic(name: str, args: Sequence[bytes]) -> Any:
     """Return the arguments that determine a script's repeated reads: its queues and its limit."""
     if name in ("publish", "settle"):
@@ -357,27 +361,31 @@ def _topic(name: str, args: Sequence[bytes]) -> Any:
 def _implied_reads(name: str, args: Sequence[bytes], start: bytes) -> list[Read]:
     """Return the reads that follow from the arguments: the clock, and the records to enqueue or settle."""
     clock: list[Read] = [(b"TIME",)] if args[1] == b"0" else []
-    # Skip the queue names, whose number is args[2].
-    at = 3 + int(args[2]) if name in ("publish", "settle") else 0
-    if not at:
+    if name not in ("publish", "settle"):
         return clock
-    ids: dict[bytes, None] = {}
-    if name == "publish":
-        at += 1 + 2 * int(args[at])  # skip the specs, which have two arguments each
-    elif args[at].startswith(b"c"):  # the corrections of costs
-        at += 3
-    while at < len(args):
-        ids[args[at + 1]] = None
-        if name == "publish":
-            at += 8 if args[at].endswith(b"x") else 3  # "x" marks a message with five more arguments
-        else:
-            # The number of extra arguments for each kind of outcome (lua/settle.lua).
-            at += 2 + {b"a": 1, b"r": 3, b"n": 5, b"d": 1, b"s": 2, b"x": 3, b"w": 2, b"l": 2}.get(args[at][:1], 0)
-    keys = [start + b"t:" + task_id for task_id in ids]
+    arguments = args[3 + int(args[2]) :]  # skip the queue names, whose number is args[2]
+    task_ids = _settled_ids(arguments) if name == "settle" else _enqueued_ids(arguments)
+    keys = [start + b"t:" + task_id for task_id in dict.fromkeys(task_ids)]
     if name == "settle":
         return [*clock, (b"MGET", *keys)]
     alone: list[Read] = [(b"MGET", *keys)] if len(args) == 10 else []  # store_single_task of lua/include/fast_path.lua
     return [*clock, *alone, (b"EXISTS", *keys)]
+
+
+def _enqueued_ids(arguments: Sequence[bytes]) -> Iterator[bytes]:
+    """Yield the task ids in the arguments of lua/publish.lua."""
+    index = 1 + 2 * int(arguments[0])  # skip the specs, which have two arguments each
+    while index < len(arguments):
+        yield arguments[index + 1]
+        index += 8 if arguments[index].endswith(b"x") else 3  # "x" marks a message with five more arguments
+
+
+def _settled_ids(arguments: Sequence[bytes]) -> Iterator[bytes]:
+    """Yield the task ids in the arguments of lua/settle.lua, which has "id started_ago " for each delivery."""
+    index = 0
+    while index < len(arguments):
+        yield from arguments[index + 1].split(b" ")[:-1:2]
+        index += 2 + _OUTCOME_ARGUMENTS.get(arguments[index][:1], 0)
 
 
 def _bytes(value: Any) -> bytes:
