@@ -13,11 +13,14 @@ import pymysql
 import pytest
 
 from taskmq import App, Config
-from taskmq.errors import ConfigError
+from taskmq.errors import ConfigError, TransportUnavailable
 from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
 from taskmq.transport.base import Publish
 from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.sql.mysql import migrate
+from taskmq.transport.sql.mysql.connection import connect
 from taskmq.transport.sql.mysql.migrate import lock_name
+from taskmq.transport.sql.mysql.settings import Settings
 from tests.transport.sql.helpers import claim, message, publish, work_off
 
 ODD = (
@@ -72,6 +75,18 @@ def test_a_database_may_have_the_longest_name(server: MariadbServer) -> None:
     open_schema(server.url(name)).up()
     server.execute(f"DROP DATABASE {name}")
     assert len(lock_name(name)) <= 64
+
+
+def test_migration_does_not_start_while_another_one_runs(
+    server: MariadbServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(migrate, "OTHER_MIGRATION_TIMEOUT", 0)
+    database = f"d{uuid.uuid4().hex}"
+    server.execute(f"CREATE DATABASE {database}")
+    with closing(connect(Settings(server.url(database)))) as other_migration:
+        other_migration.cursor().execute(f"SELECT GET_LOCK('{lock_name(database)}', 0)")
+        with pytest.raises(TransportUnavailable, match="another migration"):
+            open_schema(server.url(database)).up()
 
 
 def test_a_password_may_have_any_letters(server: MariadbServer) -> None:

@@ -20,6 +20,8 @@ from taskmq.transport.sql.mysql.settings import Settings
 from taskmq.transport.sql.schema.migrations import COLLATIONS, LOCK, TRIES, Fill, MakePlan, Migrator, missing_names
 from taskmq.transport.sql.schema.plan import store_plan
 
+OTHER_MIGRATION_TIMEOUT = 3600
+"""Seconds to wait for another migration of the same database."""
 _DEADLOCK = 1213
 _DONE = frozenset({1060, 1061, 1091, 1826, 3822})
 """Errors meaning that a column, index or constraint already exists, or that there is none to drop."""
@@ -38,7 +40,12 @@ class MysqlBackend:
         self._error = error
 
     def lock(self) -> None:
-        self.query(f"SELECT GET_LOCK('{lock_name(self.query('SELECT DATABASE()'))}', 3600)")
+        name = lock_name(self.query("SELECT DATABASE()"))
+        if not self.query(f"SELECT GET_LOCK('{name}', {OTHER_MIGRATION_TIMEOUT})"):
+            raise TransportUnavailable(
+                f"another migration of this database has been running for {OTHER_MIGRATION_TIMEOUT} s: "
+                "try again when it has ended"
+            )
         self._cursor.execute(f"SET SESSION lock_wait_timeout={LOCK:.0f}, innodb_lock_wait_timeout={LOCK:.0f}")
 
     def query(self, statement: str) -> Any:
