@@ -131,6 +131,19 @@ def test_failures_and_retries_stay_within_the_budget(proxy, name):
     assert max(counts[2:]) <= budget(proxy.store_name, "exchange", name) + 5 * (proxy.store_name == "mariadb")
 
 
+@pytest.mark.parametrize("proxy", ["postgresql"], indirect=True)
+def test_a_due_retry_slows_down_only_the_next_enqueue(proxy):
+    with closing(Workload(proxy, "ordered partitions")) as workload:
+        workload.enqueue(200)
+        counts = []
+        for _ in range(4):
+            workload.exchange(1, lambda _: Retry(delay=5_000, error="x"))
+            workload.clock.advance(0.01)
+            workload.enqueue(1)
+            counts.append(proxy.count(partial(workload.enqueue, 1)))
+    assert counts == [1] * 4
+
+
 def test_settle_without_server_scripts_reads_its_tasks_in_advance():
     with (
         closing(CountingProxy(redis_server().url(f"{uuid.uuid4().hex}:", lua="off"))) as proxy,
