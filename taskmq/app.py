@@ -11,8 +11,6 @@ from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
-from msgspec.structs import replace
-
 from taskmq._async import async_variant
 from taskmq._config.app_config import Config, ConfigSettings
 from taskmq._config.arguments import as_config, log_sqlite_path, with_worker_defaults
@@ -23,21 +21,21 @@ from taskmq._handlers.hooks import Event, Hook, Hooks
 from taskmq._handlers.propagation import Carrier, carried, with_headers
 from taskmq._handlers.resources import Resource, Resources
 from taskmq._publishing import prepare, publish, publish_in_chunks
-from taskmq._registry import BATCHING, Registry, wrapped_options
+from taskmq._registry import BATCHING, Registry
 from taskmq._utils.durations import Duration
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.validation import as_text, check_code, check_id, check_key, check_name
 from taskmq._workflows.builder import Plan, decoder
 from taskmq.batch import BatchDecorator, Batching
 from taskmq.control import DeadLetters, LimitControl, PartitionControl, QueueControl, TaskQuery, busy_limits, task_query
-from taskmq.errors import InvalidArgument, TransportError
+from taskmq.errors import TransportError
 from taskmq.handle import Handle, find_task, typed_by
 from taskmq.logs import sanitize_own_records
 from taskmq.message import Message
 from taskmq.options import PublishOptions, refuse_unknown
 from taskmq.state import TaskInfo, TaskState
 from taskmq.task import DEFAULT_QUEUE, AsyncCaller, AsyncTask, P, R, Ref, Task, TaskOptions, ref
-from taskmq.transport import aborted, external_ids
+from taskmq.transport import external_ids
 from taskmq.transport.base import Finding, LimitInfo, Store, WorkerInfo
 from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.registry import open_store
@@ -393,18 +391,12 @@ class App:
             TransportError: The store failed.
 
         """
-        from taskmq.policy.schedule import Once
-        from taskmq.schedules import Schedule, make_definition, put, take_trigger
+        from taskmq._app_schedules import store_schedule
+        from taskmq.schedules import Schedule
 
         check_name("schedule", name)
         if message is not None or options or connection is not None:
-            trigger = take_trigger(options)
-            definition = self._with_aborted_tag(
-                make_definition(self._registry.without_handler_key(message), trigger, options)
-            )
-            put(self.store, name, definition, connection)
-            if not isinstance(trigger, Once) and _is_importing():
-                self._created_on_import[name] = definition
+            store_schedule(self, name, message, options, connection)
         return Schedule(self, name)
 
     @property
@@ -415,8 +407,12 @@ class App:
     @property
     def declared(self) -> Mapping[str, Callable[[], Definition]]:
         """The schedules from ``cron``, ``every`` and ``declare``, by name, as functions that build definitions."""
-        declared = self._registry.schedules()
-        return MappingProxyType({name: partial(self._build_definition, define) for name, define in declared.items()})
+        builders = self._registry.schedules()
+        if not builders:
+            return MappingProxyType({})
+        from taskmq._app_schedules import build_declared
+
+        return MappingProxyType({name: partial(build_declared, self, build) for name, build in builders.items()})
 
     def declare(self, name: str, message: Message, /, **options: Any) -> None:
         """Declare a schedule that enqueues a message, as ``cron`` and ``every`` do for a handler.
@@ -436,34 +432,14 @@ class App:
             ConfigError: Another declared schedule has the same name.
 
         """
-        from taskmq.schedules import make_definition, take_trigger
+        from taskmq._app_schedules import declare_message
 
-        if "at" in options:
-            raise InvalidArgument("a declared schedule takes cron= or every=: use app.schedule for at=")
-        definition = make_definition(self._registry.without_handler_key(message), take_trigger(options), options)
-        self._registry.declare_message(check_name("schedule", name), definition)
-
-    def _build_definition(self, define: Callable[[], Definition]) -> Definition:
-        return self._with_aborted_tag(define())
-
-    def _with_aborted_tag(self, definition: Definition) -> Definition:
-        """Tag a schedule's task if the app has an ``aborted`` hook."""
-        return replace(definition, task=aborted.with_report_tag(definition.task)) if self.hooks.aborted else definition
+        declare_message(self, name, message, options)
 
     def _declare(self, trigger: Cron | Interval, options: DeclareOptions) -> TaskDecorator:
-        from taskmq.schedules import Declaration, check_declare_options
+        from taskmq._app_schedules import declaring_decorator
 
-        check_declare_options(options)
-
-        def declare(function: Any) -> Any:
-            task = self._as_task(function)
-            if not isinstance(task, Task):
-                function = task = self._register(function, wrapped_options(function))
-                self._registry.registered_by_schedule.add(task)
-            self._registry.add_declaration(Declaration(task, trigger, options))
-            return function
-
-        return cast(TaskDecorator, declare)
+        return cast(TaskDecorator, declaring_decorator(self, trigger, options))
 
     def _as_task(self, value: Any) -> Any:
         """Return the handler for a framework's task object, and any other value unchanged. Subclasses override this."""
@@ -808,14 +784,3 @@ class App:
     awhy = async_variant(why)
     adoctor = async_variant(doctor)
     aclose = async_variant(close)
-
-
-def _is_importing() -> bool:
-    """Return whether the caller runs as part of a module's top-level code, other than that of the main script."""
-    frame = inspect.currentframe()
-    while frame is not None:
-        names = frame.f_globals  # code that runs through exec() has no __spec__
-        if frame.f_code.co_name == "<module>" and names.get("__spec__") and names.get("__name__") != "__main__":
-            return True
-        frame = frame.f_back
-    return False

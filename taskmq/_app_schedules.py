@@ -1,0 +1,90 @@
+"""The steps of the schedule methods of ``App``. The app imports this module at first use, to keep startup fast."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from msgspec.structs import replace
+
+from taskmq._handlers.hooks import Hooks
+from taskmq._registry import Registry, wrapped_options
+from taskmq._utils.validation import check_name
+from taskmq.errors import InvalidArgument
+from taskmq.message import Message
+from taskmq.policy.schedule import Cron, Definition, Interval, Once
+from taskmq.schedules import Declaration, DeclareOptions, check_declare_options, make_definition, put, take_trigger
+from taskmq.task import Task, TaskOptions
+from taskmq.transport import aborted
+from taskmq.transport.base import Store
+
+
+class SchedulingApp(Protocol):
+    """The members of ``App`` that its schedules use."""
+
+    hooks: Hooks
+    _registry: Registry
+    _created_on_import: dict[str, Definition]
+
+    @property
+    def store(self) -> Store: ...
+
+    def _as_task(self, value: Any) -> Any: ...
+
+    def _register(self, function: Callable[..., Any], options: TaskOptions) -> Task[..., Any]: ...
+
+
+def store_schedule(
+    app: SchedulingApp, name: str, message: Message | None, options: dict[str, Any], connection: Any
+) -> None:
+    """Create or update a schedule in the store. Remember a recurring one that a module creates when it is imported."""
+    trigger = take_trigger(options)
+    definition = _with_aborted_tag(app, make_definition(app._registry.without_handler_key(message), trigger, options))
+    put(app.store, name, definition, connection)
+    if not isinstance(trigger, Once) and _is_importing():
+        app._created_on_import[name] = definition
+
+
+def declare_message(app: SchedulingApp, name: str, message: Message, options: dict[str, Any]) -> None:
+    """Declare a schedule that enqueues a message."""
+    if "at" in options:
+        raise InvalidArgument("a declared schedule takes cron= or every=: use app.schedule for at=")
+    definition = make_definition(app._registry.without_handler_key(message), take_trigger(options), options)
+    app._registry.declare_message(check_name("schedule", name), definition)
+
+
+def declaring_decorator(app: SchedulingApp, trigger: Cron | Interval, options: DeclareOptions) -> Callable[[Any], Any]:
+    """Return a decorator that declares a schedule for a handler. It registers a function that is no handler yet."""
+    check_declare_options(options)
+
+    def declare(function: Any) -> Any:
+        task = app._as_task(function)
+        if not isinstance(task, Task):
+            function = task = app._register(function, wrapped_options(function))
+            app._registry.registered_by_schedule.add(task)
+        app._registry.add_declaration(Declaration(task, trigger, options))
+        return function
+
+    return declare
+
+
+def build_declared(app: SchedulingApp, build_definition: Callable[[], Definition]) -> Definition:
+    """Return the definition of a declared schedule as it is stored."""
+    return _with_aborted_tag(app, build_definition())
+
+
+def _with_aborted_tag(app: SchedulingApp, definition: Definition) -> Definition:
+    """Tag a schedule's task if the app has an ``aborted`` hook."""
+    return replace(definition, task=aborted.with_report_tag(definition.task)) if app.hooks.aborted else definition
+
+
+def _is_importing() -> bool:
+    """Return whether the caller runs as part of a module's top-level code, other than that of the main script."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        names = frame.f_globals  # code that runs through exec() has no __spec__
+        if frame.f_code.co_name == "<module>" and names.get("__spec__") and names.get("__name__") != "__main__":
+            return True
+        frame = frame.f_back
+    return False
