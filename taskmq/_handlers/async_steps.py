@@ -56,7 +56,7 @@ class AsyncStep:
             self._journal.release(step.key)
             raise
         finally:
-            self._journal.passed(step.key)
+            self._journal.end_call(step.key)
             coordinator.note_activity()
         return result
 

@@ -92,7 +92,7 @@ class Children:
             if not isinstance(message, Message):
                 raise InvalidArgument(f"child {name!r} needs the result of task.message(…), not {short(message)}")
             journal.load()
-            journal.use(key, "child")
+            journal.begin_call(key, "child")
         journal.running.add(key)
         try:
             journal.failures.replay(key)

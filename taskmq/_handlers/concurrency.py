@@ -127,7 +127,7 @@ class Coordinator:
         try:
             return await self.finish_wait(wait)
         finally:
-            self._journal.passed(wait.key)
+            self._journal.end_call(wait.key)
 
     async def finish_wait(self, wait: Wait) -> Any:
         """Continue a wait that has begun."""

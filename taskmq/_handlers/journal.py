@@ -47,7 +47,7 @@ FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 1.0
 
 enclosing_steps: ContextVar[tuple[object, ...]] = ContextVar("taskmq.steps", default=())
 """The steps whose functions are running in this context, outermost first."""
-_anchor: ContextVar[tuple[int, str, msgspec.Raw | None]] = ContextVar("taskmq.anchor", default=(0, "", None))
+_last_ended_call: ContextVar[tuple[int, str, msgspec.Raw | None]] = ContextVar("taskmq.anchor", default=(0, "", None))
 """The id of a journal, the key of its last call that has ended in this context, and a cursor's position."""
 
 
@@ -111,11 +111,10 @@ class Journal:
         self._on_load = on_load
         self._must_stop = must_stop
         self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
-        # The number and size of the handler's entries, their highest position, and ``Renewal.forgiven``.
-        self._count = self._bytes = self._last_position = self._forgiven = 0
-        self._used: set[str] = set()  # the keys of this run's calls
+        self._entry_count = self._entry_bytes = self._last_position = self._forgiven_attempts = 0
+        self._used_keys: set[str] = set()
         self._deferred: dict[str, str] = {}
-        self._uncommitted: dict[str, Callable[[], bool]] = {}
+        self._uncommitted_steps: dict[str, Callable[[], bool]] = {}
         """For each step that belongs to a transaction, a function that returns whether the transaction is open."""
         self._uncommitted_cursors: dict[str, list[tuple[msgspec.Raw, Callable[[], bool]]]] = {}
         """For each cursor, the values set in transactions, each with such a function."""
@@ -139,39 +138,39 @@ class Journal:
 
     def stop_if_asked(self) -> None:
         """Raise Stopped after a cancellation or a timeout, unless that would roll back a finished step."""
-        if (not self._uncommitted or self.uncommitted_step() is None) and self._must_stop():
+        if (not self._uncommitted_steps or self.uncommitted_step() is None) and self._must_stop():
             raise Stopped
 
-    def use(self, key: str, kind: str) -> None:
-        """Begin a call: reserve its key in this attempt. Raise InvalidArgument if another call has used the key."""
+    def begin_call(self, key: str, kind: str) -> None:
+        """Reserve a call's key in this attempt. Raise InvalidArgument if another call has used the key."""
         self.check_active()
         self.stop_if_asked()
-        if key in self._uncommitted:
+        if key in self._uncommitted_steps:
             self._is_uncommitted(key)  # frees the key if its step was rolled back
         with self.lock:
-            if key in self._used:
+            if key in self._used_keys:
                 message = (
                     f"{kind} {name_of(key)!r} is used twice in one run: give each call its own name, "
                     'such as f"page-{n}" in a loop'
                 )
                 raise permanent(InvalidArgument(message))
-            self._used.add(key)
+            self._used_keys.add(key)
             self.failures.confirm(except_key=key)
 
     def release(self, key: str) -> None:
         """Allow a key to be used again, because its call has failed."""
-        self._used.discard(key)
+        self._used_keys.discard(key)
 
-    def passed(self, key: str, position: msgspec.Raw | None = None) -> None:
+    def end_call(self, key: str, position: msgspec.Raw | None = None) -> None:
         """Record that a call has ended in this context, which identifies the events that follow it."""
-        _anchor.set((id(self), key, position))
+        _last_ended_call.set((id(self), key, position))
 
     # ── reading ──
 
     @property
     def may_block(self) -> bool:
         """Whether beginning a call, ``get`` or ``advance`` may have to call the store."""
-        return self._values is None or bool(self._uncommitted)
+        return self._values is None or bool(self._uncommitted_steps)
 
     def load(self) -> dict[str, str]:
         """Return the task's values, reading them from the store at the first call. Messages may be missing."""
@@ -180,9 +179,9 @@ class Journal:
             with self.lock:
                 if self._values is None:
                     own_texts = [text for key, text in values.items() if key.startswith(OWN_PREFIXES)]
-                    self._count, self._bytes = len(own_texts), sum(len(text.encode()) for text in own_texts)
+                    self._entry_count, self._entry_bytes = len(own_texts), sum(len(text.encode()) for text in own_texts)
                     self._last_position = max((parse_entry(text).position for text in own_texts), default=0)
-                    self._forgiven = renewal_in(values).forgiven
+                    self._forgiven_attempts = renewal_in(values).forgiven
                     self._values = values
                     self._on_load(values)
         return self._values
@@ -205,7 +204,7 @@ class Journal:
     def checkpoints(self) -> Checkpoints:
         """Return the store, or raise a permanent ConfigError if it keeps no checkpoints."""
         try:
-            store = self.runtime.store() if self._count else self.open_store()
+            store = self.runtime.store() if self._entry_count else self.open_store()
             return checkpoints_of(store, "a checkpoint, cursor, wait, child or event")
         except ConfigError as error:
             raise permanent(error) from None
@@ -248,9 +247,9 @@ class Journal:
 
     def check_room(self, key: str) -> None:
         """Raise unless the store keeps checkpoints and the task may have one more."""
-        if not self._count:
+        if not self._entry_count:
             self.checkpoints()
-        if self._count >= MAX_CHECKPOINTS:
+        if self._entry_count >= MAX_CHECKPOINTS:
             message = (
                 f"{name_of(key)!r} cannot be stored, because the task has the maximum of "
                 f"{MAX_CHECKPOINTS:,} checkpoints: use cursor() and advance() in long loops"
@@ -266,23 +265,26 @@ class Journal:
         old_entry = None if old_text is None else parse_entry(old_text)
         position = self._last_position + 1 if old_entry is None else old_entry.position
         text = replace(entry, position=position, at=SystemClock().now() if old_entry is None else old_entry.at).text()
-        size = self._bytes + len(text.encode()) - len((old_text or "").encode())
-        if size > max(MAX_TOTAL_BYTES, self._bytes):
+        size = self._entry_bytes + len(text.encode()) - len((old_text or "").encode())
+        if size > max(MAX_TOTAL_BYTES, self._entry_bytes):
             message = (
                 f"{name_of(key)!r} cannot be stored, because the task's checkpoints would have {size:,} bytes "
                 f"and the limit is {MAX_TOTAL_BYTES:,}: store the data elsewhere and return a reference to it"
             )
             raise permanent(InvalidArgument(message))
-        self._count, self._bytes = self._count + (old_text is None), size
+        self._entry_count, self._entry_bytes = self._entry_count + (old_text is None), size
         self._last_position += old_text is None
         values[key] = text
         return text
 
     def _remove_from_memory(self, key: str) -> None:
         with self.lock:
-            self._count, self._bytes = self._count - 1, self._bytes - len(self.load().pop(key).encode())
+            self._entry_count, self._entry_bytes = (
+                self._entry_count - 1,
+                self._entry_bytes - len(self.load().pop(key).encode()),
+            )
             self._deferred.pop(key, None)
-            self._used.discard(key)
+            self._used_keys.discard(key)
 
     def defer(self, key: str, entry: Entry) -> None:
         """Set an entry in memory, and have it stored soon, whether or not the handler's transaction commits."""
@@ -301,22 +303,30 @@ class Journal:
             values = {key: self._set_in_memory(key, entry)}
         try:
             if transaction is None:
-                self._commit(values)
-                return
-            if transaction.connection is not None:
-                self._write_within(values, transaction.connection)
+                self._store_progress(values)
+            elif transaction.connection is not None:
+                self._write_in_transaction(values, transaction.connection)
         except BaseException:
-            if self.outage is None:
+            if self.outage is None:  # after an outage, the entry is kept for the write at the end of the attempt
                 self._remove_from_memory(key)
             raise
+        if transaction is not None:
+            self._await_commit(key, values, transaction)
+
+    def _await_commit(self, key: str, values: Mapping[str, str], transaction: Transaction) -> None:
+        """Treat a step as uncommitted until its transaction ends, and as progress if the transaction commits."""
 
         def on_commit() -> None:
-            if self._uncommitted.pop(key, None) is not None and not self.closed:
-                self._commit(values if transaction.connection is None else {})
+            if self._uncommitted_steps.pop(key, None) is not None and not self.closed:
+                is_written = transaction.connection is not None  # the store has joined the transaction
+                self._store_progress({} if is_written else values)
 
-        self._uncommitted[key] = transaction.follow(on_commit, lambda: key in self.read(key))
+        def is_stored() -> bool:
+            return key in self.read(key)
 
-    def _commit(self, values: Mapping[str, str]) -> None:
+        self._uncommitted_steps[key] = transaction.follow(on_commit, is_stored)
+
+    def _store_progress(self, values: Mapping[str, str]) -> None:
         """Store values that are progress. Those that are not written now are written when the attempt ends."""
         self._note_progress()
         try:
@@ -334,7 +344,7 @@ class Journal:
         if not self.has_progressed:
             self.has_progressed = True
             if self.delivery.epoch > 1:
-                renewal = Renewal(self.delivery.epoch, self._forgiven + self.delivery.attempt - 1)
+                renewal = Renewal(self.delivery.epoch, self._forgiven_attempts + self.delivery.attempt - 1)
                 self.defer(RENEWED, Entry(msgspec.Raw(msgspec.json.encode(renewal))))
 
     @property
@@ -346,7 +356,7 @@ class Journal:
     def may_write_at_end(self) -> bool:
         """Whether ending the attempt may call the store."""
         has_decisions = self.suspension or self.rejections or self.failures.count or self.completion is not None
-        return bool(has_decisions or self.running or self._uncommitted) or self.has_unsaved
+        return bool(has_decisions or self.running or self._uncommitted_steps) or self.has_unsaved
 
     def flush(self, transaction: Transaction | None = None) -> None:
         """Store the deferred values, unless they are only cursors or the transaction would block the write."""
@@ -361,7 +371,7 @@ class Journal:
         delay = 0.0
         try:
             if not self._write_lock.locked():
-                self._write_alone({}, retry=False)
+                self._write_outside_transaction({}, retry=False)
         except LeaseLost:
             return
         except Exception as error:  # the thread serves other tasks too
@@ -376,17 +386,17 @@ class Journal:
         if transaction is not None and self._locks_store(transaction):
             with self.lock:
                 self._deferred |= values
-            self._write_within({}, transaction.connection)
+            self._write_in_transaction({}, transaction.connection)
         else:
-            self._write_alone(values, retry=True)
+            self._write_outside_transaction(values, retry=True)
 
-    def _write_alone(self, values: Mapping[str, str], *, retry: bool) -> None:
+    def _write_outside_transaction(self, values: Mapping[str, str], *, retry: bool) -> None:
         """Store these values, the deferred ones and new events, outside the handler's transaction."""
         with self._write_lock:
             if self.stream.has_unsaved:
                 stored = self.load()
                 with self.lock:
-                    attempt = self._forgiven + self.delivery.attempt
+                    attempt = self._forgiven_attempts + self.delivery.attempt
                     self._deferred |= self.stream.take_chunks(stored, attempt, self.delivery.epoch)
             deferred = self._deferred.copy()
             if not (values or deferred):
@@ -425,7 +435,7 @@ class Journal:
         """Return whether the transaction holds SQLite's only write lock, for which any other write would wait."""
         return transaction is not None and transaction.connection is not None and self.open_store().name == "sqlite"
 
-    def _write_within(self, values: Mapping[str, str], connection: Any) -> None:
+    def _write_in_transaction(self, values: Mapping[str, str], connection: Any) -> None:
         """Write in the handler's transaction. Deferred values stay deferred, because it may be rolled back."""
         store = self.open_store()
         with self.lock:
@@ -435,19 +445,21 @@ class Journal:
 
     def uncommitted_step(self) -> str | None:
         """Return the key of a finished step whose transaction is still open, or None."""
-        return next(filter(self._is_uncommitted, list(self._uncommitted)), None) if self._uncommitted else None
+        return (
+            next(filter(self._is_uncommitted, list(self._uncommitted_steps)), None) if self._uncommitted_steps else None
+        )
 
     def settle_transactions(self) -> None:
         """Find out which of the steps in transactions have been committed."""
-        for key in list(self._uncommitted):
+        for key in list(self._uncommitted_steps):
             self._is_uncommitted(key)
 
     def _is_uncommitted(self, key: str) -> bool:
         """Return whether a step's transaction is open. Forget the step if it was rolled back."""
-        is_open = self._uncommitted.get(key)
+        is_open = self._uncommitted_steps.get(key)
         if is_open is not None and is_open():
             return True
-        if self._uncommitted.pop(key, None) is not None:
+        if self._uncommitted_steps.pop(key, None) is not None:
             self._remove_from_memory(key)
         return False
 
@@ -459,7 +471,7 @@ class Journal:
         while advances and not advances[-1][1]():  # drop the values whose transactions have ended
             advances.pop()
         entry = Entry(advances[-1][0]) if advances else self.get(key)
-        self.passed(key, None if entry is None else entry.value)
+        self.end_call(key, None if entry is None else entry.value)
         return None if entry is None else entry.value
 
     def advance(self, key: str, value: msgspec.Raw) -> None:
@@ -471,7 +483,7 @@ class Journal:
             # ``bool`` returns False: nothing is written in the transaction, so the store has nothing to confirm.
             is_open = transaction.follow(partial(self._move_cursor, key, value), bool)
             self._uncommitted_cursors.setdefault(key, []).append((value, is_open))
-        self.passed(key, value)
+        self.end_call(key, value)
 
     def _move_cursor(self, key: str, value: msgspec.Raw) -> None:
         entry = self.get(key)
@@ -488,13 +500,13 @@ class Journal:
         """Add an event to the stream, and have it stored soon."""
         mark = None
         if self.running.isdisjoint(enclosing_steps.get()):
-            journal_id, anchor, position = _anchor.get()
-            if journal_id == id(self) and anchor.startswith(CURSOR):
+            journal_id, call_key, position = _last_ended_call.get()
+            if journal_id == id(self) and call_key.startswith(CURSOR):
                 # A resumed run reaches this position from another place in the handler, so only equal events match.
-                mark = mark_of(f"{anchor} {bytes(position or b'')!r} {bytes(value)!r}")
+                mark = mark_of(f"{call_key} {bytes(position or b'')!r} {bytes(value)!r}")
                 self._cursor_marks.add(mark)
             else:
-                mark = mark_of(anchor if journal_id == id(self) else "")
+                mark = mark_of(call_key if journal_id == id(self) else "")
         if self.stream.append(value, mark):
             self.runtime.flush_within(0.0, self)
 

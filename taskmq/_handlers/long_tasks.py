@@ -346,7 +346,7 @@ class LongTaskMethods:
         """
         children = self._open_children("spawn")
         child = children.spawn(name, message)
-        children.journal.passed(values.CHILD + name)
+        children.journal.end_call(values.CHILD + name)
         children.journal.hand_back_if_due()
         return child
 
@@ -354,7 +354,7 @@ class LongTaskMethods:
         """Async variant of ``spawn``."""
         children, coordinator = self._open_children(), self._open_coordinator()
         child = await coordinator.call_store(partial(children.spawn, name, message))
-        children.journal.passed(values.CHILD + name)
+        children.journal.end_call(values.CHILD + name)
         await coordinator.hand_back_if_due()
         return child
 

@@ -1,12 +1,15 @@
 """Retry failed tasks, from their checkpoints, from one of them, or from the start.
 
+A long task stores a *value* for each call that has finished, such as a checkpoint, a wait or a child. The value's key
+is a prefix for the kind of call, followed by the call's name.
+
 A retried task normally keeps its stored values and skips the calls that have finished. This module discards the values
 of the calls that must run again. The ``position`` of an entry is the order in which the handler wrote it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, cast
 
@@ -18,7 +21,7 @@ from taskmq.errors import InvalidArgument, TaskNotFound
 from taskmq.policy.checkpoints import MAX_NAME_BYTES, MESSAGE, REJECTED
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store, Workflows
-from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, is_remote
+from taskmq.transport.checkpoints import Checkpoints, checkpoints_of, has_checkpoints, is_remote
 from taskmq.transport.markers import supports
 
 
@@ -49,43 +52,63 @@ def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None) 
     if is_remote(store):
         cast(Any, store).clear_checkpoints(task_ids, from_checkpoint)
         return
-    remaining: dict[str, Mapping[str, str]] = {}
+    kept_by_task: dict[str, Mapping[str, str]] = {}
     for task in store.get(task_ids):
         failed_ids = [] if task is None else list(_failed_ids(store, task))
         if from_checkpoint is None:
-            remaining |= {task_id: {} for task_id in failed_ids}
+            kept_by_task |= {task_id: {} for task_id in failed_ids}
         elif failed_ids:
-            shortened = [_values_before(values, from_checkpoint) for values in checkpoints.load_checkpoints(failed_ids)]
-            if all(values is None for values in shortened):
-                raise InvalidArgument(
-                    f"task {failed_ids[0]} has no checkpoint, wait, child or message named {from_checkpoint!r}: "
-                    f"taskmq task show {failed_ids[0]} lists them"
-                )
-            remaining |= {key: values for key, values in zip(failed_ids, shortened, strict=True) if values is not None}
-    checkpoints.replace_checkpoints("", remaining)
+            kept_by_task |= _rewind(checkpoints, failed_ids, from_checkpoint)
+    checkpoints.replace_checkpoints("", kept_by_task)
+
+
+def _rewind(checkpoints: Checkpoints, failed_ids: Sequence[str], name: str) -> dict[str, dict[str, str]]:
+    """Return the values to keep for each of these tasks that has a value of this name. Raise if none has."""
+    kept_by_task = {}
+    for task_id, values in zip(failed_ids, checkpoints.load_checkpoints(failed_ids), strict=True):
+        kept_values = _values_before(values, name)
+        if kept_values is not None:
+            kept_by_task[task_id] = kept_values
+    if not kept_by_task:
+        raise InvalidArgument(
+            f"task {failed_ids[0]} has no checkpoint, wait, child or message named {name!r}: "
+            f"taskmq task show {failed_ids[0]} lists them"
+        )
+    return kept_by_task
 
 
 def _failed_ids(store: Store, task: TaskInfo) -> Iterator[str]:
     """Yield the tasks that a replay of this task runs again."""
-    tasks = [task]
-    while tasks:
-        task = tasks.pop()
+    unvisited = [task]
+    while unvisited:
+        task = unvisited.pop()
         if task.state is TaskState.FAILED:
             yield task.id
             with suppress(TaskNotFound):  # the retry reports a missing step
-                tasks += steps_of(store, task) if supports(store, Workflows) else ()
+                unvisited += steps_of(store, task) if supports(store, Workflows) else ()
 
 
 def _values_before(values: Mapping[str, str], name: str) -> dict[str, str] | None:
     """Return the values without the named one and all later ones, or None if there is no such value."""
-    entries = {key: parse_entry(text) for key, text in values.items() if key.startswith(OWN_PREFIXES)}
-    cut_at = min((entry.position for key, entry in entries.items() if name_of(key) == name), default=None)
-    if cut_at is None and MESSAGE + name not in values:
+    handler_entries = {key: parse_entry(text) for key, text in values.items() if key.startswith(OWN_PREFIXES)}
+    named_positions = [entry.position for key, entry in handler_entries.items() if name_of(key) == name]
+    discarded_entries: dict[str, Entry] = {}
+    if named_positions:
+        first_position = min(named_positions)
+        discarded_entries = {key: entry for key, entry in handler_entries.items() if entry.position >= first_position}
+    elif MESSAGE + name not in values:
         return None
-    forgotten = {key: entry for key, entry in entries.items() if cut_at is not None and entry.position >= cut_at}
-    # A message that was sent to a discarded wait is deleted too, so that the task waits for a new one.
-    message_names = {name, *(name_of(key) for key in forgotten if key.startswith(RECEIVE))}
-    deleted = {*forgotten, *(prefix + message for message in message_names for prefix in (MESSAGE, REJECTED))}
-    # The later messages of a topic keep their indexes, so a marker takes the place of a dropped one.
-    dropped = {entry.message: Entry(timed_out=True).text() for entry in forgotten.values() if entry.message}
-    return {key: text for key, text in values.items() if key not in deleted} | dropped | unseal(values, forgotten)
+
+    deleted_keys = discarded_entries.keys() | _message_keys(name, discarded_entries)
+    kept_values = {key: text for key, text in values.items() if key not in deleted_keys}
+    # The later messages of a topic keep their indexes, so a marker replaces each one that a discarded call received.
+    markers = {entry.message: Entry(timed_out=True).text() for entry in discarded_entries.values() if entry.message}
+    # The events that follow a discarded call must not be skipped as duplicates when the call is made again.
+    stream_changes = unseal(values, discarded_entries)
+    return kept_values | markers | stream_changes
+
+
+def _message_keys(name: str, discarded_keys: Iterable[str]) -> set[str]:
+    """Return the keys of the messages sent to ``name`` or to a discarded wait, so that the task waits for new ones."""
+    message_names = {name, *(name_of(key) for key in discarded_keys if key.startswith(RECEIVE))}
+    return {prefix + message_name for message_name in message_names for prefix in (MESSAGE, REJECTED)}

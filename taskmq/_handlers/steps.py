@@ -67,7 +67,7 @@ class Step:
     def reserve(self) -> None:
         """Reserve the step's name in this run."""
         self.journal.load()
-        self.journal.use(self.key, "checkpoint")
+        self.journal.begin_call(self.key, "checkpoint")
 
     def recall(self) -> Any:
         """Return the result or raise the failure that an earlier run has stored. Otherwise return NO_RESULT."""
@@ -166,7 +166,7 @@ class Step:
             journal.release(self.key)
             raise
         finally:
-            journal.passed(self.key)
+            journal.end_call(self.key)
         return result
 
     def _try(self, call: Callable[[], Any], connection: Any) -> Any:

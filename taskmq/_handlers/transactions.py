@@ -42,7 +42,8 @@ class ConnectionTransaction:
         def is_open() -> bool:
             in_transaction = _in_transaction(self._source)  # read first, so that a commit in between is not missed
             # A joined transaction has committed once its write is visible. Otherwise its end counts as a commit.
-            if not in_transaction if self.connection is None else is_stored():
+            is_committed = not in_transaction if self.connection is None else is_stored()
+            if is_committed:
                 on_commit()
                 return False
             return in_transaction is not False

@@ -49,7 +49,7 @@ class Wait(ABC):
 
     def begin(self) -> None:
         """Reserve the wait's name. Fail the task if a suspension would roll back a finished step."""
-        self.journal.use(self.key, self.kind)
+        self.journal.begin_call(self.key, self.kind)
         self.reject_uncommitted_step()
 
     def reject_uncommitted_step(self) -> None:
@@ -85,7 +85,7 @@ class Wait(ABC):
                     return result
             self.journal.suspend(pending)
         finally:
-            self.journal.passed(self.key)
+            self.journal.end_call(self.key)
 
     def _remaining_time(self, first_value: Any = None) -> int:
         """Return the microseconds until the wait's time is up. The first call sets that time."""

@@ -83,7 +83,7 @@ class DjangoApp(App):
         self._test_config = replace(self.config, url=test_url or IN_MEMORY)
         self._real_store: Store | None = None
         self._raised_priorities: dict[str, int] = {}
-        self._default_zone: list[Cron] = []
+        self._triggers_without_zone: list[Cron] = []
         watch(self, self._tasks, alias, self._sqlite_connection)
 
     # ── handlers and schedules ──
@@ -133,17 +133,23 @@ class DjangoApp(App):
         """Declare a schedule as ``App.cron`` does. ``tz`` defaults to ``TIME_ZONE``."""
         trigger = cron_trigger(expression, project_zone() if tz is None else tz)
         if tz is None:
-            self._default_zone.append(trigger)
+            self._triggers_without_zone.append(trigger)
         return self._declare(trigger, options)
 
     @property
     def declared(self) -> Mapping[str, Callable[[], Definition]]:
         """Return the declared schedules: name → function that returns the definition."""
-        return {name: partial(self._define, name, define) for name, define in super().declared.items()}
+        return {
+            name: partial(self._build_with_default_zone, name, build_definition)
+            for name, build_definition in super().declared.items()
+        }
 
-    def _define(self, name: str, define: Callable[[], Definition]) -> Definition:
-        definition = define()
-        trigger = next((candidate for candidate in self._default_zone if candidate is definition.trigger), None)
+    def _build_with_default_zone(self, name: str, build_definition: Callable[[], Definition]) -> Definition:
+        """Build a declared schedule's definition, and choose its time zone if ``cron`` was called without ``tz``."""
+        definition = build_definition()
+        trigger = next(
+            (candidate for candidate in self._triggers_without_zone if candidate is definition.trigger), None
+        )
         if trigger is None:
             return definition
         zone = zone_for(self._open_store(), name, trigger.expression)

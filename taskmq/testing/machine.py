@@ -280,7 +280,7 @@ class StoreMachine(RuleBasedStateMachine):
             picks = [
                 (index, Defer(outcome.delay) if isinstance(outcome, Suspend) else outcome) for index, outcome in picks
             ]
-        if not self.store.capabilities.budgets:
+        if not self.store.capabilities._pauses_limits:
             picks = [
                 (index, Defer(outcome.delay) if type(outcome) is DeferLimit else outcome) for index, outcome in picks
             ]

@@ -71,7 +71,12 @@ class Capabilities:
     topics: bool = False
     """``Checkpoints`` has topics, waits for several keys, rejected messages and renewed retry budgets."""
     budgets: bool = False
-    """The store applies ``Limit.budget``, ``Settlement.cost`` and the outcome ``DeferLimit``."""
+    """The store applies ``Limit.budget`` and ``Settlement.cost``. It also applies the outcome ``DeferLimit``."""
+
+    @property
+    def _pauses_limits(self) -> bool:
+        """Whether the store applies the outcome ``DeferLimit``, which pauses a limit key."""
+        return self.budgets
 
 
 # ── publish ──────────────────────────────────────────────────────────────────────────────────────────────────────────

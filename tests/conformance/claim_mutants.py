@@ -104,19 +104,19 @@ def clamp_not_written_back(patch: pytest.MonkeyPatch) -> None:
     wrap(patch, claim, "_next_queue", next_queue)
 
 
-def _candidate(patch: pytest.MonkeyPatch, **changes: Any) -> None:
+def _claim_view(patch: pytest.MonkeyPatch, **changes: Any) -> None:
     def candidate(original: Any, store: Any, queue: QueueRecord, *args: Any) -> claim.Queue:
         view: claim.Queue = original(store, queue, *args)
         for name, value in changes.items():
             setattr(view, name, value(queue))
         return view
 
-    wrap(patch, MemoryTransport, "_candidate", candidate)
+    wrap(patch, MemoryTransport, "_claim_view", candidate)
 
 
 @mutant("fairness")
 def queue_weights_ignored(patch: pytest.MonkeyPatch) -> None:
-    _candidate(patch, weight=lambda queue: 1)
+    _claim_view(patch, weight=lambda queue: 1)
 
 
 @mutant("fairness")
@@ -126,7 +126,7 @@ def aging_queue_competes_with_its_priority(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("gates")
 def max_running_counts_no_tasks(patch: pytest.MonkeyPatch) -> None:
-    _candidate(patch, room=lambda queue: queue.config.max_running)
+    _claim_view(patch, room=lambda queue: queue.config.max_running)
 
 
 @mutant("gates")

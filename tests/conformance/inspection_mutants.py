@@ -74,7 +74,7 @@ def hidden_head_of_a_parallel_partition_is_passed_over(patch: pytest.MonkeyPatch
         view._last_read = None
         return view
 
-    wrap(patch, MemoryTransport, "_candidate", candidate)
+    wrap(patch, MemoryTransport, "_claim_view", candidate)
 
 
 @mutant("capabilities")
@@ -98,7 +98,7 @@ def hidden_heads_make_the_band(patch: pytest.MonkeyPatch) -> None:
     def band(original: Any, view: claim.Queue) -> int:
         heads = [
             9 - key[0]
-            for partition in (view.ref.plain, *view.ref.partitions.values())
+            for partition in (view.ref.unpartitioned, *view.ref.partitions.values())
             for key in partition.ready.walk()
         ]
         return 0 if view.aging else max(heads, default=int(original(view)))
@@ -197,7 +197,7 @@ def dead_counted_where_they_were_published(patch: pytest.MonkeyPatch) -> None:
 @mutant("stats")
 def age_of_what_stands_behind(patch: pytest.MonkeyPatch) -> None:
     def age(store: Any, queue: QueueRecord, stats: QueueStats) -> int | None:
-        flows = [queue.plain, *queue.partitions.values()]
+        flows = [queue.unpartitioned, *queue.partitions.values()]
         waiting = [queue.tasks[key[2]] for partition in flows for key in partition.ready.walk()]
         return max((store._clock.now() - task.ready_at() for task in waiting), default=None)
 

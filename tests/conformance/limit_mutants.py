@@ -289,12 +289,12 @@ def ordered_partition_does_not_wait_for_its_parked_head(patch: pytest.MonkeyPatc
 def parallel_partition_waits_for_its_parked_task(patch: pytest.MonkeyPatch) -> None:
     def park(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         original(queue, task)
-        if task.partition is not None and task.partition is not queue.plain and not task.partition.ordered:
+        if task.partition is not None and task.partition is not queue.unpartitioned and not task.partition.ordered:
             task.partition.parked.add(task.key())
 
     def unpark(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         original(queue, task)
-        if task.partition is not None and task.partition is not queue.plain and not task.partition.ordered:
+        if task.partition is not None and task.partition is not queue.unpartitioned and not task.partition.ordered:
             task.partition.parked.remove(task.key())
 
     wrap(patch, QueueRecord, "park", park)
@@ -433,7 +433,7 @@ def partition_max_running_set_by_the_first_task_only(patch: pytest.MonkeyPatch) 
     def enter(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         max_running = queue.partition_for(task.code).max_running
         original(queue, task)
-        if max_running is not None and task.partition is not None and task.partition is not queue.plain:
+        if max_running is not None and task.partition is not None and task.partition is not queue.unpartitioned:
             task.partition.max_running = max_running
             queue.update_eligibility(task.partition)
 

@@ -43,11 +43,11 @@ class AmqpCrashDetection(AmqpPublishing):
         """Return whether a task of an ordered partition has crashed too many workers to start again."""
         if message.returns < ORDERED_GUARD_THRESHOLD:
             return False
-        crash_counts = message.shard.deaths
+        crash_counts = message.shard.crash_counts
         if crash_counts is None:
             with self._translated_errors():
-                crash_counts = message.shard.deaths = count_crashes(
-                    self._working, self._names.deaths(message.task.queue), now
+                crash_counts = message.shard.crash_counts = count_crashes(
+                    self._work_link, self._names.deaths(message.task.queue), now
                 )
         return crash_counts[message.task.id, message.task.replays] >= MAX_BLAMED
 
@@ -101,7 +101,7 @@ class AmqpCrashDetection(AmqpPublishing):
                         if message.open and message.guard is None and message.task.attempt < message.task.max_attempts
                     ]
                 )
-            self._working.do(on_done)
+            self._work_link.do(on_done)
 
         threading.Thread(target=move, name="taskmq-amqp-move", daemon=True).start()
 
@@ -120,12 +120,12 @@ class AmqpCrashDetection(AmqpPublishing):
                 if message.shard.owns(message):
                     message.notice = notice
                 else:
-                    self._working.do(self._withdraw_notice, notice)
+                    self._work_link.do(self._withdraw_notice, notice)
 
     def _withdraw_notice(self, notice: CrashNotice) -> None:
         """Acknowledge a crash notice that is no longer needed. Runs on the I/O thread."""
-        if self._working.channel is not None and notice.generation == self._working.generation:
-            self._working.acks.finish([notice.tag])
+        if self._work_link.channel is not None and notice.generation == self._work_link.generation:
+            self._work_link.acks.finish([notice.tag])
 
     def _leave_guards(self, guards: Sequence[tuple[ReceivedMessage, StoredTask, str]]) -> None:
         """Publish crash guards, given as results of ``_crash_guard``."""

@@ -64,7 +64,7 @@ class AmqpPublishing(AmqpInspect):
                 shards = {task.queue for task, _ in tasks if task.partition is not None}
                 self._queue_registry.have(ready_lists, shards)
                 messages = [self._outgoing_message(task, pair, now) for task, pair in tasks]
-                returned = self._sending.publish([*messages, *extra_messages], rejected)
+                returned = self._publish_link.publish([*messages, *extra_messages], rejected)
                 if not returned:
                     return
                 self._forget_names()  # a queue was deleted, so declare it again

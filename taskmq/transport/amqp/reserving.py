@@ -88,30 +88,32 @@ class AmqpReserving(AmqpSettling):
         def reads_ready_list(pair: HandlerVersion) -> bool:
             return accepts(pair) and self._has_handler(params.worker, pair[0])
 
-        self._shards.ask()
+        self._shards.record_demand()
         with self._claims.lock:
-            best = self._shards.best(queues, accepts)
+            ordered_priority = self._shards.highest_ready_priority(queues, accepts)
         messages: list[ReceivedMessage] = []
         has_more = False
-        if best is not None:
+        if ordered_priority is not None:
             self._rounds_up_ordered_share = not self._rounds_up_ordered_share
             with self._claims.lock:
                 messages += self._shards.take(queues, (limit + self._rounds_up_ordered_share) // 2, accepts)
         if len(messages) < limit:
             try:
-                plain, has_more = self._claims.take(queues, limit - len(messages), reads_ready_list, best or 0)
+                unordered, has_more = self._claims.take(
+                    queues, limit - len(messages), reads_ready_list, ordered_priority or 0
+                )
             except BaseException:
                 # Shards have their own connections. If those survive, the partitions would stay busy forever.
                 self._finish([SettleResult(message, message.task, back=True) for message in messages])
                 raise
-            messages += plain
+            messages += unordered
         return messages + self._take_ordered(params, accepts, limit - len(messages)), has_more
 
     def _take_ordered(
         self, params: Reserve, accepts: Callable[[HandlerVersion], bool], limit: int
     ) -> list[ReceivedMessage]:
         """Fill the remaining slots from ordered partitions."""
-        if not limit or not self._shards.serve_any(params.queues):
+        if not limit or not self._shards.serves_any(params.queues):
             return []
         with self._claims.lock:
             messages = self._shards.take(params.queues, limit, accepts)
@@ -128,7 +130,7 @@ class AmqpReserving(AmqpSettling):
             yield partial(self._shards.after_all, queues)
 
         with suppress(OutcomeUnknown):
-            self._working.ask(work, SHARD_SYNC_TIMEOUT, own_channel=False)
+            self._work_link.ask(work, SHARD_SYNC_TIMEOUT, own_channel=False)
 
     def _handler_filter(self, params: Reserve) -> Callable[[HandlerVersion], bool]:
         """Return a predicate for the (handler, version) pairs that this claim accepts."""
@@ -150,10 +152,10 @@ class AmqpReserving(AmqpSettling):
         if isinstance(message, ShardMessage):
             return settle.dead_result(message, now, POISON, DIED) if self._is_poison(message, now) else None
         if task.broker_due is not None:
-            if early := remaining_delay(task, message.arrived_at):
+            if remaining := remaining_delay(task, message.arrived_at):
                 log.error("a policy with message-ttl released task %s early; %s", task.id, policies.EXEMPTION)
                 return SettleResult(
-                    message, msgspec.structs.replace(task, released_early=True, available_at=now + early)
+                    message, msgspec.structs.replace(task, released_early=True, available_at=now + remaining)
                 )
             task.broker_due, task.released_early = None, False
         if task.later:  # the delay is longer than one pass through the delay queues
@@ -165,12 +167,10 @@ class AmqpReserving(AmqpSettling):
     def _make_delivery(self, message: ReceivedMessage, params: Reserve, now: int) -> Delivery:
         # The epoch must grow with every claim. A shard's message can be claimed repeatedly without a redelivery, so
         # those claims are counted in the low bits.
-        claims = (
-            (message.returns << CLAIM_BITS) + message.claims - 1
-            if isinstance(message, ShardMessage)
-            else message.returns
-        )
-        new_delivery = delivery(message.task, claims, message)
+        earlier_claims = message.returns
+        if isinstance(message, ShardMessage):
+            earlier_claims = (message.returns << CLAIM_BITS) + message.claims - 1
+        new_delivery = delivery(message.task, earlier_claims, message)
         config = self._claims.config(message.task.queue)
         new_delivery.lease = params.lease if config.lease_us is None else config.lease_us
         new_delivery.lease_until = now + new_delivery.lease
@@ -179,5 +179,5 @@ class AmqpReserving(AmqpSettling):
 
     def _next_due(self) -> int | None:
         with self._claims.lock:
-            due = self._shards.due()
-        return None if due is None else self.now() + round((due - time.monotonic()) * 1e6)
+            unblock_at = self._shards.next_unblock_at()
+        return None if unblock_at is None else self.now() + round((unblock_at - time.monotonic()) * 1e6)

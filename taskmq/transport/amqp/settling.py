@@ -96,15 +96,15 @@ class AmqpSettling(AmqpCrashDetection):
 
         The main connection stands for all while it is up. Once it is lost, each shard's own connection is checked.
         """
-        self._working.verify_alive()
-        if not self._working.is_up:
+        self._work_link.verify_alive()
+        if not self._work_link.is_up:
             self._shards.verify_alive(
                 [claimed.token for claimed in deliveries if isinstance(claimed.token, ShardMessage)]
             )
 
     def _owns(self, message: ReceivedMessage) -> bool:
         """Return whether the broker still considers the message delivered to this process."""
-        connected = self._working.is_up and message.generation == self._working.generation
+        connected = self._work_link.is_up and message.generation == self._work_link.generation
         if isinstance(message, ShardMessage):
             with self._claims.lock:
                 return message.shard.owns(message) and (connected or message.guard is None)
@@ -149,7 +149,7 @@ class AmqpSettling(AmqpCrashDetection):
         unsent = [message for message in rejected if message.exchange]
         with self._translated_errors():
             detours = [self._delay_queues.detour(message) for message in rejected if not message.exchange]
-            self._sending.publish(detours, unsent)
+            self._publish_link.publish(detours, unsent)
         ids = {message.properties.message_id for message in unsent}
         for result in results:
             if result.task.id in ids:
@@ -174,7 +174,7 @@ class AmqpSettling(AmqpCrashDetection):
                     (requeued if result.back else acks).append(message)
                 elif message.shard.owns(message):
                     if message.notice is not None:
-                        self._working.do(self._withdraw_notice, message.notice)
+                        self._work_link.do(self._withdraw_notice, message.notice)
                         message.notice = None
                     if result.state is None:
                         message.task, message.open = result.task, True
@@ -182,12 +182,12 @@ class AmqpSettling(AmqpCrashDetection):
                     else:
                         acks.append(message)
         if acks or requeued:
-            self._working.do(self._acknowledge, acks, requeued)
+            self._work_link.do(self._acknowledge, acks, requeued)
 
     def _acknowledge(self, acks: Sequence[ReceivedMessage], requeued: Sequence[ReceivedMessage]) -> None:
         """Acknowledge ``acks`` and requeue ``requeued``. Runs on the I/O thread."""
         self._shards.end([message for message in acks if isinstance(message, ShardMessage)])
-        connection = self._working
+        connection = self._work_link
         if connection.channel is None:
             return
         acks = [message for message in acks if message.generation == connection.generation]

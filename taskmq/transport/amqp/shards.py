@@ -22,13 +22,11 @@ those tasks. It never releases a shard in which a last attempt is waiting to con
 task's crash guard (``crash_guard.py``), which has no position in the shard.
 
 This state belongs to the I/O thread. Other threads access the partition buffers under the lock of ``claims.py``.
-
-In names, a *lane* is the buffer of one partition. A shard is *foreign* while this process cannot run any of its ready
-tasks, and *leaving* while it waits for its running tasks before it is released.
 """
 
 from __future__ import annotations
 
+import math
 import random
 import threading
 import time
@@ -48,7 +46,7 @@ from taskmq.transport.amqp.records import decode_task
 from taskmq.transport.amqp.topology import QUORUM, SHARDS, HandlerVersion, Names
 from taskmq.transport.amqp.worker_registry import Waiting
 
-WINDOW = 64
+PREFETCH_LIMIT = 64
 """The prefetch limit of a shard. It must be the same for every consumer and in every version of taskmq."""
 CLAIM_BITS = 20
 """The number of low bits of an epoch that count the claims between two redeliveries of a message."""
@@ -78,12 +76,12 @@ class CrashNotice(NamedTuple):
 class ShardMessage(ReceivedMessage):
     """A message of a shard. It stays in its partition's buffer until the task has finished."""
 
-    __slots__ = ("claims", "life", "notice", "shard")
+    __slots__ = ("claims", "connection_number", "notice", "shard")
 
     def __init__(self, shard: Shard, tag: int, properties: pika.BasicProperties, body: bytes) -> None:
         super().__init__(0, tag, properties, decode_task(body, shard.queue), shard.name)
         self.shard = shard
-        self.life = shard.life
+        self.connection_number = shard.connection_number
         self.claims = 0
         self.notice: CrashNotice | None = None
 
@@ -91,16 +89,16 @@ class ShardMessage(ReceivedMessage):
 class PartitionBuffer:
     """The buffered tasks of one partition, whether the first is running, and until when (monotonic) it is blocked."""
 
-    __slots__ = ("busy", "messages", "turn", "until")
+    __slots__ = ("blocked_until", "is_running", "messages", "turn")
     turns: ClassVar[int] = 0
-    """Counts the tasks taken from all lanes. A new lane waits behind the lanes that were served before it arrived."""
+    """Counts the tasks taken from all buffers. A new buffer waits behind those that were served before it arrived."""
 
     def __init__(self) -> None:
         self.messages: deque[ShardMessage] = deque()
-        self.busy = False
+        self.is_running = False
         self.turn = PartitionBuffer.turns
         """Among partitions of equal priority, the lowest number goes next, regardless of queue and shard."""
-        self.until = 0.0
+        self.blocked_until = 0.0
 
 
 class Shard:
@@ -109,25 +107,24 @@ class Shard:
     def __init__(self, link: BrokerConnection, queue: str, name: str, changed: threading.Condition) -> None:
         self.queue = queue
         self.name = name
-        self.life = 0
+        self.connection_number = 0
         """Increases with each lost connection, to identify messages that arrived on an earlier one."""
-        self.lanes: dict[str, PartitionBuffer] = {}
-        self.leaving = False
+        self.buffers: dict[str, PartitionBuffer] = {}
+        self.is_releasing = False
         self.paused = False
         self.closed = False
-        self.deaths: Counter[tuple[str, int]] | None = None
+        self.crash_counts: Counter[tuple[str, int]] | None = None
         """Crash counts of earlier workers, by task id and replay number. None until they are first needed."""
-        self.foreign_since: float | None = None
+        self.unrunnable_since: float | None = None
         """The monotonic time since which this process cannot run any of the shard's ready tasks, or None."""
-        self.foreign_for = UNRUNNABLE_TIMEOUT
+        self.unrunnable_timeout = UNRUNNABLE_TIMEOUT
         self._link = link
         self._changed = changed
         self._channel: Channel | None = None
         self._connection: SelectConnection | None = None
-        self._ready = False
+        self._is_consuming = False
         self._connect_began_at = time.monotonic()
-        """When the current connection attempt began."""
-        self._waiting: list[Callable[..., object]] = []
+        self._callbacks_until_consuming: list[Callable[..., object]] = []
 
     def open(self) -> None:
         """Connect and join the shard's consumers in the last position."""
@@ -137,11 +134,11 @@ class Shard:
         if not link.is_up or link.node is None:
             link.loop.call_later(OUTAGE_RECONNECT_DELAY, self.open)
             return
-        self.leaving, self.foreign_since, self._connect_began_at = False, None, time.monotonic()
+        self.is_releasing, self.unrunnable_since, self._connect_began_at = False, None, time.monotonic()
 
         def on_close(connection: SelectConnection, why: object) -> None:
             if self._connection is connection:  # pika may report both a failed open and a close
-                self._forget()
+                self._discard_messages()
                 link.loop.call_later(RECONNECT_DELAY, self.open)
 
         self._connection = link.join(lambda connection: connection.channel(on_open_callback=self._on_open), on_close)
@@ -152,58 +149,58 @@ class Shard:
             return
         self._channel = channel
         # These callbacks run when the queue is deleted or a task exceeds the broker's consumer timeout.
-        channel.add_on_close_callback(lambda *_: self._renew_later(channel))
-        channel.add_on_cancel_callback(lambda *_: self._renew(channel))
-        channel.basic_qos(prefetch_count=WINDOW)
-        channel.basic_consume(self.name, partial(self._on_message, self.life), callback=self._consumes)
+        channel.add_on_close_callback(lambda *_: self._reconnect_later(channel))
+        channel.add_on_cancel_callback(lambda *_: self._reconnect(channel))
+        channel.basic_qos(prefetch_count=PREFETCH_LIMIT)
+        channel.basic_consume(self.name, partial(self._on_message, self.connection_number), callback=self._on_consuming)
 
     def timed_out(self) -> bool:
         """Return whether the broker has left the request to consume unanswered, as it may during a leader election."""
         return (
             self._channel is not None
-            and not self._ready
+            and not self._is_consuming
             and time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT
         )
 
-    def _consumes(self, _reply: object) -> None:
-        self._ready = True
-        waiting, self._waiting = self._waiting, []
+    def _on_consuming(self, _reply: object) -> None:
+        self._is_consuming = True
+        waiting, self._callbacks_until_consuming = self._callbacks_until_consuming, []
         for on_reply in waiting:
             self.after_all(on_reply)
 
     def after_all(self, callback: Callable[..., Any]) -> None:
         """Call ``callback`` when every message that the broker has sent so far has arrived."""
-        if not self._ready and time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT:
+        if not self._is_consuming and time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT:
             callback(None)  # the shard is unresponsive
-        elif self._channel is None or not self._ready:
-            self._waiting.append(callback)
+        elif self._channel is None or not self._is_consuming:
+            self._callbacks_until_consuming.append(callback)
         else:
-            self._channel.basic_qos(prefetch_count=WINDOW, callback=callback)
+            self._channel.basic_qos(prefetch_count=PREFETCH_LIMIT, callback=callback)
 
     def probe(self, on_reply: Callable[[], None]) -> None:
         """Make a round trip on this shard's connection. ``on_reply`` is not called if the connection is lost."""
         if self._channel is not None and self._channel.is_open:
-            self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: on_reply())
+            self._channel.basic_qos(prefetch_count=PREFETCH_LIMIT, callback=lambda _: on_reply())
 
     def _on_message(
-        self, life: int, _channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes
+        self, connection_number: int, _channel: Channel, method: Any, properties: pika.BasicProperties, body: bytes
     ) -> None:
-        if life != self.life:
+        if connection_number != self.connection_number:
             return
         message = ShardMessage(self, method.delivery_tag, properties, body)
         with self._changed:
-            self.lanes.setdefault(message.task.partition or "", PartitionBuffer()).messages.append(message)
+            self.buffers.setdefault(message.task.partition or "", PartitionBuffer()).messages.append(message)
             self._changed.notify_all()
 
-    def _forget(self) -> None:
+    def _discard_messages(self) -> None:
         """Discard the messages that arrived on the current connection, and reject their crash guards and notices."""
         self._connection = self._channel = None
-        self._ready = False
+        self._is_consuming = False
         with self._changed:
-            self.life += 1
-            messages = [message for lane in self.lanes.values() for message in lane.messages]
-            self.lanes.clear()
-            self.deaths = None
+            self.connection_number += 1
+            messages = [message for buffer in self.buffers.values() for message in buffer.messages]
+            self.buffers.clear()
+            self.crash_counts = None
             notices = [message.notice for message in messages if message.notice is not None]
             self._changed.notify_all()
         for generation, tag in notices:
@@ -217,24 +214,24 @@ class Shard:
             ):
                 self._link.acks.drop(message.guard)  # the original message is no longer in the shard
 
-    def _renew_later(self, channel: Channel) -> None:
-        self._link.loop.call_later(OUTAGE_RECONNECT_DELAY, partial(self._renew, channel))
+    def _reconnect_later(self, channel: Channel) -> None:
+        self._link.loop.call_later(OUTAGE_RECONNECT_DELAY, partial(self._reconnect, channel))
 
-    def _renew(self, channel: Channel) -> None:
+    def _reconnect(self, channel: Channel) -> None:
         if channel is self._channel:
             self.leave()
 
     def leave(self) -> None:
         """Release the shard, then rejoin its consumers in the last position."""
         connection, channel = self._connection, self._channel
-        self._forget()
+        self._discard_messages()
         if connection is not None:
             self._link.disconnect(connection, channel)
         self._link.loop.call_later(RECONNECT_DELAY, self.open)
 
     def acknowledge(self, message: ShardMessage) -> None:
         """Acknowledge a message, unless its connection was lost."""
-        if message.life == self.life and self._channel is not None and self._channel.is_open:
+        if message.connection_number == self.connection_number and self._channel is not None and self._channel.is_open:
             self._channel.basic_ack(message.tag)
 
     def end(self, tasks: Sequence[ShardMessage]) -> None:
@@ -244,7 +241,7 @@ class Shard:
                 self.acknowledge(message)
         if self._channel is not None and self._channel.is_open:
             # An acknowledgement has no reply, so the reply to this later call on the channel stands in for it.
-            self._channel.basic_qos(prefetch_count=WINDOW, callback=lambda _: self._on_acknowledged(tasks))
+            self._channel.basic_qos(prefetch_count=PREFETCH_LIMIT, callback=lambda _: self._on_acknowledged(tasks))
 
     def _on_acknowledged(self, tasks: Sequence[ShardMessage]) -> None:
         with self._changed:
@@ -255,46 +252,53 @@ class Shard:
 
     # ── under the lock ──
 
-    def idle(self) -> bool:
+    def is_idle(self) -> bool:
         """Return whether no task of this shard is running here."""
-        return not any(lane.busy for lane in self.lanes.values())
+        return not any(buffer.is_running for buffer in self.buffers.values())
 
-    def is_bound(self) -> bool:
+    def holds_guarded_task(self) -> bool:
         """Return whether a waiting task has a crash guard. Releasing the shard would make that task a dead letter."""
         return any(
-            lane.messages[0].guard is not None for lane in self.lanes.values() if lane.messages and not lane.busy
+            buffer.messages[0].guard is not None
+            for buffer in self.buffers.values()
+            if buffer.messages and not buffer.is_running
         )
 
-    def most_returns(self) -> int:
+    def max_delivery_count(self) -> int:
         """Return the highest delivery count among the messages held here."""
-        return max((message.returns for lane in self.lanes.values() for message in lane.messages), default=0)
+        return max((message.returns for buffer in self.buffers.values() for message in buffer.messages), default=0)
 
-    def heads(self, now: float) -> Iterator[PartitionBuffer]:
+    def ready_buffers(self, now: float) -> Iterator[PartitionBuffer]:
         """Yield the partitions whose first task may start."""
-        if not self.leaving and not self.paused:
-            for lane in self.lanes.values():
-                if lane.messages and not lane.busy and lane.until <= now:
-                    yield lane
+        if not self.is_releasing and not self.paused:
+            for buffer in self.buffers.values():
+                if buffer.messages and not buffer.is_running and buffer.blocked_until <= now:
+                    yield buffer
 
     def owns(self, message: ShardMessage) -> bool:
         """Return whether this process still holds the message and its task is claimed."""
-        lane = self.lanes.get(message.task.partition or "")
-        return message.life == self.life and lane is not None and lane.busy and lane.messages[0] is message
+        buffer = self.buffers.get(message.task.partition or "")
+        return (
+            message.connection_number == self.connection_number
+            and buffer is not None
+            and buffer.is_running
+            and buffer.messages[0] is message
+        )
 
     def release(self, message: ShardMessage, delay: int) -> None:
         """Keep a task at the head of its partition, and block the partition for ``delay`` microseconds."""
-        lane = self.lanes[message.task.partition or ""]
-        lane.busy, lane.until = False, time.monotonic() + delay / 1e6
-        self.leaving = self.leaving and message.guard is None
+        buffer = self.buffers[message.task.partition or ""]
+        buffer.is_running, buffer.blocked_until = False, time.monotonic() + delay / 1e6
+        self.is_releasing = self.is_releasing and message.guard is None
         self._changed.notify_all()
 
     def _finish(self, message: ShardMessage) -> None:
         """Remove a finished task, so that the next task of its partition may start."""
-        lane = self.lanes[message.task.partition or ""]
-        lane.messages.popleft()
-        lane.busy, lane.until = False, 0.0
-        if not lane.messages:
-            del self.lanes[message.task.partition or ""]
+        buffer = self.buffers[message.task.partition or ""]
+        buffer.messages.popleft()
+        buffer.is_running, buffer.blocked_until = False, 0.0
+        if not buffer.messages:
+            del self.buffers[message.task.partition or ""]
 
 
 class Shards:
@@ -305,12 +309,13 @@ class Shards:
         self._names = names
         self._changed = changed
         self._queues: dict[str, list[Shard]] = {}
-        self._connect_began_at = time.monotonic()
+        self._last_demand_at = time.monotonic()
+        """When a worker of this process last had a free slot."""
         self._enrolled: set[str] = set()
         """Queues for which this worker is counted as a member."""
         self._balancing = False
 
-    def _all(self) -> list[Shard]:
+    def _all_shards(self) -> list[Shard]:
         return [shard for shards in list(self._queues.values()) for shard in shards]
 
     # ── on the I/O thread ──
@@ -324,7 +329,7 @@ class Shards:
         for queue in self._queues.keys() - set(queues):
             self._close(queue)
         with self._changed:
-            for shard in self._all():
+            for shard in self._all_shards():
                 shard.paused = shard.queue in paused
             self._changed.notify_all()
         self._close_paused()
@@ -353,7 +358,7 @@ class Shards:
     def _close_paused(self) -> None:
         for queue, shards in list(self._queues.items()):
             with self._changed:
-                can_close = all(shard.paused and shard.idle() and not shard.is_bound() for shard in shards)
+                can_close = all(shard.paused and shard.is_idle() and not shard.holds_guarded_task() for shard in shards)
             if can_close:
                 self._close(queue)
 
@@ -366,13 +371,13 @@ class Shards:
             self._balancing = False
             return
         self._balance_later()
-        for shard in self._all():
+        for shard in self._all_shards():
             with self._changed:
-                is_drained = shard.leaving and shard.idle()
+                is_drained = shard.is_releasing and shard.is_idle()
             if is_drained or shard.timed_out():
                 shard.leave()
         for queue, shards in self._queues.items():
-            if self._link.channel is not None and any(shard.lanes for shard in shards):
+            if self._link.channel is not None and any(shard.buffers for shard in shards):
                 name = self._names.members(queue)
                 channel = self._link.consumers.of(name).channel
                 if channel.is_open:
@@ -382,26 +387,27 @@ class Shards:
 
     def _on_worker_count(self, queue: str, reply: Any) -> None:
         """Mark shards for release, given the broker's reply with the number of workers on this queue."""
-        workers = reply.method.consumer_count
-        if workers < 2:
+        worker_count = reply.method.consumer_count
+        if worker_count < 2:
             return
         now = time.monotonic()
         with self._changed:
-            owned_shards = [shard for shard in self._queues.get(queue, ()) if shard.lanes and not shard.leaving]
-            free = [shard for shard in owned_shards if not shard.is_bound()]
-            movable = [shard for shard in free if shard.most_returns() < MAX_BALANCING_RETURNS]
-            # The fair share is SHARDS / workers, rounded up.
-            if len(owned_shards) > -(-SHARDS // workers) and movable:
-                random.choice(movable).leaving = True
-            for shard in free:
-                waits = any(True for _ in shard.heads(now))
-                foreign = shard.foreign_since is not None and now - shard.foreign_since > shard.foreign_for
-                # The time is that of the last call of ``ask``, so no worker has had a free slot since.
-                saturated = now - self._connect_began_at > SATURATION_TIMEOUT and shard in movable
-                if waits and shard.idle() and (foreign or saturated):
-                    shard.leaving = True
-                    if foreign:
-                        shard.foreign_for = min(2 * shard.foreign_for, MAX_UNRUNNABLE_TIMEOUT)
+            owned_shards = [shard for shard in self._queues.get(queue, ()) if shard.buffers and not shard.is_releasing]
+            releasable = [shard for shard in owned_shards if not shard.holds_guarded_task()]
+            movable = [shard for shard in releasable if shard.max_delivery_count() < MAX_BALANCING_RETURNS]
+            fair_share = math.ceil(SHARDS / worker_count)
+            if len(owned_shards) > fair_share and movable:
+                random.choice(movable).is_releasing = True
+            for shard in releasable:
+                has_ready_tasks = any(True for _ in shard.ready_buffers(now))
+                is_unrunnable = (
+                    shard.unrunnable_since is not None and now - shard.unrunnable_since > shard.unrunnable_timeout
+                )
+                is_saturated = now - self._last_demand_at > SATURATION_TIMEOUT and shard in movable
+                if has_ready_tasks and shard.is_idle() and (is_unrunnable or is_saturated):
+                    shard.is_releasing = True
+                    if is_unrunnable:
+                        shard.unrunnable_timeout = min(2 * shard.unrunnable_timeout, MAX_UNRUNNABLE_TIMEOUT)
 
     def end(self, tasks: Sequence[ShardMessage]) -> None:
         """Acknowledge finished tasks, each on the connection of its shard."""
@@ -446,65 +452,72 @@ class Shards:
 
     # ── under the lock, on the threads of workers ──
 
-    def serve_any(self, queues: Collection[str]) -> bool:
+    def serves_any(self, queues: Collection[str]) -> bool:
         """Return whether this process consumes the shards of any of these queues."""
         return any(queue in self._queues for queue in queues)
 
-    def ask(self) -> None:
+    def record_demand(self) -> None:
         """Record that a worker is ready for more tasks."""
-        self._connect_began_at = time.monotonic()
+        self._last_demand_at = time.monotonic()
 
-    def best(self, queues: Collection[str], can: Callable[[HandlerVersion], bool]) -> int | None:
+    def highest_ready_priority(self, queues: Collection[str], accepts: Callable[[HandlerVersion], bool]) -> int | None:
         """Return the highest priority among the tasks that may start, or None if there are none."""
         now = time.monotonic()
         shards = (shard for queue in queues for shard in self._queues.get(queue, ()))
-        heads = (lane.messages[0].task for shard in shards for lane in shard.heads(now))
-        return max((task.priority for task in heads if can((task.handler, task.version))), default=None)
+        first_tasks = (buffer.messages[0].task for shard in shards for buffer in shard.ready_buffers(now))
+        return max((task.priority for task in first_tasks if accepts((task.handler, task.version))), default=None)
 
-    def take(self, queues: Collection[str], limit: int, can: Callable[[HandlerVersion], bool]) -> list[ShardMessage]:
+    def take(
+        self, queues: Collection[str], limit: int, accepts: Callable[[HandlerVersion], bool]
+    ) -> list[ShardMessage]:
         """Claim the first task of up to ``limit`` partitions, highest priority first."""
         now = time.monotonic()
-        runnable_lanes: list[PartitionBuffer] = []
+        runnable_buffers: list[PartitionBuffer] = []
         for queue in queues:
             for shard in self._queues.get(queue, ()):
-                heads = list(shard.heads(now))
+                ready_buffers = list(shard.ready_buffers(now))
                 runnable = [
-                    lane for lane in heads if can((lane.messages[0].task.handler, lane.messages[0].task.version))
+                    buffer
+                    for buffer in ready_buffers
+                    if accepts((buffer.messages[0].task.handler, buffer.messages[0].task.version))
                 ]
-                runnable_lanes += runnable
-                if runnable or not heads:
-                    shard.foreign_since = None
-                    shard.foreign_for = UNRUNNABLE_TIMEOUT if runnable else shard.foreign_for
-                elif shard.foreign_since is None:
-                    shard.foreign_since = now
-        runnable_lanes.sort(key=lambda lane: (-lane.messages[0].task.priority, lane.turn))
+                runnable_buffers += runnable
+                if runnable or not ready_buffers:
+                    shard.unrunnable_since = None
+                    shard.unrunnable_timeout = UNRUNNABLE_TIMEOUT if runnable else shard.unrunnable_timeout
+                elif shard.unrunnable_since is None:
+                    shard.unrunnable_since = now
+        runnable_buffers.sort(key=lambda buffer: (-buffer.messages[0].task.priority, buffer.turn))
         claimed_messages = []
-        for lane in runnable_lanes[:limit]:
+        for buffer in runnable_buffers[:limit]:
             PartitionBuffer.turns += 1
-            lane.busy, lane.turn = True, PartitionBuffer.turns
-            message = lane.messages[0]
+            buffer.is_running, buffer.turn = True, PartitionBuffer.turns
+            message = buffer.messages[0]
             message.claims += 1
             claimed_messages.append(message)
         return claimed_messages
 
-    def foreign(self) -> list[Waiting]:
+    def unrunnable_partitions(self) -> list[Waiting]:
         """Return the ordered partitions whose next task no worker in this process can run."""
         shards = [(queue, shard) for queue, shards in self._queues.items() for shard in shards]
         return [
-            Waiting(queue, code, lane.messages[0].task.handler)
+            Waiting(queue, code, buffer.messages[0].task.handler)
             for queue, shard in shards
-            if shard.foreign_since is not None
-            for code, lane in shard.lanes.items()
-            if lane.messages and not lane.busy
+            if shard.unrunnable_since is not None
+            for code, buffer in shard.buffers.items()
+            if buffer.messages and not buffer.is_running
         ][:MAX_REPORTED_PARTITIONS]
 
-    def due(self) -> float | None:
+    def next_unblock_at(self) -> float | None:
         """Return the monotonic time at which the next blocked partition becomes ready, if any."""
         now = time.monotonic()
         times = (
-            lane.until for shard in self._all() for lane in shard.lanes.values() if lane.messages and not lane.busy
+            buffer.blocked_until
+            for shard in self._all_shards()
+            for buffer in shard.buffers.values()
+            if buffer.messages and not buffer.is_running
         )
-        return min((until for until in times if until > now), default=None)
+        return min((blocked_until for blocked_until in times if blocked_until > now), default=None)
 
 
 def _enroll(consumers: ConsumerChannel, name: str) -> None:

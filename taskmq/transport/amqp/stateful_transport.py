@@ -244,7 +244,7 @@ class StatefulAmqpTransport(AmqpTransport):
             queues = [
                 self._names.dead(name) for name, entry in self._queue_registry.read().queues.items() if entry.dead
             ]
-            return counts(self._working, queues)
+            return counts(self._work_link, queues)
 
     def _record_lost(self) -> None:
         """Record the tasks that the broker moved to the dead letters when their worker died (crash_guard.py).

@@ -125,14 +125,16 @@ class MemoryInspect(MemoryWorkflows):
     def _in_turn(queue: QueueRecord, start: Place) -> Iterator[tuple[Place, Key]]:
         aging = bool(queue.aging_us)
         turns = (Turn(*turn) for turn in queue.turns.walk())
-        line = (key for key in queue.plain.ready.walk() if start.plain is None or key > start.plain)
+        line = (key for key in queue.unpartitioned.ready.walk() if start.plain is None or key > start.plain)
         partitions = (
             head_of(turn, queue.head(queue.partitions[turn.code]).key(), aging)
             for turn in turns
             if start.turn is None or astuple(turn) > astuple(start.turn)
         )
         partitioned = bool(queue.partitions)
-        return in_turn(start, partitions, line, v=queue.v, tag=queue.plain.tag, aging=aging, partitioned=partitioned)
+        return in_turn(
+            start, partitions, line, v=queue.v, tag=queue.unpartitioned.tag, aging=aging, partitioned=partitioned
+        )
 
     def _by_time(self, queue: QueueRecord, params: Line, now: int) -> Iterator[tuple[Moment, TaskRecord]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""

@@ -248,7 +248,7 @@ class QueueRecord:
         self.level: int | None = None
         """The level of the rate's bucket (policy/queue_rate.py) at ``level_at``, or None if it is full."""
         self.level_at = 0
-        self.plain = PartitionRecord(claim.UNPARTITIONED)
+        self.unpartitioned = PartitionRecord(claim.UNPARTITIONED)
         """The unpartitioned tasks."""
         self.partitions: dict[str, PartitionRecord] = {}
         self.turns: ReadyLists[Turn] = ReadyLists()
@@ -276,7 +276,7 @@ class QueueRecord:
 
     def _reorder(self, aging_us: int) -> None:
         """Sort all tasks by the new order, and reset the turns of partitions (model.md §4)."""
-        partitions = [self.plain, *self.partitions.values()]
+        partitions = [self.unpartitioned, *self.partitions.values()]
         heads = [(partition, self.head(partition)) for partition in partitions if partition.ordered and partition.live]
         self.aging_us = aging_us
         for partition in partitions:
@@ -340,7 +340,7 @@ class QueueRecord:
 
         An aging queue has one order for all priorities.
         """
-        for line in self.plain.ready.by_spec():
+        for line in self.unpartitioned.ready.by_spec():
             yield from (self.tasks[key[SEQ]] for key in self._first_of_each_rank(line))
         for turn in self._first_of_each_rank(self.turns.walk()):
             yield self.head(self.partitions[turn[-1]])
@@ -369,11 +369,11 @@ class QueueRecord:
     def partition_for(self, code: str) -> PartitionRecord:
         """Get or create a partition. Once a queue has one, its unpartitioned tasks take turns like a partition."""
         if code == claim.UNPARTITIONED:
-            return self.plain
+            return self.unpartitioned
         partition = self.partitions.get(code)
         if partition is None:
             if not self.partitions:
-                self.plain.live = bool(self.plain.ready)
+                self.unpartitioned.live = bool(self.unpartitioned.ready)
             partition = self.partitions[code] = PartitionRecord(code)
         return partition
 
@@ -385,7 +385,7 @@ class QueueRecord:
         if partition.live and not eligible and not (partition.ordered and partition.running):
             self._stopped.append(partition)
         partition.live = eligible
-        if partition is self.plain:
+        if partition is self.unpartitioned:
             return
         if partition.turn is not None:
             self.turns.remove(*partition.turn)

@@ -33,7 +33,6 @@ from taskmq.queue import QueueConfig
 from taskmq.state import TaskState
 from taskmq.transport import reordering
 from taskmq.transport.base import (
-    Capabilities,
     Maintain,
     Maintained,
     Publish,
@@ -45,6 +44,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
+from taskmq.transport.capabilities import with_all_features
 from taskmq.transport.debouncing import Collapsed, Holder, claim_releases, key_expiry
 from taskmq.transport.idempotency import refusal
 from taskmq.transport.memory.checkpoints import MemoryCheckpoints
@@ -61,16 +61,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
     """A store in this process. ``clock`` overrides the wall clock in tests."""
 
     name = "memory"
-    capabilities = Capabilities(
-        durable=False,
-        shared=False,
-        reruns=True,
-        debounce=True,
-        batches=True,
-        lists_claims=True,
-        topics=True,
-        budgets=True,
-    )
+    capabilities = with_all_features(durable=False, shared=False)
     limitations: Mapping[str, str] = {}
 
     # ── publish ──
@@ -157,19 +148,18 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             return message.id, True
         if message.key is None:
             return None, False
-        # (id of the holder, content digest, expiry time or None)
-        stored = self._keys.get((message.queue, message.key))
-        if (message.queue, message.key) in in_batch:
-            task_id, digests = in_batch[message.queue, message.key]
-        elif (
-            stored is None
-            or (stored[2] is not None and stored[2] <= now)
-            or (claim_releases(stored[2], message) and (holder := self._unfinished_holder(message)) and holder.claimed)
-        ):
+        queue_and_key = (message.queue, message.key)
+        if queue_and_key in in_batch:
+            task_id, digests = in_batch[queue_and_key]
+            return task_id, not set(digests).isdisjoint(message.digests())
+        if queue_and_key not in self._keys:
             return None, False
-        else:
-            task_id, digests = stored[0], [stored[1]]
-        return task_id, not set(digests).isdisjoint(message.digests())
+        task_id, digest, expires_at = self._keys[queue_and_key]
+        if expires_at is not None and expires_at <= now:
+            return None, False
+        if claim_releases(expires_at, message) and (holder := self._unfinished_holder(message)) and holder.claimed:
+            return None, False
+        return task_id, digest in message.digests()
 
     def _accept(self, message: Message, now: int) -> None:
         queue = self._queue(message.queue)
@@ -188,16 +178,16 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
         """Apply the writes whose revision still matches, and enqueue their messages."""
         with self._lock:
             self._now()
-            done = [self._revision(write.name) == write.seen for write in writes]
-            fresh = [write for write, is_fresh in zip(writes, done, strict=True) if is_fresh]
-            self.publish(Publish(messages=[message for write in fresh for message in write.messages]))
-            for write in fresh:
+            applied = [self._revision(write.name) == write.seen for write in writes]
+            applied_writes = [write for write, is_applied in zip(writes, applied, strict=True) if is_applied]
+            self.publish(Publish(messages=[message for write in applied_writes for message in write.messages]))
+            for write in applied_writes:
                 if write.row is None:
                     self._schedules.pop(write.name, None)
                 else:
                     versions = write.row.versions or self._schedules[write.name].versions
                     self._schedules[write.name] = msgspec.structs.replace(write.row, versions=versions)
-            return done
+            return applied
 
     def _revision(self, name: str) -> int | None:
         row = self._schedules.get(name)
@@ -262,11 +252,11 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
                 has_more |= queue.return_parked(MAX_PARKED) >= MAX_PARKED
             parking = Parking()
             candidates = [
-                self._candidate(queue, MemoryGate(queue, params, parking), now) for queue in queues if not queue.paused
+                self._claim_view(queue, MemoryGate(queue, params, parking), now) for queue in queues if not queue.paused
             ]
             picks = claim.choose(candidates, params.limit, runs=params.runs)
             if params.batches:
-                _take_batches(picks, dict(params.batches))
+                _fill_batches(picks, dict(params.batches))
             deliveries = self._deliver(picks, params, now)
             for candidate in candidates:
                 self._write_back(candidate, now)
@@ -275,19 +265,23 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             next_due = self._next_due(queues, now) if len(deliveries) < params.limit else None
             return Reserved(deliveries=deliveries, more=has_more, next_due=next_due)
 
-    def _candidate(self, queue: QueueRecord, gate: MemoryGate, now: int) -> claim.Queue:
-        """Return the view of a queue that the claim rule (policy/claim.py) reads. Its ``ref`` is the record."""
-        turns = queue.turns.walk(gate.runs)
+    def _claim_view(self, queue: QueueRecord, gate: MemoryGate, now: int) -> claim.Queue:
+        """Return the view of a queue from which the claim rule (policy/claim.py) picks tasks.
 
-        def read(k: int) -> list[claim.Flow]:
-            codes = [turn[-1] for turn in islice(turns, k)]
+        A *flow* is a partition, or all unpartitioned tasks (``plain``). Partitions are read only as the rule needs
+        them. The gate, which checks each task's handler and limit, is left out if every task would pass.
+        """
+        serving_order = queue.turns.walk(gate.runs)
+
+        def read_partitions(count: int) -> list[claim.Flow]:
+            codes = [turn[-1] for turn in islice(serving_order, count)]
             return [self._partition_view(queue.partitions[code], None) for code in codes]
 
         return claim.Queue(
             queue.name,
             flows=[],
-            read=read,
-            plain=self._partition_view(queue.plain, gate.runs),
+            read=read_partitions,
+            plain=self._partition_view(queue.unpartitioned, gate.runs),
             weight=queue.config.weight,
             served=queue.served,
             v=queue.v,
@@ -301,13 +295,13 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
     @staticmethod
     def _partition_view(partition: PartitionRecord, runs: Runs | None) -> claim.Flow:
         """Return the claim rule's view of a partition. ``runs`` selects the specs that the claim can run."""
-        line = partition.ready.walk(runs)
+        ready_keys = partition.ready.walk(runs)
         if partition.parked:  # no task behind a parked task of an ordered partition may start
-            line = takewhile(lambda key: key < partition.parked[0], line)
+            ready_keys = takewhile(lambda key: key < partition.parked[0], ready_keys)
         return claim.Flow(
             partition.code,
             keys=[],
-            read=lambda k: list(islice(line, k)),
+            read=lambda count: list(islice(ready_keys, count)),
             tag=partition.tag,
             weight=partition.weight,
             ordered=partition.ordered,
@@ -372,8 +366,8 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             task = queue.tasks[key[SEQ]]
             queue.leave(task)
             queue.park(task)
-        plain = candidate.plain
-        for view in candidate.flows if plain is None else [plain, *candidate.flows]:
+        unpartitioned = candidate.plain
+        for view in candidate.flows if unpartitioned is None else [unpartitioned, *candidate.flows]:
             if view.position:  # the claim took or parked at least one of its tasks
                 view.ref.tag = view.tag
                 queue.update_eligibility(view.ref)
@@ -389,15 +383,15 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
 
     def _expire(self, queue: QueueRecord, now: int, limit: int) -> int:
         """Expire waiting tasks that did not start in time. They use no turn."""
-        done = 0
-        while queue.expiring and queue.expiring[0][0] <= now and done < limit:
+        expired_count = 0
+        while queue.expiring and queue.expiring[0][0] <= now and expired_count < limit:
             task = queue.tasks[queue.expiring[0][1]]
             queue.drop(task)
             self._finish(task, TaskState.EXPIRED, now)
             if task.partition is not None:
                 queue.update_eligibility(task.partition)
-            done += 1
-        return done
+            expired_count += 1
+        return expired_count
 
     def maintain(self, params: Maintain) -> Maintained:
         limit = params.limit or BATCH
@@ -406,19 +400,20 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             promoted = reaped = deleted = 0
             has_more = False
             for queue in self._queues.values():
-                done = (
-                    queue.promote(now, limit),
-                    self._reap(queue, now, limit, params.reap_until),
-                    self._expire(queue, now, limit),
-                )
+                promoted_count = queue.promote(now, limit)
+                reaped_count = self._reap(queue, now, limit, params.reap_until)
+                expired_count = self._expire(queue, now, limit)
                 queue.release_missed_slots()
-                promoted, reaped, has_more = promoted + done[0], reaped + done[1], has_more or max(done) >= limit
+                promoted += promoted_count
+                reaped += reaped_count
+                has_more |= max(promoted_count, reaped_count, expired_count) >= limit
             self._count_ends(now)
             while self._ended and self._ended[0][0] <= now and deleted < limit:
                 self._delete(self._tasks[self._ended[0][1]])
                 deleted += 1
-            for at in [at for at, (_, _, end) in self._keys.items() if end is not None and end <= now][:limit]:
-                del self._keys[at]
+            expired_keys = [key for key, (_, _, end) in self._keys.items() if end is not None and end <= now]
+            for key in expired_keys[:limit]:
+                del self._keys[key]
             self._limits.forget()
             if promoted or reaped:
                 self._work.notify_all()
@@ -427,7 +422,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
     def _next_due(self, queues: Iterable[QueueRecord], now: int) -> int | None:
         """Return when the next timer is due or a rate next allows a start."""
         records = list(queues)
-        times: list[int | None] = [line[0][0] for queue in records for line in (queue.due, queue.leases) if line]
+        times: list[int | None] = [timers[0][0] for queue in records for timers in (queue.due, queue.leases) if timers]
         times += [at for queue in records for at in (queue.next_start_at(now), self._limits.opens_at(queue.name))]
         return min((time for time in times if time is not None), default=None)
 
@@ -455,16 +450,18 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
     def _has_work(self, params: Wait) -> bool:
         now = self._now()
 
-        def runs(spec: Spec) -> bool:
+        def can_run(spec: Spec) -> bool:
             return (spec.handler, spec.version) not in params.without
 
         for queue in (self._queues[name] for name in params.queues if name in self._queues):
             opens_at = self._limits.opens_at(queue.name)
-            due = any(line and line[0][0] <= now for line in (queue.due, queue.leases))
-            due |= opens_at is not None and opens_at <= now
-            lines = queue.plain.ready.walk(runs), queue.turns.walk(runs)
-            work = any(next(line, None) for line in lines) or self._limits.lists_with_returns_due(queue.name)
-            if due or (work and not queue.paused and queue.room(now) != 0):
+            has_due_timer = any(timers and timers[0][0] <= now for timers in (queue.due, queue.leases))
+            has_due_timer |= opens_at is not None and opens_at <= now
+            ready_iterators = queue.unpartitioned.ready.walk(can_run), queue.turns.walk(can_run)
+            has_ready_tasks = any(
+                next(ready, None) for ready in ready_iterators
+            ) or self._limits.lists_with_returns_due(queue.name)
+            if has_due_timer or (has_ready_tasks and not queue.paused and queue.room(now) != 0):
                 return True
         return False
 
@@ -536,12 +533,17 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             self._work.notify_all()
 
 
-def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int]) -> None:
-    def spec_of(queue: claim.Queue, key: Key) -> Spec:
-        record: QueueRecord = queue.ref
-        return record.tasks[key[SEQ]].spec
+def _fill_batches(picks: list[claim.Pick], batch_size_by_handler: Mapping[str, int]) -> None:
+    """Add to ``picks`` the tasks that follow each picked task of a batch handler in its ordered partition."""
 
-    claim.take_batches(picks, lambda queue, key: sizes.get(spec_of(queue, key).handler, 1), spec_of)
+    def spec_of(queue_view: claim.Queue, key: Key) -> Spec:
+        queue: QueueRecord = queue_view.ref
+        return queue.tasks[key[SEQ]].spec
+
+    def batch_size_of(queue_view: claim.Queue, key: Key) -> int:
+        return batch_size_by_handler.get(spec_of(queue_view, key).handler, 1)
+
+    claim.take_batches(picks, batch_size_of, spec_of)
 
 
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> MemoryTransport:

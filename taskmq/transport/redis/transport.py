@@ -44,7 +44,6 @@ from taskmq.queue import QueueConfig
 from taskmq.transport import reordering
 from taskmq.transport.base import (
     PUBLISH_BATCH,
-    Capabilities,
     Extend,
     Maintain,
     Maintained,
@@ -59,6 +58,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
+from taskmq.transport.capabilities import with_all_features
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
@@ -101,16 +101,7 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
     """A store in Redis or Valkey."""
 
     name = "redis"
-    capabilities = Capabilities(
-        durable=True,
-        shared=True,
-        reruns=True,
-        debounce=True,
-        batches=True,
-        lists_claims=True,
-        topics=True,
-        budgets=True,
-    )
+    capabilities = with_all_features(durable=True, shared=True)
     limitations: Mapping[str, str] = {}
 
     max_batch_bytes = 4 << 20
@@ -230,19 +221,21 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
         limit = min(params.limit, self._claim_limit)
         if len(params.queues) < self.many:
             return [*self._claim_args(params, limit), *params.queues]
-        return [*self._claim_args(params, limit, peek_count=1), self._digest_of(params.queues)]
+        return [*self._claim_args(params, limit, sends_digest=True), self._digest_of(params.queues)]
 
     def _claim_args(
-        self, params: Reserve, limit: int, *, peek_count: int = 0, plan: str = "", batch: str = ""
+        self, params: Reserve, limit: int, *, sends_digest: bool = False, plan: str = "", batch: str = ""
     ) -> list[Any]:
         """Return the arguments of ``lua/reserve.lua``, without the queues at the end.
 
-        ``peek_count`` is 1 if a digest replaces the queue names. ``plan`` and ``batch`` are set only in a cluster.
+        With ``sends_digest``, a digest replaces the queue names. ``plan`` and ``batch`` are set only in a cluster.
         """
-        names_handlers = params.handlers is not None
-        pairs = (
-            [pair for pair in params.handlers or () if pair not in params.without] if names_handlers else params.without
-        )
+        if params.handlers is None:
+            pairs = params.without
+            handler_count = -1 - len(pairs)  # a negative count means all handlers except the pairs that follow
+        else:
+            pairs = [pair for pair in params.handlers if pair not in params.without]
+            handler_count = len(pairs)
         mode = plan or ("" if params.runs else "heads")
         if params.batches and plan != "peek":
             mode += "".join(f" {handler}={min(size, self._claim_limit)};" for handler, size in params.batches)
@@ -252,9 +245,8 @@ class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTran
             msgspec.json.encode(params.worker),
             batch or os.urandom(6).hex(),
             int(params.keys),
-            # A negative count means all handlers except the pairs that follow.
-            len(pairs) if names_handlers else -1 - len(pairs),
-            peek_count,
+            handler_count,
+            int(sends_digest),
             mode,
             _optional_time(params.reap_until),
             *(f"{handler}\0{version}" for handler, version in pairs),

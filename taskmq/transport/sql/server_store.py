@@ -465,7 +465,7 @@ def _revive_later(session: Session, queue_state: QueueState, task_id: str, dead:
     partition = queue_state.partition_for(dead.code or UNPARTITIONED, seq)
     limit = None if dead.limit_key is None else part(dead.limit_key, dead.limit_n)
     handler_id = queue_state.handler(dead.handler, dead.version, limit is not None)
-    if partition is not queue_state.plain:
+    if partition is not queue_state.unpartitioned:
         partition.n_wait, partition.dirty = partition.n_wait + 1, True
     queue_state.count(handler_id, dead.priority, into=COUNT_RETRYING)
     control.move_from_history(

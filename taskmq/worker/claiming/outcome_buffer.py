@@ -1,7 +1,9 @@
 """Collect outcomes in order, keep them until the store has confirmed them, and count them.
 
-Only the fetch loop calls this module. ``ledger`` holds every job from its claim until its settle is confirmed. The
-heartbeat reads it from another thread, which is safe because copying a set is atomic.
+A *job* is a claimed task, or one call of a batch handler. To *settle* a job is to send its outcome to the store, and to
+*hand it back* is to return it to its queue. Only the fetch loop calls this module. ``ledger`` holds every job from its
+claim until its settle is confirmed. The heartbeat reads it from another thread, which is safe because copying a set is
+atomic.
 
 When a handler blocks its whole partition, the worker's other jobs of that partition are handed back in the same settle.
 """
@@ -25,8 +27,8 @@ from taskmq.worker.core.unhandled import UnhandledTasks
 
 log = logging.getLogger("taskmq.worker")
 
-_NEED_CHECK = frozenset({Leave, Rerun, DeferLimit})
-"""The outcomes that ``_check_outcome`` may replace before they are settled."""
+_SPECIAL_OUTCOMES = frozenset({Leave, Rerun, DeferLimit})
+"""The outcomes that ``_handle_special_outcome`` may replace before they are settled."""
 
 
 class OutcomeBuffer:
@@ -53,8 +55,8 @@ class OutcomeBuffer:
         self.run_time: float | None = None
         self.gap: float | None = None
         self.short_run_share: float | None = None
-        self._last_end = 0.0
-        self._queue = queue
+        self._last_ended_at = 0.0
+        self._local_queue = queue
         self._stats = stats
         self.store_reruns = self.store_pauses_limits = True
 
@@ -64,17 +66,18 @@ class OutcomeBuffer:
 
         A batch counts as one job, and tasks that wait for their batch to fill as none.
         """
-        count, batcher = len(self.ledger) - len(self.pending), self.batcher
-        return count - batcher.task_count + batcher.batches if batcher.task_count else count
+        unfinished_count, batcher = len(self.ledger) - len(self.pending), self.batcher
+        return unfinished_count - batcher.task_count + batcher.batches if batcher.task_count else unfinished_count
 
     def collect(self) -> int:
         """Collect the outcomes from the handler threads and return how many handlers have finished."""
-        outcomes = self._queue.outcomes
+        outcomes = self._local_queue.outcomes
         count = len(outcomes)
         if not count:
             return 0
         jobs = [outcomes.popleft() for _ in range(count)]
-        for job in self._tasks_of(jobs) if self.batcher.task_count else jobs:
+        task_jobs = self._expand_batches(jobs) if self.batcher.task_count else jobs
+        for job in task_jobs:
             if job.given_up:
                 continue  # handed back while still running, so discard the late result
             if job.lost and not job.started:
@@ -82,20 +85,22 @@ class OutcomeBuffer:
                 self._stats.lost += 1
                 self.meter.count_ended([job], LOST)
             else:
-                if type(job.outcome) in _NEED_CHECK:
-                    self._check_outcome(job)
+                if type(job.outcome) in _SPECIAL_OUTCOMES:
+                    self._handle_special_outcome(job)
                 self.pending.append(job)
-        if self._queue.stopped:
-            self.give_back(self._queue.take_back_stopped())
+        if self._local_queue.stopped:
+            self.give_back(self._local_queue.take_back_stopped())
         return self._update_averages(jobs)
 
-    def _tasks_of(self, jobs: list[Job]) -> list[Job]:
+    def _expand_batches(self, jobs: list[Job]) -> list[Job]:
         """Replace the calls of batches by the tasks that they have decided, and count those as started instead."""
         tasks = self.batcher.finished(jobs)
-        self._stats.started += len([task for task in tasks if task.started]) - len([job for job in jobs if job.started])
+        started_tasks = [task for task in tasks if task.started]
+        started_calls = [job for job in jobs if job.started]
+        self._stats.started += len(started_tasks) - len(started_calls)  # ``_update_averages`` adds the calls
         return tasks
 
-    def _check_outcome(self, job: Job) -> None:
+    def _handle_special_outcome(self, job: Job) -> None:
         """Handle an outcome that replaces the task's body or pauses its limit key."""
         if type(job.outcome) is Leave:
             self.unhandled.add(job)
@@ -110,20 +115,19 @@ class OutcomeBuffer:
 
     def _update_averages(self, jobs: list[Job]) -> int:
         """Update the averages of run time and of the gap between outcomes. Return the number of jobs that ran."""
-        ran = [job.ended - (job.mark_sent or job.started) for job in jobs if job.started]
-        if not ran:
+        run_times = [job.ended - (job.mark_sent or job.started) for job in jobs if job.started]
+        if not run_times:
             return 0
-        count = len(ran)
-        self.run_time = smooth(self.run_time, sum(ran) / count, count)
-        self.short_run_share = smooth(
-            self.short_run_share, len([time for time in ran if time < NON_BLOCKING_RUN_TIME]) / count, count
-        )
-        end = max(jobs[-1].ended, self._last_end)
-        if self._last_end:
-            self.gap = smooth(self.gap, min((end - self._last_end) / count, MAX_GAP), count)
-        self._last_end = end
-        self._stats.started += count
-        return count
+        run_count = len(run_times)
+        self.run_time = smooth(self.run_time, sum(run_times) / run_count, run_count)
+        short_run_count = len([run_time for run_time in run_times if run_time < NON_BLOCKING_RUN_TIME])
+        self.short_run_share = smooth(self.short_run_share, short_run_count / run_count, run_count)
+        ended_at = max(jobs[-1].ended, self._last_ended_at)
+        if self._last_ended_at:
+            self.gap = smooth(self.gap, min((ended_at - self._last_ended_at) / run_count, MAX_GAP), run_count)
+        self._last_ended_at = ended_at
+        self._stats.started += run_count
+        return run_count
 
     def give_back(self, jobs: list[Job]) -> None:
         """Hand back unstarted jobs, in the given order."""
@@ -148,47 +152,47 @@ class OutcomeBuffer:
         """Give up storing the outcome of the first pending job. Its lease expires."""
         job = self.pending.pop(0)
         self.ledger.discard(job)
-        self._queue.forget_stopped([job])
+        self._local_queue.forget_stopped([job])
         self._stats.lost += 1
         self.meter.count_ended([job], LOST)
 
-    def apply_response(self, jobs: list[Job], answers: list[bool]) -> None:
+    def apply_response(self, jobs: list[Job], accepted_flags: list[bool]) -> None:
         """Process the store's response for these jobs, which are the first in ``pending``."""
         del self.pending[: len(jobs)]
         self.ledger.difference_update(jobs)
-        if self._queue.stopped:
-            self._queue.forget_stopped(jobs)
-        if all(answers):
-            self._count(jobs)
+        if self._local_queue.stopped:
+            self._local_queue.forget_stopped(jobs)
+        if all(accepted_flags):
+            self._count_settled(jobs)
             return
-        for job, settled in zip(jobs, answers, strict=True):
+        for job, is_accepted in zip(jobs, accepted_flags, strict=True):
             # a rejected yield means that the task is already back in its queue
-            if settled or isinstance(job.outcome, Yield):
-                self._count([job])
+            if is_accepted or isinstance(job.outcome, Yield):
+                self._count_settled([job])
             else:
                 self._record_rejection(job)
 
-    def _count(self, jobs: list[Job]) -> None:
-        stats, ended = self._stats, self.meter.count_ended
-        for kind, group in groupby(jobs, attrgetter("outcome.__class__")):
-            batch = list(group)
-            if kind is Ack:
-                stats.succeeded += len(batch)
-                ended(batch, SUCCEEDED)
-            elif kind is Yield or kind is Leave:
-                stats.handed_back += len(batch)
-                ended(batch, HANDED_BACK)
-            elif issubclass(kind, Defer):
-                stats.deferred += len(batch)
-                ended(batch, DEFERRED)
-            elif kind is Retry or kind is Rerun:
-                stats.retried += len(batch)
-                stats.failed += len(batch)
-                ended(batch, FAILED)
-            elif kind is Dead:
-                stats.dead += len(batch)
-                stats.failed += len(batch)
-                ended(batch, DEAD)
+    def _count_settled(self, jobs: list[Job]) -> None:
+        stats, count_ended = self._stats, self.meter.count_ended
+        for outcome_class, group in groupby(jobs, attrgetter("outcome.__class__")):
+            same_outcome = list(group)
+            if outcome_class is Ack:
+                stats.succeeded += len(same_outcome)
+                count_ended(same_outcome, SUCCEEDED)
+            elif outcome_class is Yield or outcome_class is Leave:
+                stats.handed_back += len(same_outcome)
+                count_ended(same_outcome, HANDED_BACK)
+            elif issubclass(outcome_class, Defer):
+                stats.deferred += len(same_outcome)
+                count_ended(same_outcome, DEFERRED)
+            elif outcome_class is Retry or outcome_class is Rerun:
+                stats.retried += len(same_outcome)
+                stats.failed += len(same_outcome)
+                count_ended(same_outcome, FAILED)
+            elif outcome_class is Dead:
+                stats.dead += len(same_outcome)
+                stats.failed += len(same_outcome)
+                count_ended(same_outcome, DEAD)
 
     def _record_rejection(self, job: Job) -> None:
         """Record an outcome that the store rejected because the delivery is stale. It is never sent again."""

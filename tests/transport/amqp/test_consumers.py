@@ -123,16 +123,16 @@ def test_alarm_delays_the_return_of_prefetched_tasks_and_repeats_none(kit, monke
     kit.ack("last attempt")
     names = [str(number) for number in range(60)]
     kit.publish(*names)
-    monkeypatch.setattr(store._sending, "timeout", 0.3)
+    monkeypatch.setattr(store._publish_link, "timeout", 0.3)
     server.alarm("memory", True)
     try:
         claimed = kit.claim(LARGE_CLAIM + 1)
-        until(lambda: store._sending._blocked, "the worker does not try to publish crash guards")
+        until(lambda: store._publish_link._blocked, "the worker does not try to publish crash guards")
         time.sleep(0.6)  # longer than the timeout of that publish
         kit.ack(*claimed[1:])
     finally:
         server.alarm("memory", False)
-    monkeypatch.setattr(store._sending, "timeout", 10.0)
+    monkeypatch.setattr(store._publish_link, "timeout", 10.0)
     other_worker = kit.open()
     buffered = kit.soon(len(names) - len(claimed), store=other_worker, batch_size=1)
     assert sorted(claimed + buffered) == sorted(names)
@@ -148,9 +148,9 @@ def test_last_attempt_does_not_start_if_its_connection_is_lost_before_its_guard(
     prepare = store._crash_guards._prepare
 
     def reconnect_and_prepare():
-        generation = store._working.generation
-        store._working.do(store._working.renew)
-        until(lambda: store._working.generation > generation and store._working.is_up)
+        generation = store._work_link.generation
+        store._work_link.do(store._work_link.renew)
+        until(lambda: store._work_link.generation > generation and store._work_link.is_up)
         prepare()
 
     with monkeypatch.context() as patch:
@@ -187,4 +187,4 @@ def test_worker_polls_when_the_connection_has_no_channel_left(kit, consumer_chan
     kit.publish("least urgent", store=producer)
     assert store.wait(Wait(queues=["q"], timeout=20))
     assert kit.soon(1) == ["least urgent"]
-    assert store._working.generation == 2, "the connection was lost"
+    assert store._work_link.generation == 2, "the connection was lost"

@@ -48,7 +48,7 @@ def _delete_line(kit: RealTime) -> None:
     def delete(channel: Any) -> Steps[None]:
         yield partial(channel.queue_delete, line)
 
-    store._sending.ask(delete)
+    store._publish_link.ask(delete)
 
 
 def test_deleted_queue_is_recreated(kit: RealTime) -> None:

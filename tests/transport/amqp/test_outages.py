@@ -83,10 +83,10 @@ def test_a_queue_that_does_not_answer_stops_no_other(kit: RealTime, monkeypatch:
         return lambda name: (lambda callback: None) if name.endswith("9") else get(name)
 
     monkeypatch.setattr("taskmq.transport.amqp.channels.get_requests", without_answer)
-    monkeypatch.setattr(store._working, "timeout", 0.3)
+    monkeypatch.setattr(store._work_link, "timeout", 0.3)
     with pytest.raises(OutcomeUnknown, match=r"RabbitMQ did not answer within 0\.3 s"):
         kit.claim()
-    monkeypatch.setattr(store._working, "timeout", 10.0)
+    monkeypatch.setattr(store._work_link, "timeout", 10.0)
     assert kit.soon(1) == ["A"]
 
 
@@ -95,7 +95,7 @@ def test_a_fault_while_a_connection_ends_costs_no_other(kit: RealTime) -> None:
     assert kit.soon(1) == ["A"]
     store = kit.store
     assert isinstance(store, AmqpTransport)
-    link = store._working
+    link = store._work_link
 
     def spoil() -> None:
         assert link.channel is not None

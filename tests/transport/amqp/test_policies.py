@@ -92,7 +92,7 @@ def test_task_removed_by_a_policy_becomes_a_dead_letter_that_can_be_replayed(und
         while (received := (yield get(f"{store._names.prefix}.q.q.0"))) is not None:
             channel.basic_reject(received[0].delivery_tag, requeue=True)
 
-    until(lambda: store._working.ask(reject_until_removed) or store.find(DEAD).tasks)
+    until(lambda: store._work_link.ask(reject_until_removed) or store.find(DEAD).tasks)
     (letter,) = store.find(DEAD).tasks
     assert (letter.id, letter.reason) == (kit.id("A"), "evicted")
     assert "delivery-limit" in letter.error

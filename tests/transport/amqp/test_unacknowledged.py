@@ -112,7 +112,7 @@ def test_ordered_partitions_of_different_queues_take_turns(kit: RealTime) -> Non
     shards = kit.store._shards
     order = []
     for _ in range(4):
-        until(lambda: sum(len(list(shard.heads(time.monotonic()))) for shard in shards._all()) == 2)
+        until(lambda: sum(len(list(shard.ready_buffers(time.monotonic()))) for shard in shards._all_shards()) == 2)
         order += kit.claim(1, "a", "b")
         kit.ack(order[-1])
     assert sorted(order) == ["a0", "a1", "b0", "b1"]
@@ -127,7 +127,7 @@ def test_dropped_delivery_is_not_batch_acknowledged(kit: RealTime) -> None:
     def drop(channel: Any) -> Steps[None]:
         yield lambda callback: channel.basic_get(line, lambda *_: callback())
 
-    store._working.ask(drop, own_channel=False)
+    store._work_link.ask(drop, own_channel=False)
     assert kit.soon(1) == ["B"]
     kit.ack("B")
     heir = kit.open()
@@ -141,7 +141,7 @@ def test_crash_guard_is_scoped_to_connection(kit: RealTime, monkeypatch: pytest.
     store = kit.store
     assert isinstance(store, AmqpTransport)
     guards, take = store._crash_guards, store._crash_guards._take
-    monkeypatch.setattr(guards, "_take", lambda *args: store._working.loop.call_later(0.1, partial(take, *args)))
+    monkeypatch.setattr(guards, "_take", lambda *args: store._work_link.loop.call_later(0.1, partial(take, *args)))
     guards._arrived[kit.id("A")] = 999
     kit.start("A")
     kit.ack("A")
@@ -170,7 +170,7 @@ def test_foreign_message_becomes_dead_letter(kit: RealTime, partition: str | Non
     assert isinstance(store, AmqpTransport)
     kit.publish("A", partition=partition)
     name = store._names.shard("q", shard_of(partition)) if partition else store._names.ready_list(ReadyList("q", 0))
-    store._sending.publish([message(name, b"hello", "1")])
+    store._publish_link.publish([message(name, b"hello", "1")])
     kit.publish("B", partition=partition)
     for task in "AB":
         assert kit.soon(1) == [task]
@@ -193,7 +193,7 @@ def test_clean_stops_do_not_poison_ordered_task(kit: RealTime) -> None:
 def _deaths(kit: RealTime) -> int:
     """How many the broker has been told of."""
     assert isinstance(kit.store, AmqpTransport)
-    return sum(counts(kit.store._working, [kit.store._names.deaths("q")]).values())
+    return sum(counts(kit.store._work_link, [kit.store._names.deaths("q")]).values())
 
 
 def test_worker_crashes_poison_ordered_task(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -144,7 +144,7 @@ def test_task_can_exceed_broker_consumer_timeout(two: tuple[App, App], caplog: p
         handler.enqueue("long")
         with two[0].worker():
             until(lambda: ran)
-            if store._working.release < (3, 12):
+            if store._work_link.release < (3, 12):
                 until(lambda: ran == ["long", "long"])
             else:
                 assert not is_finished.wait(3)
@@ -153,7 +153,7 @@ def test_task_can_exceed_broker_consumer_timeout(two: tuple[App, App], caplog: p
             until(lambda: "next" in ran)
     finally:
         server.control("eval", "application:set_env(rabbit, consumer_timeout, 1800000).")
-    old = store._working.release < (3, 12)
+    old = store._work_link.release < (3, 12)
     assert ran.count("long") == (2 if old else 1)
     assert any(finding.check == "consumer-timeout" for finding in store.checkup()) is old
     assert ("set consumer_timeout in rabbitmq.conf" in caplog.text) is old

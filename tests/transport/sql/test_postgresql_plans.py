@@ -127,13 +127,13 @@ STATEMENTS: dict[str, tuple[str, dict[str, Any] | tuple[Any, ...], str]] = {
     "the first of several lines": (statements.HEADS, ("{-1,-2}", 10, 0), "ix_taskmq_tasks_line"),
     "the first of a queue's lines": (
         prefetch_statements.READY_LISTS,
-        {"namespace": "default", "names": ["plain"], "keys": 10},
+        {"namespace": "default", "names": ["plain"], "max_keys": 10},
         "ix_taskmq_tasks_line",
     ),
     "flows in turn": (statements.PARTITIONS_IN_TURN, (2, 10, 0), "ix_taskmq_flows_turn"),
     "the first flows of queues": (
         prefetch_statements.PARTITIONS_IN_TURN,
-        {"namespace": "default", "names": ["parts"], "look": 10, "partitions": 10, "runs": 0},
+        {"namespace": "default", "names": ["parts"], "claim_limit": 10, "max_partitions": 10, "takes_runs": 0},
         "ix_taskmq_flows_turn",
     ),
     "flows by their codes": (statements.PARTITIONS_BY_CODE, ("{!1,!2}", 2), "uq_taskmq_flows_code"),

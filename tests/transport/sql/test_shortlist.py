@@ -148,7 +148,7 @@ def test_newly_due_task_is_found(stores: StorePair, timer: str) -> None:
 
 def test_queues_with_limits_do_not_crowd_out_the_others(stores: StorePair, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first try reads enough rows although those of twelve queues with limits come first."""
-    monkeypatch.setattr(shortlist, "TRIES", 1)
+    monkeypatch.setattr(shortlist, "MAX_TRIES", 1)
     stores.do(lambda store: store.configure_queues({name: QueueConfig(max_running=1) for name in QUEUES[-12:]}))
     stores.publish(*(task(queue) for queue in QUEUES))
     assert [stores.served(1) for _ in range(3)] == [["q00"], ["q01"], ["q02"]]

@@ -54,7 +54,7 @@ from taskmq.transport.sql.rows import (
 from taskmq.transport.sql.session import OwnTransactions, Session
 from taskmq.transport.sql.statements.dialect import Dialect
 
-LIMITS, NEW_QUEUES_GUARD = "", "*"
+LIMITS_GUARD, NEW_QUEUES_GUARD = "", "*"
 """The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
 
 
@@ -188,10 +188,10 @@ class MysqlSession(NetworkedSession):
 
     def fold_deltas(self, limit: int) -> None:
         totals: dict[tuple[int, int, int], int] = {}
-        for handler, kind, priority, slot, n in self._rows(statements.DELTAS, (limit,)):
+        for handler, kind, priority, slot, delta in self._rows(statements.DELTAS, (limit,)):
             self._defer(statements.DELETE_DELTA, (handler, kind, priority, slot))
-            totals[handler, kind, priority] = totals.get((handler, kind, priority), 0) + n
-        self.add_deltas([CountRow(*at, n) for at, n in sorted(totals.items())])
+            totals[handler, kind, priority] = totals.get((handler, kind, priority), 0) + delta
+        self.add_deltas([CountRow(*counter, delta) for counter, delta in sorted(totals.items())])
 
     def guard_names(self, names: Sequence[str]) -> None:
         self._defer(statements.GUARD, (self.namespace, sorted({*names, NEW_QUEUES_GUARD})))
@@ -225,16 +225,20 @@ class MysqlSession(NetworkedSession):
         if deleted_ids:
             self._defer(statements.DELETE_PARTITIONS.format(seq_table(deleted_ids)))
         if updates:
-            self._join(statements.UPDATE_PARTITIONS, statements.PARTITION_NAMES, [astuple(row) for row in updates])
+            self._defer_join(
+                statements.UPDATE_PARTITIONS, statements.PARTITION_NAMES, [astuple(row) for row in updates]
+            )
         if inserts:
-            self._insert(statements.INSERT_PARTITIONS, [astuple(row) for row in inserts])
+            self._defer_insert(statements.INSERT_PARTITIONS, [astuple(row) for row in inserts])
 
-    def _join(self, statement: str, names: Sequence[str], rows: Sequence[Sequence[Any]], *before: Any) -> None:
-        """Defer a statement that joins the rows as a table. ``before`` are the parameters that precede the table."""
+    def _defer_join(
+        self, statement: str, names: Sequence[str], rows: Sequence[Sequence[Any]], *leading_parameters: Any
+    ) -> None:
+        """Defer a statement that joins the rows as a table. ``leading_parameters`` precede the table."""
         table, values = records(names, rows)
-        self._defer(statement.format(table), [*before, *values])
+        self._defer(statement.format(table), [*leading_parameters, *values])
 
-    def _insert(self, statement: str, rows: Sequence[Sequence[Any]]) -> Sent:
+    def _defer_insert(self, statement: str, rows: Sequence[Sequence[Any]]) -> Sent:
         """Defer an INSERT of the rows. Values other than strings are inlined, because the driver escapes slowly."""
         placeholders, string_values = [], []
         for row in rows:
@@ -265,29 +269,29 @@ class MysqlSession(NetworkedSession):
         if not count:
             return ()
         # Insert empty rows to draw consecutive AUTO_INCREMENT values, and delete the rows again.
-        new, step = self._defer(statements.NEW_SEQS.format(", ".join(["()"] * count))), 1
+        inserted, step = self._defer(statements.NEW_SEQS.format(", ".join(["()"] * count))), 1
         if count == 1:
             self.send()
         else:  # in a multi-primary setup, the increment may be greater than 1
             step = self._rows(statements.SEQ_STEP)[0][0]
-        seqs = range(new.first_id, new.first_id + count * step, step)
+        seqs = range(inserted.first_id, inserted.first_id + count * step, step)
         self._defer(statements.OLD_SEQS.format(seq_table(seqs)))
         return seqs
 
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
             full_rows = [astuple(row) for row in rows]
-            usual = [row[:RARELY_SET] for row in full_rows if row[RARELY_SET:] == statements.DEFAULTS]
-            if usual:
-                self._insert(statements.INSERT_USUAL, usual)
-            if len(usual) < len(full_rows):
-                self._insert(
+            short_rows = [row[:RARELY_SET] for row in full_rows if row[RARELY_SET:] == statements.DEFAULTS]
+            if short_rows:
+                self._defer_insert(statements.INSERT_USUAL, short_rows)
+            if len(short_rows) < len(full_rows):
+                self._defer_insert(
                     statements.INSERT_TASKS, [row for row in full_rows if row[RARELY_SET:] != statements.DEFAULTS]
                 )
 
     def make_ready(self, rows: Sequence[Entry]) -> None:
         if rows:
-            self._join(statements.MAKE_READY, Entry._fields, rows)
+            self._defer_join(statements.MAKE_READY, Entry._fields, rows)
 
     def claim(
         self, picks: Sequence[tuple[int, int | None]], worker: str, until: int, batch: int
@@ -309,40 +313,42 @@ class MysqlSession(NetworkedSession):
         return self._tasks(statements.RUN_MATES.format(numbers(lanes))) if lanes else []
 
     def ended_leases(self, queue_id: int, now: int, limit: int) -> list[TaskRow]:
-        last = self._rows(statements.LAST_END, (queue_id, now, limit - 1))
-        return self._tasks(statements.ENDED_LEASES, (queue_id, last[0][0] if last else now))
+        last_end_rows = self._rows(statements.LAST_END, (queue_id, now, limit - 1))
+        return self._tasks(statements.ENDED_LEASES, (queue_id, last_end_rows[0][0] if last_end_rows else now))
 
     def first_running(self, queue_id: int, batches: Sequence[int]) -> list[int]:
-        first: dict[tuple[int, int | None], tuple[int, int]] = {}
+        first_by_run: dict[tuple[int, int | None], tuple[int, int]] = {}
         for batch, run, position, seq in self._rows(statements.RUNNING_IN_BATCH.format(numbers(batches)), (queue_id,)):
-            at = (batch, run)
-            first[at] = min(first.get(at, (position, seq)), (position, seq))
-        return [seq for _, seq in first.values()]
+            batch_and_run = (batch, run)
+            first_by_run[batch_and_run] = min(first_by_run.get(batch_and_run, (position, seq)), (position, seq))
+        return [seq for _, seq in first_by_run.values()]
 
     def attempt_logs(self, seqs: Sequence[int]) -> dict[int, str | None]:
         return {row[0]: row[1] for row in self._rows(statements.ATTEMPT_LOGS.format(numbers(seqs)))} if seqs else {}
 
     def update_tasks(self, rows: Sequence[TaskUpdate]) -> None:
         if rows:
-            self._join(statements.UPDATE_TASKS, statements.UPDATE_NAMES, [astuple(row) for row in rows])
+            self._defer_join(statements.UPDATE_TASKS, statements.UPDATE_NAMES, [astuple(row) for row in rows])
 
     def renew(self, rows: Sequence[Renewal], now: int) -> None:
         started = [row.seq for row in rows if row.started]
         if started:
-            self._defer(statements.RENEW[0].format(seq_table(started)), (now,))
-            self._defer(statements.RENEW[1].format(seq_table(started)))
+            self._defer(statements.SET_STARTED_AT.format(seq_table(started)), (now,))
+            self._defer(statements.MARK_STARTED.format(seq_table(started)))
         if rows:
             values = [(row.seq, row.due_at, row.progress) for row in rows]
-            self._join(statements.RENEW[2], ("seq", "due_at", "progress"), values)
+            self._defer_join(statements.RENEW, ("seq", "due_at", "progress"), values)
 
     def succeed(self, rows: Sequence[Success], now: int, keep: int) -> None:
         if rows:
-            self._join(statements.SUCCEED, Success.__struct_fields__, [astuple(row) for row in rows], now, now, keep)
+            self._defer_join(
+                statements.SUCCEED, Success.__struct_fields__, [astuple(row) for row in rows], now, now, keep
+            )
             self._defer(statements.DELETE_TASKS.format(seq_table(row.seq for row in rows)))
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:
         if rows:
-            self._join(statements.FINISH, Ending.__struct_fields__, [astuple(row) for row in rows], now)
+            self._defer_join(statements.FINISH, Ending.__struct_fields__, [astuple(row) for row in rows], now)
             self._defer(statements.DELETE_TASKS.format(seq_table(row.seq for row in rows)))
 
     # ── concurrency limits ──
@@ -354,8 +360,8 @@ class MysqlSession(NetworkedSession):
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
         if not self._limits_locked:
             self._limits_locked = True
-            self._defer(statements.NEW_GUARD, (self.namespace, LIMITS))
-            self._defer(statements.GUARD, (self.namespace, [LIMITS]))
+            self._defer(statements.NEW_GUARD, (self.namespace, LIMITS_GUARD))
+            self._defer(statements.GUARD, (self.namespace, [LIMITS_GUARD]))
         parameters = (self.namespace, list(keys))
         running, parked = (
             self._defer(statements.LIMITS_RUNNING, parameters),
@@ -365,7 +371,7 @@ class MysqlSession(NetworkedSession):
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         if rows:
-            self._join(statements.WRITE_TURNS, ("seq", "tag"), rows)
+            self._defer_join(statements.WRITE_TURNS, ("seq", "tag"), rows)
 
     def move(self, seqs: Sequence[int], state: int) -> None:
         if seqs:
@@ -395,7 +401,7 @@ class MysqlSession(NetworkedSession):
 
     def write_keys(self, rows: Sequence[KeyRow]) -> None:
         if rows:
-            self._insert(statements.WRITE_KEYS, sorted(rows))
+            self._defer_insert(statements.WRITE_KEYS, sorted(rows))
 
 
 def _placeholder(value: Any) -> str:

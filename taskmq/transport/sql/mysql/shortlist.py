@@ -10,7 +10,7 @@ from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.claim import CATCH_UP
 from taskmq.transport.sql.constants import SHORTLIST_INDEXES
 from taskmq.transport.sql.mysql.dialect import DIALECT
-from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistRanker
+from taskmq.transport.sql.networked.shortlist import Guess, QueueEntry, ShortlistRanker
 from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.queue_ranking import IS_UNLIMITED, Query, SubscriptionIds
 from taskmq.transport.sql.statements.shortlist import BETWEEN, IN_BAND, NOT_SUBSCRIBED, QUEUE, Statements
@@ -31,9 +31,9 @@ STATEMENTS = Statements(
         f"taskmq_tasks ALONG ix_taskmq_tasks_moment WHERE {_ANY_TASK} AND expires_at<=:now",
         "taskmq_flows ALONG ix_taskmq_flows_moment WHERE paused IN (0, 1) AND blocked_until<=:now",
     ),
-    in_line="s2=0 AND due_at IS NULL",
+    is_urgent="s2=0 AND due_at IS NULL",
     order="due_at, s1, queue_id",
-    having=_ids_with_rows,
+    ids_with_rows=_ids_with_rows,
 )
 # Selects the subscribed queues that have limits, or are unpaused and in the level. Queues with limits sort first, then
 # those above ``:top`` by descending service, and then the others in serving order.
@@ -51,6 +51,8 @@ class MysqlRanker(ShortlistRanker):
     def __init__(self, namespace: str) -> None:
         super().__init__(DIALECT, namespace, STATEMENTS)
 
-    def _front(self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
+    def _first_entries(
+        self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int
+    ) -> list[QueueEntry]:
         rows = self._query(query, FRONT, **subscription.bounds, marks=guess.band.marks, top=guess.top, most=maximum)
-        return [*map(Rank._make, rows)]
+        return [*map(QueueEntry._make, rows)]

@@ -188,12 +188,10 @@ SET {", ".join(f"t.{name}=r.{name}" for name in UPDATE_NAMES[:-2])},
   t.run_lane=NULL, t.started=0
 """
 # A multi-table UPDATE does not guarantee the order of assignments, so the one that needs the old value runs first.
-RENEW = (
-    "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.started_at=%s WHERE t.started=0",
-    "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.started=1 WHERE t.started=0",
-    """UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq
-    SET t.due_at=r.due_at, t.progress=coalesce(r.progress, t.progress)""",
-)
+_UPDATE_GIVEN_TASKS = "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq"
+SET_STARTED_AT = _UPDATE_GIVEN_TASKS + " SET t.started_at=%s WHERE t.started=0"
+MARK_STARTED = _UPDATE_GIVEN_TASKS + " SET t.started=1 WHERE t.started=0"
+RENEW = _UPDATE_GIVEN_TASKS + " SET t.due_at=r.due_at, t.progress=coalesce(r.progress, t.progress)"
 _HISTORY_COLUMNS = (
     *("id", "queue_id", "seq", "priority", "aging_us", "available_at", "code", "pweight", "epoch", "max_attempts"),
     *("replays", "created_at", "retention", "handler", "handler_id", "version", "limit_key", "limit_n", "pmax"),

@@ -108,7 +108,7 @@ class CallerSession(MysqlSession):
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:
         """Take the free keys and return how many."""
-        added = self._insert(statements.ADD_KEYS, sorted(rows))
+        added = self._defer_insert(statements.ADD_KEYS, sorted(rows))
         self.send()
         return added.rowcount
 

@@ -23,7 +23,8 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import Clock
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
-from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved, Wait
+from taskmq.transport.base import Finding, Reserve, Reserved, Wait
+from taskmq.transport.capabilities import with_all_features
 from taskmq.transport.reconnect import RESTART_TIMEOUT, RecoverableConfigError, retry_while_unreachable
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Notice
@@ -70,16 +71,7 @@ class ServerEngine(ABC, Generic[C]):
     """
 
     name: str
-    capabilities = Capabilities(
-        durable=True,
-        shared=True,
-        reruns=True,
-        debounce=True,
-        batches=True,
-        lists_claims=True,
-        topics=True,
-        budgets=True,
-    )
+    capabilities = with_all_features(durable=True, shared=True)
     batch: ClassVar[int] = SHARED_BATCH
     plain: ClassVar[bool] = True
     fast: ClassVar[bool] = False

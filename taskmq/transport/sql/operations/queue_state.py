@@ -11,9 +11,9 @@ methods keep the cache correct so that claims can rely on it. An ordered partiti
 The head is read again when its last running task is settled, so enqueueing behind a running task writes only the new
 task's row.
 
-``QueueState.plain`` is a stand-in partition for the queue's unpartitioned tasks. A partition is ``live`` while it is in
-the serving order, and ``dirty`` until its changes are written. A sort ``Key`` is (s1, s2, seq, handler_id). ``rows.py``
-defines the other terms.
+``QueueState.unpartitioned`` is a stand-in partition for the queue's unpartitioned tasks. A partition is ``live`` while
+it is in the serving order, and ``dirty`` until its changes are written. A sort ``Key`` is (s1, s2, seq, handler_id).
+``rows.py`` defines the other terms.
 """
 
 from __future__ import annotations
@@ -102,14 +102,14 @@ class QueueState:
         """The partitions that have left the serving order, for ``release_missed_slots``."""
         self.by_code: dict[str, PartitionRow] = {}
         self.by_id: dict[int, PartitionRow] = {}
-        self.plain = plain = PartitionRow(0, UNPARTITIONED)  # no row; one ready list for each handler
-        plain.tag, plain.live = row.utag, row.ulive
-        plain.head = _SOME_HEAD if plain.live else None
+        self.unpartitioned = unpartitioned = PartitionRow(0, UNPARTITIONED)  # no row; one ready list for each handler
+        unpartitioned.tag, unpartitioned.live = row.utag, row.ulive
+        unpartitioned.head = _SOME_HEAD if unpartitioned.live else None
         self.promoted = 0
         self.freed_keys = False
         self.has_backlog = False
         """Whether tasks from callers' transactions may still await promotion, so that new tasks must follow them."""
-        self._plain_entered = False
+        self._has_new_unpartitioned = False
         """Whether this transaction made an unpartitioned task ready while the queue had no partitions."""
 
     # ── loading ──
@@ -132,7 +132,7 @@ class QueueState:
 
     def loaded_partition(self, code: str | None) -> PartitionRow | None:
         """Return the partition for a loaded code or for unpartitioned tasks, or None if it does not exist."""
-        return self.plain if code is None else self.by_code.get(code)
+        return self.unpartitioned if code is None else self.by_code.get(code)
 
     def keep(self, partition: PartitionRow) -> PartitionRow:
         """Add a partition that a statement returned, unless it is already loaded, and return the loaded row."""
@@ -145,7 +145,7 @@ class QueueState:
 
     def lane(self, lane: int) -> PartitionRow:
         """Return the loaded partition for a ready-list id."""
-        return self.by_id[lane] if lane > 0 else self.plain
+        return self.by_id[lane] if lane > 0 else self.unpartitioned
 
     # ── handlers, counts ──
 
@@ -183,7 +183,7 @@ class QueueState:
 
     def lane_of(self, partition: PartitionRow, handler_id: int) -> int:
         """Return the ready-list id for a task of this handler in this partition."""
-        return -handler_id if partition is self.plain else partition.flow_id
+        return -handler_id if partition is self.unpartitioned else partition.flow_id
 
     # ── state changes ──
 
@@ -198,13 +198,13 @@ class QueueState:
         Once a queue has a partition, its unpartitioned tasks take turns like a partition.
         """
         if code == UNPARTITIONED:
-            return self.plain
+            return self.unpartitioned
         partition = self.by_code.get(code)
         if partition is None or partition.is_deleted:
             if not self.partitioned:
-                waiting = self._plain_entered or self.plain_waits()
-                self.plain.live, self.plain.head = int(waiting), _SOME_HEAD if waiting else None
-                self.plain.dirty = True
+                waiting = self._has_new_unpartitioned or self.has_ready_unpartitioned()
+                self.unpartitioned.live, self.unpartitioned.head = int(waiting), _SOME_HEAD if waiting else None
+                self.unpartitioned.dirty = True
             partition = PartitionRow(seq, code)
             partition.new = True
             self._keep([partition])
@@ -214,12 +214,12 @@ class QueueState:
 
     def sync_unpartitioned(self) -> bool:
         """Add the unpartitioned tasks to the serving order if some were enqueued without the lock (publish.py)."""
-        if self.session.shared and not self.plain.live and self.plain_waits():
-            self.plain.head = _SOME_HEAD
-            self.update_eligibility(self.plain)
-        return bool(self.plain.live)
+        if self.session.shared and not self.unpartitioned.live and self.has_ready_unpartitioned():
+            self.unpartitioned.head = _SOME_HEAD
+            self.update_eligibility(self.unpartitioned)
+        return bool(self.unpartitioned.live)
 
-    def plain_waits(self) -> bool:
+    def has_ready_unpartitioned(self) -> bool:
         """Return whether the tables contain a ready unpartitioned task."""
         return any(self.session.heads(self.lanes(), 0, 1).values())
 
@@ -269,8 +269,8 @@ class QueueState:
 
     def make_ready(self, partition: PartitionRow, key: Key) -> None:
         """Record a ready task without updating the partition's eligibility."""
-        if partition is self.plain and not self.partitioned:
-            self._plain_entered = True
+        if partition is self.unpartitioned and not self.partitioned:
+            self._has_new_unpartitioned = True
         elif partition.head is None or key < partition.head:
             partition.head, partition.dirty = key, True
 
@@ -279,7 +279,7 @@ class QueueState:
         self.see_limit(limit)
         weight = None if self.row.aging_us else partition.weight
         self.limits.park(limit, key, self.lane_of(partition, key[HANDLER_ID]), weight, new_lane=partition.new)
-        if partition is not self.plain:
+        if partition is not self.unpartitioned:
             partition.n_wait, partition.dirty = partition.n_wait + 1, True
             if partition.ordered and (partition.parked is None or key < partition.parked):
                 partition.parked = key
@@ -287,14 +287,14 @@ class QueueState:
     def unpark(self, partition: PartitionRow, limit: Limit, task: TaskRow) -> None:
         """Record that a task is no longer parked. Its row must already be updated."""
         self.limits.unpark(limit, task)
-        if partition is not self.plain:
+        if partition is not self.unpartitioned:
             partition.n_wait, partition.dirty = partition.n_wait - 1, True
             if partition.ordered:
                 partition.parked = _first_parked(self.session, partition.flow_id) if partition.n_wait else None
 
     def update_eligibility(self, partition: PartitionRow) -> None:
         """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
-        if partition is self.plain and not self.partitioned:
+        if partition is self.unpartitioned and not self.partitioned:
             return
         eligible = int(partition.eligible())
         if eligible and not partition.live and not self.row.aging_us:
@@ -304,22 +304,25 @@ class QueueState:
             self._stopped.append(partition)
         if eligible != partition.live:
             partition.live, partition.dirty = eligible, True
-        if partition is not self.plain and not eligible and not partition.is_deleted and partition.empty():
+        if partition is not self.unpartitioned and not eligible and not partition.is_deleted and partition.empty():
             partition.is_deleted = partition.dirty = True
             self.row.flows -= 1
             self.row.dirty = True
 
     def reread_heads(self, partitions: Sequence[PartitionRow]) -> None:
         """Reload the heads of partitions whose first task was removed without being claimed."""
-        named_partitions = [partition for partition in partitions if partition is not self.plain]
+        named_partitions = [partition for partition in partitions if partition is not self.unpartitioned]
         heads = self.session.heads([partition.flow_id for partition in named_partitions], 0, 1)
         for partition in named_partitions:
             keys = heads.get(partition.flow_id)
             partition.head, partition.dirty = keys[0] if keys else None, True
             self.update_eligibility(partition)
-        if self.plain in partitions and self.partitioned:
-            self.plain.head, self.plain.dirty = _SOME_HEAD if self.plain_waits() else None, True
-            self.update_eligibility(self.plain)
+        if self.unpartitioned in partitions and self.partitioned:
+            self.unpartitioned.head, self.unpartitioned.dirty = (
+                _SOME_HEAD if self.has_ready_unpartitioned() else None,
+                True,
+            )
+            self.update_eligibility(self.unpartitioned)
 
     def release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
@@ -330,7 +333,7 @@ class QueueState:
             partition.flow_id
             for partition in stopped
             if not partition.live
-            and partition is not self.plain
+            and partition is not self.unpartitioned
             and (partition.head or (partition.ordered and partition.n_run))
         ]
         if not lanes:
@@ -365,9 +368,9 @@ class QueueState:
         if self._counts:
             self.session.add_counts([CountRow(*at, delta) for at, delta in sorted(self._counts.items()) if delta])
             self._counts = {}
-        if self.plain.dirty:
-            self.row.utag, self.row.ulive, self.row.dirty = self.plain.tag, self.plain.live, True
-            self.plain.dirty = False
+        if self.unpartitioned.dirty:
+            self.row.utag, self.row.ulive, self.row.dirty = self.unpartitioned.tag, self.unpartitioned.live, True
+            self.unpartitioned.dirty = False
         if self.row.dirty:
             self.session.write_queues([self.row])
             self.row.dirty = False
@@ -380,7 +383,7 @@ class QueueState:
         flow_ids = partition_ids(session, self.row.queue_id)
         rekey(session, unfinished_seqs(session, self.row.queue_id, [*self.lanes(), *flow_ids]), aging_us)
         self.row.aging_us = aging_us
-        self.plain.tag, self.plain.dirty = 0, True
+        self.unpartitioned.tag, self.unpartitioned.dirty = 0, True
         for start in range(0, len(flow_ids), session.batch):
             chunk = flow_ids[start : start + session.batch]
             partitions, heads = session.partitions_by_id(chunk), session.heads(chunk, 0, 1)
@@ -442,7 +445,7 @@ class QueueState:
     def _due_task(self, task: DueTask, limit: Limit | None) -> Entry:
         partition = self.partition_for(task.code or UNPARTITIONED, task.seq)
         # A due task that already has a lane was waiting for a retry, and is counted in its partition's ``n_wait``.
-        if task.lane is not None and partition is not self.plain:
+        if task.lane is not None and partition is not self.unpartitioned:
             partition.n_wait, partition.dirty = partition.n_wait - 1, True
         self.count(
             task.handler_id,

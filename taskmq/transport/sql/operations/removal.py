@@ -36,7 +36,7 @@ def _remove_waiting(queue_state: QueueState, partition: PartitionRow, task: Task
     limit = task.limit
     if task.state == DUE:
         queue_state.count(task.handler_id, task.priority, out=COUNT_RETRYING)
-        if partition is not queue_state.plain:
+        if partition is not queue_state.unpartitioned:
             partition.n_wait, partition.dirty = partition.n_wait - 1, True
         return
     queue_state.count(task.handler_id, task.priority, out=COUNT_READY)

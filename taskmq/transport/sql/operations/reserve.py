@@ -261,7 +261,7 @@ def _partition_view(gate: SqlGate, row: PartitionRow) -> claim.Flow:
 
 def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate, page: int) -> claim.Flow | None:
     """Return the unpartitioned tasks, merging the ready lists of their handlers."""
-    if queue_state.partitioned and not queue_state.plain.live and not queue_state.sync_unpartitioned():
+    if queue_state.partitioned and not queue_state.unpartitioned.live and not queue_state.sync_unpartitioned():
         return None
     lanes, page = gate.lanes(), max(1, page + queue_state.partitioned)  # with partitions, the next head is needed too
     heads = {lanes[0]: session.ready_keys(lanes[0], 0, page)} if len(lanes) == 1 else session.heads(lanes, 0, page)
@@ -273,8 +273,8 @@ def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate
         claim.UNPARTITIONED,
         keys=start,
         read=lambda k: list(islice(keys, k)),
-        tag=queue_state.plain.tag,
-        ref=queue_state.plain,
+        tag=queue_state.unpartitioned.tag,
+        ref=queue_state.unpartitioned,
     )
 
 

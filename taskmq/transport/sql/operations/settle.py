@@ -197,7 +197,7 @@ class SettleBatch:
             outcome,
             self.now,
             ordered=partition.ordered,
-            partitioned=partition is not queue_state.plain,
+            partitioned=partition is not queue_state.unpartitioned,
             hold=bool(queue_state.row.hold),
             forced=forced,
         )
@@ -315,7 +315,7 @@ class SettleBatch:
         partition = queue_state.lane(task.lane)
         task.state = READY
         queue_state.count(task.handler_id, task.priority, out=COUNT_RUNNING)
-        if partition is not queue_state.plain:
+        if partition is not queue_state.unpartitioned:
             partition.n_run, partition.dirty = partition.n_run - 1, True
         queue_state.row.running -= 1
         if (limit := task.limit) is not None:

@@ -67,7 +67,7 @@ def _return_from_list(
         moved_count += 1
         # If this task cannot use the slot, the return stays due and the next task is unparked as well.
         is_behind_head = partition.ordered and partition.head != task.key
-        can_start = partition is queue_state.plain or bool(partition.live and not is_behind_head)
+        can_start = partition is queue_state.unpartitioned or bool(partition.live and not is_behind_head)
         key_state.record_return(handler_id, task_limit, can_start)
     return moved_count
 

@@ -5,8 +5,8 @@ these tasks has a limit, a second one locks and reads the limits. The results go
 affect only speed: the session reads any row that is missing when it is needed.
 
 ``PgSession.lock_queues`` calls ``ask_with_lock`` and ``fill`` for the first round trip, and ``limit_keys``,
-``ask_for_parked`` and ``fill_parked`` for the second. The queries are in prefetch_statements.py, which explains their
-parameters. rows.py defines the terms *lane*, *run*, *parked* and *turn*.
+``ask_for_parked`` and ``fill_parked`` for the second. The queries are in prefetch_statements.py.
+rows.py defines the terms *lane*, *run*, *parked* and *turn*.
 """
 
 from __future__ import annotations
@@ -68,33 +68,41 @@ class QueueHints:
 
 
 class Prefetch:
-    """The reads of one ``lock_queues`` call. ``defer`` defers a statement, and ``common`` has its parameters."""
+    """The reads of one ``lock_queues`` call. ``defer`` adds a statement to the next round trip."""
 
     def __init__(
-        self, defer: Callable[[str, Parameters], Sent], common: Mapping[str, Any], expected: Expected, hints: QueueHints
+        self,
+        defer: Callable[[str, Parameters], Sent],
+        lock_parameters: Mapping[str, Any],
+        expected: Expected,
+        hints: QueueHints,
     ) -> None:
         self._defer, self._expected, self._hints = defer, expected, hints
         self._sent: dict[str, Sent] = {}
-        names, self._read_ahead = common["names"], common["look"]
+        names, self._claim_limit = lock_parameters["names"], lock_parameters["claim_limit"]
         # 0, LIMITED or RATED (constants.py). A queue that has not been seen yet is assumed to have limits.
         self._limited = max((hints.limited.get(name, 1) for name in names), default=0)
         deliveries = (item.delivery for item in expected.settlements if item.delivery.partition is not None)
-        self._partitioned = [*{(delivery.queue, delivery.partition): delivery for delivery in deliveries}.values()]
+        self._settled_by_partition = [
+            *{(delivery.queue, delivery.partition): delivery for delivery in deliveries}.values()
+        ]
         """One settled delivery of each partition."""
         self._parameters = {
-            **common,
-            "batch": SHARED_BATCH,
-            "runs": int(expected.runs),
-            "limited": min(self._limited, 1),
-            "depth": min(self._read_ahead + 1, max(3, KEYS_PER_READ // max(1, len(self._partitioned)))),
-            "keys": self._read_ahead + 1,
-            "partitions": self._read_ahead + len(self._partitioned) + SPARE_PARTITIONS,
-            "lists": MAX_PARKED,
+            **lock_parameters,
+            "max_due": SHARED_BATCH,
+            "takes_runs": int(expected.runs),
+            "has_limits": min(self._limited, 1),
+            "joining_depth": min(
+                self._claim_limit + 1, max(3, KEYS_PER_READ // max(1, len(self._settled_by_partition)))
+            ),
+            "max_keys": self._claim_limit + 1,
+            "max_partitions": self._claim_limit + len(self._settled_by_partition) + SPARE_PARTITIONS,
+            "max_lists": MAX_PARKED,
         }
-        self._fronts: list[ParkedList] = []
-        self._lanes: list[ParkedLane] = []
+        self._requested_lists: list[ParkedList] = []
+        self._requested_lanes: list[ParkedLane] = []
 
-    def _ask(self, statement: str, **parameters: Any) -> None:
+    def _request(self, statement: str, **parameters: Any) -> None:
         self._sent[statement] = self._defer(statement, self._parameters | parameters)
 
     def rows(self, statement: str) -> list[Row] | None:
@@ -107,42 +115,42 @@ class Prefetch:
         """Defer the queries for the first round trip."""
         messages, clock = self._expected.messages, time.monotonic()
         partitioned = [(message.queue, message.partition.code) for message in messages if message.partition]
-        timers = any(self._hints.timers_at.get(name, 0.0) <= clock for name in self._parameters["names"])
-        if self._read_ahead or partitioned or timers:
-            self._ask(queries.READY_LISTS)
-        if self._read_ahead:
-            self._ask(queries.PARTITIONS_IN_TURN)
+        may_have_due_timers = any(self._hints.timers_at.get(name, 0.0) <= clock for name in self._parameters["names"])
+        if self._claim_limit or partitioned or may_have_due_timers:
+            self._request(queries.READY_LISTS)
+        if self._claim_limit:
+            self._request(queries.PARTITIONS_IN_TURN)
             if self._limited:
-                self._ask(queries.OWING)
+                self._request(queries.LISTS_WITH_RETURNS_DUE)
             if self._limited == RATED:
-                self._ask(queries.OPENING)
-        if timers:
-            self._ask(queries.DUE_TASKS)
-            self._ask(queries.DUE_PARTITIONS)
-        if self._partitioned:
-            seqs = integers(delivery.token or 0 for delivery in self._partitioned)
-            self._ask(queries.PARTITIONS_OF_TASKS, seqs=seqs)
+                self._request(queries.LISTS_WITH_TOKENS)
+        if may_have_due_timers:
+            self._request(queries.DUE_TASKS)
+            self._request(queries.DUE_PARTITIONS)
+        if self._settled_by_partition:
+            seqs = integers(delivery.token or 0 for delivery in self._settled_by_partition)
+            self._request(queries.PARTITIONS_OF_TASKS, seqs=seqs)
             if self._hints.runs:
-                self._ask(queries.RUN_MATES, seqs=seqs)
+                self._request(queries.RUN_MATES, seqs=seqs)
         settlements = self._expected.settlements
         if failed := [item.delivery.token or 0 for item in settlements if isinstance(item.outcome, (Retry, Dead))]:
             self._sent[statements.ATTEMPT_LOGS] = self._defer(statements.ATTEMPT_LOGS, (integers(failed),))
         if partitioned:
-            self._ask(queries.PARTITIONS_BY_CODE, **_pairs(list(dict.fromkeys(partitioned))))
+            self._request(queries.PARTITIONS_BY_CODE, **_pair_parameters(list(dict.fromkeys(partitioned))))
         if messages:
             self._ask_for_messages(messages)
 
     def _ask_for_messages(self, messages: Sequence[Message]) -> None:
         ids, keys = [message.id for message in messages], self.ask_for_keys()
-        self._ask(statements.KNOWN_IDS, ids=ids)
+        self._request(statements.KNOWN_IDS, ids=ids)
         if len(set(ids)) == len(ids) and len(set(keys)) == len(keys):
-            self._ask(queries.NEXT_SEQS, ids=ids, count=len(ids), **_pairs(keys))
+            self._request(queries.NEXT_SEQS, ids=ids, count=len(ids), **_pair_parameters(keys))
 
     def ask_for_keys(self) -> list[tuple[str, str]]:
         """Defer the query for the messages' idempotency keys, and return these with their queues."""
         keys = [(message.queue, message.key) for message in self._expected.messages if message.key is not None]
         if keys:
-            self._ask(queries.KEYS, **_pairs(keys))
+            self._request(queries.IDEMPOTENCY_KEYS, **_pair_parameters(keys))
         return keys
 
     def fill(self, cache: ReadAhead, queues: Sequence[QueueRow], settled: Sequence[Row]) -> None:
@@ -153,14 +161,14 @@ class Prefetch:
         cache.attempt_logs = {row[0]: row[1] for row in self.rows(statements.ATTEMPT_LOGS) or ()}
         cache.run_mates = self.rows(queries.RUN_MATES)
         if (rows := self.rows(queries.READY_LISTS)) is not None:
-            lanes = [-number for queue in queues for number in known_handlers(queue.handlers).values()]
+            lanes = [-handler_id for queue in queues for handler_id in known_handlers(queue.handlers).values()]
             for lane, keys in _group_rows(lanes, rows).items():
-                cache.add_keys(lane, [row[1:] for row in keys], self._parameters["keys"])
+                cache.add_keys(lane, [row[1:] for row in keys], self._parameters["max_keys"])
         queue_ids = [queue.queue_id for queue in queues]
         if (rows := self.rows(queries.PARTITIONS_IN_TURN)) is not None:
             for queue_id, group in _group_rows(queue_ids, rows).items():
                 partitions = [*filter(None, map(cache.add_partition, group))]
-                cache.in_turn[queue_id] = partitions, len(partitions) < self._parameters["partitions"]
+                cache.in_turn[queue_id] = partitions, len(partitions) < self._parameters["max_partitions"]
         for row in self.rows(queries.PARTITIONS_OF_TASKS) or ():
             cache.add_partition(row)
         for row in self.rows(queries.PARTITIONS_BY_CODE) or ():
@@ -186,36 +194,40 @@ class Prefetch:
     def limit_keys(self, cache: ReadAhead) -> tuple[set[str], set[str]]:
         """Return the limit keys that the operation may use, and those among them that have a rate."""
         changing = [*cache.running, *(task.seq for tasks in cache.due.values() for task in tasks)]
-        stored = cache.limits.values() if self._read_ahead else filter(None, map(cache.limits.get, changing))
+        stored = cache.limits.values() if self._claim_limit else filter(None, map(cache.limits.get, changing))
         limits = [part(*limit) for limit in set(stored)]
         limits += [message.limit for message in self._expected.messages if message.limit is not None]
-        # Both OWING and OPENING have the limit key in column 2. A negative ``n`` in column 3 means a rate or a budget.
-        owing = self.rows(queries.OWING) or ()
-        rated = {limit.key for limit in limits if limit._has_timers} | {row[2] for row in owing if row[3] < 0}
-        rated.update(row[2] for row in self.rows(queries.OPENING) or ())
-        return {limit.key for limit in limits} | {row[2] for row in owing} | rated, rated
+        # Both queries have the limit key in column 2. A negative ``n`` in column 3 means a rate or a budget.
+        with_returns_due = self.rows(queries.LISTS_WITH_RETURNS_DUE) or ()
+        rated = {limit.key for limit in limits if limit._has_timers} | {
+            row[2] for row in with_returns_due if row[3] < 0
+        }
+        rated.update(row[2] for row in self.rows(queries.LISTS_WITH_TOKENS) or ())
+        return {limit.key for limit in limits} | {row[2] for row in with_returns_due} | rated, rated
 
     def ask_for_parked(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> None:
         """Defer the queries for the tasks that may be unparked, and for the tags of those that may be parked."""
         counts = Counter(
             (task.handler_id, list_limit(task.limit))
             for task in cache.running.values()
-            if task.limit and self._read_ahead
+            if task.limit and self._claim_limit
         )
-        for _, handler_id, key, n, owed in self.rows(queries.OWING) or ():
+        for _, handler_id, key, n, returns_due in self.rows(queries.LISTS_WITH_RETURNS_DUE) or ():
             if n > 0:
-                counts[handler_id, Limit(key, n)] += owed
-        opening = self.rows(queries.OPENING) or ()
-        for _, handler_id, key, terms in opening:
-            counts[handler_id, with_terms(key, terms)] += max(2, MAX_PARKED // len(opening))
+                counts[handler_id, Limit(key, n)] += returns_due
+        with_tokens = self.rows(queries.LISTS_WITH_TOKENS) or ()
+        for _, handler_id, key, terms in with_tokens:
+            counts[handler_id, with_terms(key, terms)] += max(2, MAX_PARKED // len(with_tokens))
         if counts:
-            self._fronts = list(counts)[:MAX_PARKED]
-            lists = _lists([(min(counts[at], MAX_PARKED), *at) for at in self._fronts])
-            self._ask(queries.PARKED_TURNS, **lists)
-            self._ask(queries.PARKED_TASKS, **lists)
-        self._lanes = list(self._lanes_to_park(cache, queues))
-        if self._lanes:
-            self._ask(queries.LAST_TURNS, **_lists(self._lanes))
+            self._requested_lists = list(counts)[:MAX_PARKED]
+            lists = _list_parameters(
+                [(min(counts[list_id], MAX_PARKED), *list_id) for list_id in self._requested_lists]
+            )
+            self._request(queries.PARKED_TURNS, **lists)
+            self._request(queries.PARKED_TASKS, **lists)
+        self._requested_lanes = list(self._lanes_to_park(cache, queues))
+        if self._requested_lanes:
+            self._request(queries.LAST_TURNS, **_list_parameters(self._requested_lanes))
 
     def _lanes_to_park(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> set[ParkedLane]:
         def lane_of(queue_id: int, code: str | None, handler_id: int) -> int:
@@ -230,14 +242,14 @@ class Prefetch:
         by_name = {queue.name: queue for queue in queues}
         for message in self._expected.messages:
             queue = by_name[message.queue]
-            if message.limit and (number := known_handlers(queue.handlers).get(handler_of(message))):
+            if message.limit and (handler_id := known_handlers(queue.handlers).get(handler_of(message))):
                 code = message.partition.code if message.partition else None
-                lanes.add((lane_of(queue.queue_id, code, number), number, message.limit))
+                lanes.add((lane_of(queue.queue_id, code, handler_id), handler_id, message.limit))
         return {(lane, handler_id, list_limit(limit)) for lane, handler_id, limit in lanes}
 
     def fill_parked(self, cache: ReadAhead) -> None:
         """Store the results of ``ask_for_parked``."""
-        fronts = [ParkedFront([], []) for _ in self._fronts]
+        fronts = [ParkedFront([], []) for _ in self._requested_lists]
         for row in self.rows(queries.PARKED_TURNS) or ():
             fronts[row[0]].turns.append(ParkedTurn(*row[1:]))
         for row in self.rows(queries.PARKED_TASKS) or ():
@@ -246,16 +258,16 @@ class Prefetch:
             cache.sort_keys[task.seq], cache.parked_lanes[task.seq] = task.key, task.lane
             cache.limits[task.seq] = (task.limit_key or "", task.limit_n)
             cache.add_partition(row[1 + _TASK_WIDTH :])
-        cache.fronts = dict(zip(self._fronts, fronts, strict=True))
+        cache.fronts = dict(zip(self._requested_lists, fronts, strict=True))
         tags = [row[0] for row in self.rows(queries.LAST_TURNS) or ()]
-        cache.last_turns = dict(zip(self._lanes, tags, strict=True))
+        cache.last_turns = dict(zip(self._requested_lanes, tags, strict=True))
 
 
-def _pairs(pairs: Sequence[tuple[str, str]]) -> dict[str, list[str]]:
+def _pair_parameters(pairs: Sequence[tuple[str, str]]) -> dict[str, list[str]]:
     return {"queues": [queue for queue, _ in pairs], "values": [value for _, value in pairs]}
 
 
-def _lists(lists: Sequence[tuple[int, int, Limit]]) -> dict[str, Any]:
+def _list_parameters(lists: Sequence[tuple[int, int, Limit]]) -> dict[str, Any]:
     """Return the parameters for parked lists, each given as (number, handler_id, limit)."""
     numbers, handler_ids, limits = zip(*lists, strict=True)
     keys, ns = zip(*map(join, limits), strict=True)

@@ -22,7 +22,7 @@ the commit, the unpartitioned tasks may run out or the first partition may be cr
 that is not in the serving order, and the next claim detects this and adds it (operations/reserve.py). For enqueueing in
 the caller's transaction, see operations/publish_in_transaction.py.
 
-*Cache.* Most reading methods first look in ``_ahead``, which has the prefetched rows (read_ahead.py), and query only if
+*Cache.* Most reading methods first look in ``_cache``, which has the prefetched rows (read_ahead.py), and query only if
 a row is missing. Writing methods update or clear that cache. ../session.py documents the methods.
 """
 
@@ -110,7 +110,7 @@ class PgSession(PlainStatements, NetworkedSession):
     ) -> None:
         super().__init__(namespace, [Sent(statement, ()) for statement in begin], fixed_time)
         self._connection = connection
-        self._ahead = ReadAhead()
+        self._cache = ReadAhead()
         self._expected = _NOTHING
         self._notice: Notice | None = None
         self.hints = hints or QueueHints()
@@ -166,7 +166,7 @@ class PgSession(PlainStatements, NetworkedSession):
     def _write(self, statement: str, parameters: dict[str, Any]) -> Sent:
         """Defer a portable statement. The cache cannot follow its changes to tasks or partitions."""
         if "taskmq_tasks" in statement or "taskmq_flows" in statement:
-            self._ahead.clear()
+            self._cache.clear()
         return self._defer(*self._bind(statement, parameters))
 
     def count(self, statement: str, /, **parameters: Any) -> int:
@@ -185,7 +185,12 @@ class PgSession(PlainStatements, NetworkedSession):
         sorted_names = sorted(set(names))
         if not sorted_names:
             return []
-        parameters = {"namespace": self.namespace, "names": sorted_names, "look": read_ahead, "now": self.fixed_time}
+        parameters = {
+            "namespace": self.namespace,
+            "names": sorted_names,
+            "claim_limit": read_ahead,
+            "now": self.fixed_time,
+        }
         locked, rows = self._lock(parameters, seqs)
         # Lock again if a queue must be created, or if one was created after the lock statement.
         if locked < (len(sorted_names) if new else len(rows)):
@@ -206,9 +211,9 @@ class PgSession(PlainStatements, NetworkedSession):
         self._prefetched = None if tasks is None else (list(seqs), tasks)
         rows = [QueueRow(*row) for row in queues.rows]
         self._read_clock(rows)
-        self._ahead.clear()
-        prefetch.fill(self._ahead, rows, () if tasks is None else tasks.rows)
-        enqueue_statements = (statements.KNOWN_IDS, prefetch_statements.KEYS, prefetch_statements.NEXT_SEQS)
+        self._cache.clear()
+        prefetch.fill(self._cache, rows, () if tasks is None else tasks.rows)
+        enqueue_statements = (statements.KNOWN_IDS, prefetch_statements.IDEMPOTENCY_KEYS, prefetch_statements.NEXT_SEQS)
         self._enqueue_rows = {statement: prefetch.rows(statement) for statement in enqueue_statements}
         if rows:
             self.hints.update(rows, self.now())
@@ -229,10 +234,10 @@ class PgSession(PlainStatements, NetworkedSession):
             self._defer(statements.QUEUES, parameters),
             self._defer(statements.KNOWN_IDS, {"ids": list(ids)}),
         )
-        prefetch = Prefetch(self._defer, parameters | {"look": 0}, self._expected, self.hints)
+        prefetch = Prefetch(self._defer, parameters | {"claim_limit": 0}, self._expected, self.hints)
         prefetch.ask_for_keys()
         self.send()
-        self._enqueue_rows = {prefetch_statements.KEYS: prefetch.rows(prefetch_statements.KEYS)}
+        self._enqueue_rows = {prefetch_statements.IDEMPOTENCY_KEYS: prefetch.rows(prefetch_statements.IDEMPOTENCY_KEYS)}
         rows = [QueueRow(*row) for row in queue_result.rows]
         self._read_clock(rows)
         return rows, {row[0] for row in id_result.rows}
@@ -258,19 +263,19 @@ class PgSession(PlainStatements, NetworkedSession):
     # ── partitions ──
 
     def partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
-        cached = self._ahead.by_code
+        cached = self._cache.by_code
         if all((queue_id, code) in cached for code in codes):
             return [PartitionRow(*row) for code in codes if (row := cached[queue_id, code])]
         return self._partitions(statements.PARTITIONS_BY_CODE, (list(codes), queue_id))
 
     def partitions_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
-        cached = self._ahead.by_id
+        cached = self._cache.by_id
         if all(flow_id in cached for flow_id in flow_ids):
             return [PartitionRow(*cached[flow_id]) for flow_id in flow_ids]
         return self._partitions(statements.PARTITIONS_BY_ID, (integers(flow_ids),))
 
     def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
-        cached = self._ahead.blocked.pop(queue_id, None)
+        cached = self._cache.blocked.pop(queue_id, None)
         if cached is None or limit > self.batch:
             return super().partitions_due(queue_id, now, limit)
         partitions = (PartitionRow(*row) for row in cached)
@@ -281,7 +286,7 @@ class PgSession(PlainStatements, NetworkedSession):
     ) -> list[PartitionRow]:
         if handler is not None:
             return self._partitions(statements.PARTITIONS_OF_HANDLER, (handler, limit, offset))
-        prefetched = self._ahead.partitions_in_turn(queue_id, offset, limit)
+        prefetched = self._cache.partitions_in_turn(queue_id, offset, limit)
         return (
             self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset))
             if prefetched is None
@@ -291,7 +296,7 @@ class PgSession(PlainStatements, NetworkedSession):
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
         if not partitions:
             return
-        self._ahead.forget_partitions()
+        self._cache.forget_partitions()
         if any(partition.blocked_until is not None for partition in partitions):
             self.hints.expect_timers(self._locked_names)
         deleted_ids, updates, inserts = partition_changes(partitions, queue_id, aging)
@@ -305,7 +310,7 @@ class PgSession(PlainStatements, NetworkedSession):
     # ── ready lists ──
 
     def ready_keys(self, lane: int, offset: int, limit: int) -> list[Key]:
-        keys = self._ahead.line(lane, offset, limit)
+        keys = self._cache.line(lane, offset, limit)
         if keys is None:
             keys = [(row[0], row[1], row[2], row[3]) for row in self._rows(statements.LINE, (lane, limit, offset))]
         return keys
@@ -314,7 +319,7 @@ class PgSession(PlainStatements, NetworkedSession):
         heads: dict[int, list[Key]] = {}
         unknown = []
         for lane in lanes:
-            prefetched = self._ahead.line(lane, offset, limit)
+            prefetched = self._cache.line(lane, offset, limit)
             if prefetched is None:
                 unknown.append(lane)
             else:
@@ -323,11 +328,11 @@ class PgSession(PlainStatements, NetworkedSession):
         for row in self._rows(statements.HEADS, (integers(unknown), offset + limit, 0)) if unknown else ():
             rows[row[0]].append(row[1:])
         for lane, keys in rows.items():
-            heads[lane] = self._ahead.add_keys(lane, keys, offset + limit)[offset:]
+            heads[lane] = self._cache.add_keys(lane, keys, offset + limit)[offset:]
         return heads
 
     def cached_prefix(self, lane: int) -> ReadyPrefix | None:
-        return self._ahead.prefixes.get(lane)
+        return self._cache.prefixes.get(lane)
 
     # ── tasks ──
 
@@ -342,26 +347,26 @@ class PgSession(PlainStatements, NetworkedSession):
         return super().known_ids(ids) if rows is None else {row[0] for row in rows}
 
     def due_tasks(self, queue_id: int, now: int, limit: int) -> list[DueTask]:
-        cached = self._ahead.due.pop(queue_id, None)
+        cached = self._cache.due.pop(queue_id, None)
         if cached is None or limit > self.batch:
             return super().due_tasks(queue_id, now, limit)
         return [task for task in cached if task.due_at <= now][:limit]
 
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
-            self._ahead.clear()
+            self._cache.clear()
             self._defer(statements.INSERT_TASKS, (_json(rows),))
 
     def make_ready(self, rows: Sequence[Entry]) -> None:
         if rows:
             for entry in rows:
-                self._ahead.enter(*entry)
+                self._cache.enter(*entry)
             self._defer(statements.MAKE_READY, [integers(column) for column in zip(*rows, strict=True)])
 
     def claim(
         self, picks: Sequence[tuple[int, int | None]], worker: str, until: int, batch: int
     ) -> Promise[list[ClaimedTask]]:
-        self._ahead.clear()
+        self._cache.clear()
         self.hints.runs |= any(run is not None for _, run in picks)
         seqs = integers(seq for seq, _ in picks)
         runs = "{" + ",".join("f" if run is None else "t" for _, run in picks) + "}"
@@ -376,7 +381,7 @@ class PgSession(PlainStatements, NetworkedSession):
         return self._tasks(statement, (integers(seqs), self.namespace)) if seqs else []
 
     def running_in_runs(self, lanes: Sequence[int]) -> list[TaskRow]:
-        cached, self._ahead.run_mates = self._ahead.run_mates, None
+        cached, self._cache.run_mates = self._cache.run_mates, None
         tasks = [task for row in cached or () if (task := TaskRow(*row)).run_lane in lanes]
         if len({task.run_lane for task in tasks}) == len(lanes):
             return tasks
@@ -391,14 +396,14 @@ class PgSession(PlainStatements, NetworkedSession):
         )
 
     def attempt_logs(self, seqs: Sequence[int]) -> dict[int, str | None]:
-        cached = self._ahead.attempt_logs
+        cached = self._cache.attempt_logs
         if all(seq in cached for seq in seqs):
             return {seq: cached[seq] for seq in seqs}
         return {row[0]: row[1] for row in self._rows(statements.ATTEMPT_LOGS, (integers(seqs),))}
 
     def update_tasks(self, rows: Sequence[TaskUpdate]) -> None:
         if rows:
-            self._ahead.release(rows)
+            self._cache.release(rows)
             if any(row.state == DUE for row in rows):
                 self.hints.expect_timers(self._locked_names)
             self._defer(statements.UPDATE_TASKS, (_json(rows),))
@@ -413,14 +418,14 @@ class PgSession(PlainStatements, NetworkedSession):
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:
         if rows:
-            self._ahead.remove(row.seq for row in rows)
+            self._cache.remove(row.seq for row in rows)
             self._defer(statements.FINISH, (_json(rows), now))
 
     # ── concurrency limits ──
 
     def _prefetch_limits(self, queues: Sequence[QueueRow]) -> None:
         """Lock and read the limits that the operation may use, in one round trip."""
-        prefetch, cache = self._prefetch, self._ahead
+        prefetch, cache = self._prefetch, self._cache
         assert prefetch is not None
         keys, rated = prefetch.limit_keys(cache)
         if not keys:
@@ -446,7 +451,7 @@ class PgSession(PlainStatements, NetworkedSession):
         return self._defer(statements.LIMITS_RUNNING, parameters), self._defer(statements.LIMITS_PARKED, parameters)
 
     def limits_of(self, seqs: Sequence[int]) -> dict[int, Limit]:
-        cached = self._ahead.limits
+        cached = self._cache.limits
         if all(seq in cached for seq in seqs):
             return {seq: part(*cached[seq]) for seq in seqs}
         return {seq: part(key, n) for seq, key, n in self._rows(statements.LIMITS_OF, (integers(seqs),))}
@@ -485,7 +490,7 @@ class PgSession(PlainStatements, NetworkedSession):
             self._defer(statements.INSERT_RATES, (self.namespace, _json([row._asdict() for row in rows])))
 
     def parked_lists_with_returns_due(self, queue_id: int) -> list[tuple[int, str, int]]:
-        rows = self._prefetch.rows(prefetch_statements.OWING) if self._prefetch else None
+        rows = self._prefetch.rows(prefetch_statements.LISTS_WITH_RETURNS_DUE) if self._prefetch else None
         return (
             super().parked_lists_with_returns_due(queue_id)
             if rows is None
@@ -493,17 +498,17 @@ class PgSession(PlainStatements, NetworkedSession):
         )
 
     def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
-        rows = self._prefetch.rows(prefetch_statements.OPENING) if self._prefetch else None
+        rows = self._prefetch.rows(prefetch_statements.LISTS_WITH_TOKENS) if self._prefetch else None
         if rows is None or len(rows) >= MAX_PARKED:
             return super().parked_lists_with_tokens(queue_id, now, limit)
         return [(row[1], with_terms(row[2], row[3])) for row in rows if row[0] == queue_id]
 
     def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
-        cached = {at: self._ahead.fronts.pop(at) for at in counts if at in self._ahead.fronts}
+        cached = {at: self._cache.fronts.pop(at) for at in counts if at in self._cache.fronts}
         return cached | super().parked_fronts({at: count for at, count in counts.items() if at not in cached})
 
     def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
-        cached = self._ahead.last_turns
+        cached = self._cache.last_turns
         return [cached[at] for at in lanes] if all(at in cached for at in lanes) else super().last_turns(lanes)
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
@@ -512,7 +517,7 @@ class PgSession(PlainStatements, NetworkedSession):
 
     def move(self, seqs: Sequence[int], state: int) -> None:
         if seqs:
-            cache = self._ahead
+            cache = self._cache
             if state == READY and all(seq in cache.parked_lanes for seq in seqs):
                 lanes = {cache.parked_lanes[seq] for seq in seqs}
                 cache.last_turns = {at: tag for at, tag in cache.last_turns.items() if at[0] not in lanes}
@@ -536,7 +541,7 @@ class PgSession(PlainStatements, NetworkedSession):
     def find_keys(self, pairs: Sequence[tuple[int, str]]) -> list[KeyRow]:
         if not pairs:
             return []
-        cached = {row[:2]: row for row in self._enqueue_rows.pop(prefetch_statements.KEYS, None) or ()}
+        cached = {row[:2]: row for row in self._enqueue_rows.pop(prefetch_statements.IDEMPOTENCY_KEYS, None) or ()}
         if all(pair in cached for pair in pairs):
             return [KeyRow(*cached[pair]) for pair in pairs if cached[pair][2] is not None]
         rows = self._rows(statements.FIND_KEYS, (integers(pair[0] for pair in pairs), [pair[1] for pair in pairs]))

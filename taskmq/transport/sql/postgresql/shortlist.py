@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 
 from taskmq.policy.claim import CATCH_UP
 from taskmq.transport.sql.constants import BLOCK_END, NEXT_TIMER, RUNNING, SHORTLIST_INDEXES, URGENT
-from taskmq.transport.sql.networked.shortlist import Guess, Rank, ShortlistRanker
+from taskmq.transport.sql.networked.shortlist import Guess, QueueEntry, ShortlistRanker
 from taskmq.transport.sql.postgresql.dialect import DIALECT
 from taskmq.transport.sql.statements.fragments import exists
 from taskmq.transport.sql.statements.queue_ranking import Query, SubscriptionIds
@@ -35,9 +35,9 @@ WHERE indisvalid AND indexrelid IN ({", ".join(f"to_regclass('{name}')" for name
         f"taskmq_tasks WHERE state={RUNNING} AND {BETWEEN} AND due_at<=:now ORDER BY queue_id, due_at",
         f"taskmq_flows WHERE {BLOCK_END}<=:now ORDER BY {BLOCK_END}",
     ),
-    in_line=URGENT,
+    is_urgent=URGENT,
     order="s1, queue_id",
-    having=_ids_with_rows,
+    ids_with_rows=_ids_with_rows,
 )
 """Leases are few and have no cross-queue index, so a plain task of priority 0 is in none of these indexes."""
 
@@ -57,40 +57,41 @@ class _Mirror:
     """A copy of queue rows that reflects all transactions before ``horizon`` on this ``server``.
 
     ``ranked`` has the unpaused queues without limits, by id. ``order`` has the same queues sorted by service and name.
-    ``unsure`` has the queues that may not accept every task, by id.
+    ``restricted`` has the queues that may not accept every task, by id.
     """
 
     def __init__(self, server: str) -> None:
         self.server = server
         self.horizon = 0
-        self.ranked: dict[int, Rank] = {}
-        self.order: list[Rank] = []
-        self.unsure: dict[int, Rank] = {}
+        self.ranked: dict[int, QueueEntry] = {}
+        self.order: list[QueueEntry] = []
+        self.restricted: dict[int, QueueEntry] = {}
 
-    def update(self, horizon: int, changed: Iterable[tuple[Rank, int]]) -> None:
+    def update(self, horizon: int, changed: Iterable[tuple[QueueEntry, int]]) -> None:
         """Apply changed rows, given as (queue, paused)."""
-        ranked, order, unsure = self.ranked, self.order, self.unsure
+        ranked, order, restricted = self.ranked, self.order, self.restricted
         for queue, paused in changed:
-            unsure.pop(queue.number, None)
-            if before := ranked.pop(queue.number, None):
-                del order[bisect_left(order, before)]
+            restricted.pop(queue.queue_id, None)
+            if previous_entry := ranked.pop(queue.queue_id, None):
+                del order[bisect_left(order, previous_entry)]
             if not queue.accepts_all_tasks:
-                unsure[queue.number] = queue
+                restricted[queue.queue_id] = queue
             elif not paused:
-                ranked[queue.number] = queue
+                ranked[queue.queue_id] = queue
                 insort(order, queue)
         self.horizon = horizon
 
-    def front(self, guess: Guess, maximum: int) -> list[Rank]:
-        """Return the first ``maximum`` queues in the order that the base class's ``_front`` describes."""
+    def front(self, guess: Guess, maximum: int) -> list[QueueEntry]:
+        """Return the first ``maximum`` queues in the order that the base class's ``_first_entries`` describes."""
         order, assumed_empty = self.order, guess.band.assumed_empty
-        floor, top = (bisect_right(order, service, key=_SERVICE) for service in (guess.top - CATCH_UP, guess.top))
-        ordered = chain(reversed(order[top:]), sorted(order[:floor], key=_NAME), islice(order, floor, top))
-        return [
-            *islice(
-                chain(self.unsure.values(), (queue for queue in ordered if queue.number not in assumed_empty)), maximum
-            )
-        ]
+        floor_index, top_index = (
+            bisect_right(order, service, key=_SERVICE) for service in (guess.top - CATCH_UP, guess.top)
+        )
+        ordered = chain(
+            reversed(order[top_index:]), sorted(order[:floor_index], key=_NAME), islice(order, floor_index, top_index)
+        )
+        not_empty = (queue for queue in ordered if queue.queue_id not in assumed_empty)
+        return [*islice(chain(self.restricted.values(), not_empty), maximum)]
 
 
 class PgRanker(ShortlistRanker):
@@ -100,13 +101,15 @@ class PgRanker(ShortlistRanker):
         super().__init__(DIALECT, namespace, STATEMENTS)
         self._mirrors: WeakKeyDictionary[SubscriptionIds, list[_Mirror]] = WeakKeyDictionary()
 
-    def _front(self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int) -> list[Rank]:
-        free, mirror = self._mirrors.setdefault(subscription, []), None
+    def _first_entries(
+        self, query: Query, subscription: SubscriptionIds, guess: Guess, maximum: int
+    ) -> list[QueueEntry]:
+        idle_mirrors, mirror = self._mirrors.setdefault(subscription, []), None
         with suppress(IndexError):
-            mirror = free.pop()
+            mirror = idle_mirrors.pop()
         mirror = self._refresh(query, subscription, guess.band.marks, mirror)
         front = mirror.front(guess, maximum)
-        free.append(mirror)
+        idle_mirrors.append(mirror)
         return front
 
     def _refresh(self, query: Query, subscription: SubscriptionIds, marks: str, mirror: _Mirror | None) -> _Mirror:
@@ -118,7 +121,7 @@ class PgRanker(ShortlistRanker):
         server, horizon = next(row[1:3] for row in rows if row[4] is None)
         if mirror is not None and mirror.server != server:  # after a failover, the latest transactions may be missing
             return self._refresh(query, subscription, marks, None)
-        changed = ((Rank(*row[:4]), row[4]) for row in rows if row[4] is not None)
+        changed = ((QueueEntry(*row[:4]), row[4]) for row in rows if row[4] is not None)
         mirror = mirror or _Mirror(server)
         mirror.update(horizon, changed)
         return mirror

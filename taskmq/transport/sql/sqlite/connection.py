@@ -20,7 +20,8 @@ from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
-from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved, Wait
+from taskmq.transport.base import Finding, Reserve, Reserved, Wait
+from taskmq.transport.capabilities import with_all_features
 from taskmq.transport.sql.constants import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.user_connection import Awaited, connection_lock, driver_connection, no_transaction
@@ -93,16 +94,7 @@ class SqliteEngine:
     batch = BATCH
     plain = fast = False
     restart = 0.0
-    capabilities = Capabilities(
-        durable=True,
-        shared=True,
-        reruns=True,
-        debounce=True,
-        batches=True,
-        lists_claims=True,
-        topics=True,
-        budgets=True,
-    )
+    capabilities = with_all_features(durable=True, shared=True)
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None = None) -> None:
         if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:

@@ -24,12 +24,12 @@ MAX_DUE = 1000
 """No shortlist is built while at least this many timers are due in the whole database."""
 
 BETWEEN = "queue_id>:queue_id_above AND queue_id<=:queue_id_last"
-# The columns of ``Rank`` in networked/shortlist.py.
+# The columns of ``QueueEntry`` in networked/shortlist.py.
 QUEUE = f"served/weight, name, queue_id, {IS_UNLIMITED}"
 
 
-Having = Callable[[str, str, str], str]
-"""``having(given, table, condition)`` returns a query for the given numbers ``n`` that have a matching row."""
+IdsWithRows = Callable[[str, str, str], str]
+"""``ids_with_rows(parameter, table, condition)`` returns a query for the numbers ``n`` in it that have a row."""
 
 
 class Statements:
@@ -42,16 +42,18 @@ class Statements:
     * ``any_arrivals``: the same for any head.
     """
 
-    def __init__(self, *, indexed: str, due: Sequence[str], in_line: str, order: str, having: Having) -> None:
+    def __init__(
+        self, *, indexed: str, due: Sequence[str], is_urgent: str, order: str, ids_with_rows: IdsWithRows
+    ) -> None:
         due_queries = " UNION ALL ".join(f"(SELECT queue_id FROM {rows} LIMIT {MAX_DUE})" for rows in due)
         urgent = f"""FROM taskmq_tasks ALONG ix_taskmq_tasks_urgent
-  WHERE {in_line} AND s1 IN #heads AND {BETWEEN} ORDER BY {order}"""
+  WHERE {is_urgent} AND s1 IN #heads AND {BETWEEN} ORDER BY {order}"""
         self.indexed = indexed
         self.changes = f"""SELECT 'due', queue_id, count(*), NULL FROM ({due_queries}) d GROUP BY queue_id
 UNION ALL (SELECT 'urgent', queue_id, 1, NULL {urgent} LIMIT 1) UNION ALL {NEWEST}"""
         self.urgent = f"SELECT s1, queue_id, count(*) FROM (SELECT s1, queue_id {urgent} LIMIT {PAGE}) t GROUP BY 1, 2"
-        self.arrivals = _arrivals(having, " AND s1=:head", " AND h1=:head")
-        self.any_arrivals = _arrivals(having, "", "")
+        self.arrivals = _arrivals(ids_with_rows, " AND s1=:head", " AND h1=:head")
+        self.any_arrivals = _arrivals(ids_with_rows, "", "")
 
 
 def count_restricted(dialect: Dialect) -> str:
@@ -60,7 +62,10 @@ def count_restricted(dialect: Dialect) -> str:
     return f"SELECT count(*) FROM {queues} WHERE NOT ({IS_UNLIMITED})"
 
 
-def _arrivals(having: Having, line: str, turn: str) -> str:
+def _arrivals(ids_with_rows: IdsWithRows, task_condition: str, partition_condition: str) -> str:
     turns = "taskmq_flows ALONG ix_taskmq_flows_turn"
-    return f"""{having("lanes", "taskmq_tasks ALONG ix_taskmq_tasks_line", f"lane=n AND state={READY}{line}")}
-UNION ALL {having("queues", turns, f"queue_id=n AND elig=1{turn}")} AND {exists(f"{turns} WHERE {BETWEEN}")}"""
+    tasks = "taskmq_tasks ALONG ix_taskmq_tasks_line"
+    busy_lanes = ids_with_rows("lanes", tasks, f"lane=n AND state={READY}{task_condition}")
+    busy_queues = ids_with_rows("queues", turns, f"queue_id=n AND elig=1{partition_condition}")
+    has_partitions = exists(f"{turns} WHERE {BETWEEN}")
+    return f"{busy_lanes}\nUNION ALL {busy_queues} AND {has_partitions}"
