@@ -36,6 +36,8 @@ from taskmq.transport.redis.records import Record
 from taskmq.transport.redis.watch import TaskWatcher
 
 REPORTED = script("reported")
+PIECE_SIZE, PIECE_OVERLAP = 5000, 100
+"""The number of members that one command reads from a large sorted set, and how many of them the next one repeats."""
 PAGE_SIZE = 1000
 """Number of items read in one round trip."""
 
@@ -296,10 +298,29 @@ class RedisInspect:
         codes, keys = set(self._special_codes(queue)), self._at_queue(queue)
         aging = self._configs([queue])[queue].aging_us > 0
         for spec in range(1, self._state(queue).specs + 1):
-            turns = self._runner.command("ZRANGE", keys.of_spec("turns", spec, queue), 0, -1)
+            turns = self._all_members(keys.of_spec("turns", spec, queue))
             # In an aging queue, the code follows the priority (1 character) and seq (8) of the partition's head.
             codes.update((turn[9:] for turn in turns) if aging else turns)
         return sorted(codes)
+
+    def _all_members(self, key: bytes) -> list[bytes]:
+        """Return the members of a sorted set, some of them twice, in pieces that do not block the server.
+
+        Removals lower the ranks of later members, so a piece must begin inside the previous one. ZSCAN needs no such
+        check, but takes five times as long.
+        """
+        members: list[bytes] = []
+        previous_piece: list[bytes] = []
+        rank = 0
+        while True:
+            piece = self._runner.command("ZRANGE", key, rank, rank + PIECE_SIZE - 1)
+            if rank and not (piece and piece[0] in previous_piece):
+                rank = max(0, rank - PIECE_SIZE // 2)
+                continue
+            members += piece
+            if len(piece) < PIECE_SIZE:
+                return members
+            previous_piece, rank = piece, rank + PIECE_SIZE - PIECE_OVERLAP
 
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
         """Stop or resume claims from a partition."""
@@ -325,7 +346,7 @@ class RedisInspect:
             at = self._keys_in(key_group)
             limit_keys = {key.encode() for key in keys}
             if not keys:
-                limit_keys.update(self._runner.command("ZRANGE", at.limits, 0, -1))
+                limit_keys.update(self._all_members(at.limits))
                 limit_keys.update(self._runner.command("ZRANGEBYSCORE", at.booked, f"({now}", "+inf"))
             # ``limit`` begins with the running count, and ``rated`` with the time when its tokens are replenished.
             replies = self._commands([("MGET", at.limit(key), at.rated(key), at.budget(key)) for key in limit_keys])
@@ -352,7 +373,7 @@ class RedisInspect:
         parked_sets = []
         for key_group in {self._key_group(queue) for queue in queues}:
             at = self._keys_in(key_group)
-            limits = self._runner.command("ZRANGE", at.limits, 0, -1)
+            limits = list(set(self._all_members(at.limits)))
             replies = self._commands([("MGET", at.limit(key), at.rated(key)) for key in limits])
             for key, both in zip(limits, replies, strict=True):
                 for queue, spec, n, _ in (line for text in both for line in parked_lines(text)):

@@ -6,9 +6,8 @@ concurrent removals do not cause remaining members to be skipped.
 Members encode their task's handler (lua/include/format.lua), so records of other handlers are never read. The fields
 used for filtering are at the start of a record, so arguments and results are read only for the tasks returned.
 
-One listing is unbounded. No set orders partitions by code, so a page in that order reads all codes of the queue, which
-takes 90 ms for 370,000. Such a set would slow down every creation and deletion of a partition. A listing by turn reads
-only a range.
+One listing is unbounded. No set orders partitions by code, so a page in that order reads all codes of the queue, in
+pieces. Such a set would slow down every creation and deletion of a partition. A listing by turn reads only a range.
 
 A *member* is an entry of a sorted set. A ready task's member is its priority, seq (acceptance number), spec and id,
 where the *spec* stands for its handler and version. The *tail* of a member is its spec and its id of 32 characters, or
