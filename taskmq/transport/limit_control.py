@@ -6,6 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing import Protocol, runtime_checkable
 
 from taskmq.errors import InvalidArgument
+from taskmq.policy import key_rate
+from taskmq.queue import Limit
 from taskmq.transport.base import LimitInfo, Transport
 from taskmq.transport.inspection import Backlog
 from taskmq.transport.markers import marked_by
@@ -48,6 +50,19 @@ def require_budgets(store: Transport) -> None:
     """Raise InvalidArgument if the store cannot enforce budgets."""
     if not store.capabilities.budgets:
         raise InvalidArgument(f"the store {store.name} does not support Limit(budget=…); {SUPPORTED_STORES} do")
+
+
+def has_room(info: LimitInfo, limit: Limit, now: int) -> bool:
+    """Return whether a key has a slot, a token and enough of its budget for a task with this limit.
+
+    A parked list's own state does not tell: another task may have taken the slot that it was due to get, and a list
+    with a budget is due to be examined whenever a task has joined it.
+    """
+    if info.paused_until or (limit.n is not None and info.running >= limit.n):
+        return False
+    if (budget := limit._budget) and info.spent + (limit.cost or 0) > budget.amount:
+        return False
+    return limit.pace is None or key_rate.opens_at(limit.pace, info.booked_until or 0, now, info.windows) is None
 
 
 def in_order(backlogs: Iterable[Backlog]) -> tuple[Backlog, ...]:

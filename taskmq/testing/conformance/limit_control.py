@@ -78,6 +78,22 @@ def backlog_has_its_wait_and_says_whether_it_can_start(kit: Kit) -> None:
 
 
 @needs("budgets")
+def backlog_is_not_open_without_budget_or_slot(kit: Kit) -> None:
+    """A backlog is closed while its next cost does not fit, or once another task has taken the free slot (§8)."""
+    limit = Limit("k", budget="100/h", cost=60)
+    occupy(kit, limit)
+    kit.publish("T1", limit=limit)
+    assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [False]
+    kit.store.flush()
+    occupy(kit, Limit("k", 1), "holder")
+    kit.publish("T1", limit=Limit("k", 1), queue="other")
+    kit.ack("holder")
+    assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [True]
+    occupy(kit, Limit("k", 1), "T2")
+    assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [False]
+
+
+@needs("budgets")
 def live_partition_takes_new_settings(kit: Kit) -> None:
     """A changed ``max_running`` and ``weight`` apply to the next claim (§8)."""
     change = _controls(kit).change_partition

@@ -8,7 +8,7 @@ from itertools import islice
 
 from taskmq.policy.limits import UNTIL_RESUMED
 from taskmq.transport.inspection import Backlog, LimitInfo
-from taskmq.transport.limit_control import BACKLOG_SAMPLE, in_order
+from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
 from taskmq.transport.memory.inspect import MemoryInspect
 
 
@@ -20,12 +20,14 @@ class MemoryLimitControl(MemoryInspect):
             self._now()
             keys = keys or list(islice(self._limits.busy_keys(after), limit))
             infos = self._limits.infos(keys) if keys else []
-            return [replace(info, backlogs=in_order(self._backlogs(info.key))) for info in infos]
+            return [replace(info, backlogs=in_order(self._backlogs(info))) for info in infos]
 
-    def _backlogs(self, key: str) -> Iterator[Backlog]:
-        for queue, parked, seqs, is_open in self._limits.backlogs(key, BACKLOG_SAMPLE):
+    def _backlogs(self, info: LimitInfo) -> Iterator[Backlog]:
+        for queue, parked, seqs, is_due in self._limits.backlogs(info.key, BACKLOG_SAMPLE):
             tasks = [self._queues[queue].tasks[seq] for seq in seqs]
             since, priority = min((task.ready_at(), task.message.priority) for task in tasks)
+            limit = tasks[0].message.limit
+            is_open = is_due and limit is not None and has_room(info, limit, self._limits.now)
             yield Backlog(queue=queue, parked=parked, since=since, priority=priority, is_open=is_open)
 
     def pause_limit(self, key: str, duration: int | None) -> None:

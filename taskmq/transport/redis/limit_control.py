@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from taskmq.queue import Limit
 from taskmq.transport.base import Backlog, LimitInfo
-from taskmq.transport.limit_control import BACKLOG_SAMPLE, in_order
+from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
+from taskmq.transport.limit_encoding import with_terms
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import PARTITION, RedisInspect
 from taskmq.transport.redis.records import Record
@@ -84,7 +86,9 @@ class RedisLimitControl(RedisInspect):
                 if tasks:
                     # The field "r" is the time of a retry.
                     since, priority = min((task.cold.get(b"r") or task.available_at(), task.priority) for task in tasks)
-                    is_open = not info.paused_until and (int(owed) > 0 or float(opens_at or "inf") <= now)
+                    cost = tasks[0].cold.get(b"l") or 0  # with a budget, the field "l" is the task's cost
+                    limit = with_terms(info.key, terms, cost) if "," in terms else Limit(info.key, int(terms))
+                    is_open = has_room(info, limit, now) and (int(owed) > 0 or float(opens_at or "inf") <= now)
                     yield (
                         info.key,
                         Backlog(queue=queue, parked=int(parked), since=since, priority=priority, is_open=is_open),

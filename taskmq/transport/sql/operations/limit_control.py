@@ -23,7 +23,7 @@ from taskmq.transport.base import (
     Backlog,
     LimitInfo,
 )
-from taskmq.transport.limit_control import BACKLOG_SAMPLE, in_order
+from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
 from taskmq.transport.limit_encoding import join, with_terms
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.engine import Engine
@@ -53,7 +53,7 @@ SELECT limit_key, n, handler_id, terms, opens_at FROM taskmq_rates
 WHERE namespace=:namespace AND {AMONG_KEYS} AND n<0
 """
 _NEXT_TASKS = f"""
-SELECT coalesce(retry_at, available_at), priority FROM taskmq_tasks
+SELECT coalesce(retry_at, available_at), priority, batch FROM taskmq_tasks
 WHERE handler_id=:handler AND limit_key=:key AND limit_n=:n AND state={PARKED}
 ORDER BY s1, s2, rtag, seq LIMIT {BACKLOG_SAMPLE}
 """
@@ -170,7 +170,7 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
     keys = [info.key for info in infos if info.parked]
     if not keys:
         return list(infos)
-    paused = {info.key for info in infos if info.paused_until}
+    info_of = {info.key: info for info in infos}
     timers = query(_TIMERS, **key_parameters(keys))
     terms = {(key, n): (text, opens_at) for key, n, _, text, opens_at in timers}
     pause_ends = {(key, handler_id): opens_at for key, _, handler_id, text, opens_at in timers if text == TIMER_TERMS}
@@ -185,8 +185,10 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
             continue
         stored_key, stored_n = join(limit)
         if tasks := query(_NEXT_TASKS, handler=handler_id, key=stored_key, n=stored_n):
-            since, priority = min(map(tuple, tasks))
-            is_open = key not in paused and (owed > 0 or (opens_at is not None and opens_at <= now))
+            since, priority = min((row[0], row[1]) for row in tasks)
+            if limit.budget is not None:  # a parked task has its negated cost in ``batch`` (budgets.py)
+                limit = with_terms(key, terms[key, n][0], max(0, -(tasks[0][2] or 0)))
+            is_open = has_room(info_of[key], limit, now) and (owed > 0 or (opens_at is not None and opens_at <= now))
             backlogs[key].append(Backlog(queue=queue, parked=parked, since=since, priority=priority, is_open=is_open))
     return [replace(info, backlogs=in_order(backlogs.get(info.key, ()))) for info in infos]
 
