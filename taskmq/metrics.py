@@ -12,17 +12,18 @@ ids, partitions, keys and error messages are never used.
 
 from __future__ import annotations
 
+import collections
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from taskmq import __version__
-from taskmq._diagnostics.wait_counts import longest_waits
+from taskmq._diagnostics.wait_counts import FullPartition, longest_waits
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
 from taskmq.message import Message
-from taskmq.transport.base import Backlog, Finding, LimitInfo, QueueStats, WorkerInfo
+from taskmq.transport.base import Finding, LimitInfo, QueueStats, WorkerInfo
 from taskmq.worker.core.counters import BOUNDS, ENDS
 
 try:
@@ -59,16 +60,21 @@ def of_store(
     at: int,
     limits: Iterable[LimitInfo] = (),
     waits: Mapping[str, Mapping[str, int]] = {},
+    full_partitions: Sequence[FullPartition] = (),
 ) -> Iterator[Metric]:
     """Yield the metrics of a store. Export them from one process only, not from every process that uses the store.
 
     ``limits`` is a result of ``app.limits()``. Without it, the waits and the demand omit tasks that wait for a limit.
-    ``waits`` has the number of waiting tasks by queue and reason.
+    ``waits`` has the number of waiting tasks by queue and reason. ``full_partitions`` adds the waits of partitions that
+    are at their ``max_running``.
     """
     limits = list(limits)
-    backlogs: dict[str, list[Backlog]] = {}
-    for backlog in (backlog for info in limits for backlog in info.backlogs):
-        backlogs.setdefault(backlog.queue, []).append(backlog)
+    parked: collections.Counter[str] = collections.Counter()
+    open_keys: collections.Counter[str] = collections.Counter()
+    for info in limits:
+        open_keys.update({backlog.queue for backlog in info.backlogs if backlog.is_open})
+        for backlog in info.backlogs:
+            parked[backlog.queue] += backlog.parked
     demand = GaugeMetricFamily("taskmq_queue_demand", "tasks that run or wait only for a worker", labels=("queue",))
     tasks = GaugeMetricFamily("taskmq_queue_tasks", "tasks of a queue", labels=("queue", "state"))
     oldest = GaugeMetricFamily("taskmq_queue_oldest_seconds", "longest current wait", labels=("queue", "priority"))
@@ -76,8 +82,8 @@ def of_store(
     for queue in queues:
         for state in STATES:
             tasks.add_metric((queue.name, state), queue.counts[state])
-        demand.add_metric((queue.name,), _demand(queue, backlogs.get(queue.name, ())))
-        for priority, age in longest_waits(queue, limits, at).items():
+        demand.add_metric((queue.name,), _demand(queue, parked[queue.name], open_keys[queue.name]))
+        for priority, age in longest_waits(queue, limits, at, full_partitions).items():
             oldest.add_metric((queue.name, str(priority)), age / 1e6)
         paused.add_metric((queue.name,), queue.config.paused)
     findings_gauge = GaugeMetricFamily("taskmq_findings", "findings of taskmq doctor", labels=("check", "level"))
@@ -93,12 +99,12 @@ def of_store(
     yield GaugeMetricFamily("taskmq_snapshot_timestamp_seconds", "when the store was last read", at / 1e6)
 
 
-def _demand(queue: QueueStats, backlogs: Sequence[Backlog]) -> int:
-    """Return how many worker slots the queue can use. A backlog whose limit has room counts as one task."""
+def _demand(queue: QueueStats, parked: int, open_keys: int) -> int:
+    """Return how many worker slots the queue can use. A limit key with a backlog and room counts as one task."""
     if queue.config.paused:
         return queue.running
-    claimable = max(0, queue.ready - sum(backlog.parked for backlog in backlogs)) if queue.oldest else 0
-    demand = queue.running + claimable + sum(backlog.is_open for backlog in backlogs)
+    claimable = max(0, queue.ready - parked) if queue.oldest else 0
+    demand = queue.running + claimable + open_keys
     return min(demand, queue.config.max_running or demand)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
+from taskmq._diagnostics.state_names import is_deferred
 from taskmq._handlers.checkpoint_listing import list_checkpoints
 from taskmq._utils.ids import number_of
 from taskmq._utils.text import counted
@@ -293,7 +294,7 @@ def _suspension_reason(task: TaskInfo, awaits: Checkpoint, finished: str) -> Rea
 
 
 def _describe_retry(task: TaskInfo) -> str:
-    if not task.attempts or task.attempts[-1].attempt != task.attempt or task.attempts[-1].epoch != task.epoch:
+    if is_deferred(task):
         return f"its handler deferred it until {_time(task.available_at)}"
     return f"its attempt {task.attempt} failed; it will be retried at {_time(task.available_at)}"
 
@@ -306,14 +307,12 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     info = next(iter(store.limits([key])), None)
     running, parked = (0, 0) if info is None else (info.running, info.parked)
     if info is not None and info.paused_until is not None:
-        is_endless = info.paused_until == UNTIL_RESUMED
-        end = f"`taskmq limit resume {key}`" if is_endless else _time(info.paused_until)
-        yield Reason(
-            "limit",
-            f"its limit {key} is paused until {end}",
-            "resource_rate",
-            None if is_endless else info.paused_until,
-        )
+        if info.paused_until == UNTIL_RESUMED:
+            text = f"its limit {key} is paused by an operator: taskmq limit resume {shlex.quote(key)}"
+            yield Reason("limit", text, "resource_rate")
+        else:
+            text = f"its limit {key} is paused until {_time(info.paused_until)}, by a handler or an operator"
+            yield Reason("limit", text, "resource_rate", info.paused_until)
         return
     if info is not None and (budget := task.limit._budget) and info.spent + (task.limit.cost or 0) > budget.amount:
         usage = f"{info.spent} of {budget.amount} are spent, and each cost counts for about {budget.per:g} s"
@@ -324,7 +323,7 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if full:
         text = (
             f"its limit {key} is reached: {counted(running, 'task with this key runs', 'tasks with this key run')} "
-            f"and the maximum is {limit}; {counted(parked, 'is parked', 'are parked')} until one of them finishes"
+            f"and the maximum is {limit}; {counted(parked, 'waits', 'wait')} until one of them finishes"
         )
         yield Reason("limit", text, "resource_key", running=running)
     opens_at = (
@@ -335,7 +334,7 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if opens_at is not None:
         text = (
             f"its limit {key} has reached its rate of {rate}; the next one may start at "
-            f"{_time(opens_at)}, and {counted(parked, 'is parked', 'are parked')} until then"
+            f"{_time(opens_at)}, and {counted(parked, 'waits', 'wait')} until then"
         )
         yield Reason("limit", text, "resource_rate", opens_at)
     elif task.parked and not full:

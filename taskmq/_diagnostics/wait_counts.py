@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 from taskmq._handlers.checkpoint_listing import AWAITS_MESSAGE, activities
 from taskmq.errors import ConfigError
 from taskmq.state import TaskState
-from taskmq.transport.base import LimitInfo, Line, QueueStats, Store
+from taskmq.transport.base import MAX_PAGE_SIZE, LimitInfo, Line, PartitionInfo, QueueStats, Store
 from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import supports
@@ -30,12 +31,47 @@ WaitCounts = dict[str, dict[str, int]]
 """The number of waiting tasks by queue, and then by reason."""
 
 
-def longest_waits(queue: QueueStats, limits: Iterable[LimitInfo], now: int) -> dict[int, int]:
-    """Return the longest wait of a queue's ready tasks by priority, including the backlogs of these limits."""
+class FullPartition(NamedTuple):
+    """A partition at its ``max_running`` that has ready tasks, and when the first became due, with its priority."""
+
+    info: PartitionInfo
+    since: int
+    priority: int
+
+
+def full_partitions(store: Store, queues: Sequence[QueueStats]) -> list[FullPartition]:
+    """Find the partitions that only their ``max_running`` holds back, among those of a page of running tasks."""
+    names = [queue.name for queue in queues if queue.partitions and queue.running and queue.ready]
+    infos: list[PartitionInfo] = []
+    with suppress(ConfigError):  # RabbitMQ lists no tasks, and a server's token may not read them
+        for name in names[:MAX_QUEUES]:
+            running = store.line(Line(queue=name, state=TaskState.RUNNING, limit=MAX_PAGE_SIZE, brief=True)).tasks
+            if codes := sorted({task.partition for task in running if task.partition}):
+                infos += filter(_is_full, store.partitions(name, codes))
+        heads = store.get([info.head or "" for info in infos]) if infos else []
+        return [
+            FullPartition(info, head.available_at, head.priority)
+            for info, head in zip(infos, heads, strict=True)
+            if head is not None
+        ]
+    return []
+
+
+def _is_full(info: PartitionInfo) -> bool:
+    is_at_maximum = info.max_running is not None and info.running >= info.max_running
+    return is_at_maximum and info.head is not None and not (info.ordered or info.paused)
+
+
+def longest_waits(
+    queue: QueueStats, limits: Iterable[LimitInfo], now: int, full: Iterable[FullPartition] = ()
+) -> dict[int, int]:
+    """Return the longest wait of a queue's ready tasks by priority, including these limits and partitions."""
     ages = dict(queue.oldest)
     if queue.ready:
-        for backlog in (backlog for info in limits for backlog in info.backlogs if backlog.queue == queue.name):
-            ages[backlog.priority] = max(ages.get(backlog.priority, 0), now - backlog.since)
+        waits = [(item.priority, item.since) for info in limits for item in info.backlogs if item.queue == queue.name]
+        waits += [(item.priority, item.since) for item in full if item.info.queue == queue.name]
+        for priority, since in waits:
+            ages[priority] = max(ages.get(priority, 0), now - since)
     return ages
 
 

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from taskmq._diagnostics.state_names import AWAITS_LIMIT
 from taskmq._handlers.checkpoint_values import (
     BACKOFF,
     CHILD,
@@ -71,7 +72,7 @@ def activities(store: object, tasks: Sequence[TaskInfo]) -> dict[str, str]:
     candidates = [task for task in tasks if task.state in _SUSPENDED_STATES and task.epoch]
     suspensions = stored_values(store, [task.id for task in candidates], SUSPENDED) if candidates else []
     keys = {task.id: suspended_on(values, task.epoch) for task, values in zip(candidates, suspensions, strict=True)}
-    parked = {task.id: "waiting for a limit" for task in tasks if task.parked}
+    parked = {task.id: AWAITS_LIMIT for task in tasks if task.parked}
     return {task_id: _activity(task_keys) for task_id, task_keys in keys.items() if task_keys} | parked
 
 

@@ -22,6 +22,7 @@ from taskmq._diagnostics.blockers import (
     find_deadlock,
     in_ordered_partition,
 )
+from taskmq._diagnostics.state_names import describe_state
 from taskmq._handlers.checkpoint_values import Entry
 from taskmq._handlers.child_outcomes import cancel_generation
 from taskmq._utils.envelope import Place, Returned
@@ -434,8 +435,8 @@ def waits_for(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) 
         return "the steps that it waited for have finished, so its turn has come"
     if before.task is None or before.task.state.terminal:
         return f"it waits for {_describe_finished(before, root)}"
-    suffix = f" and {counted(stage.waits - 1, 'other')}" if stage.waits > 1 else ""
-    text = f"it waits for step {before.number}, {before.task.handler}{suffix}; that one is {before.task.state}"
+    others = f"{stage.waits:,} steps, among them " if stage.waits > 1 else ""
+    text = f"it waits for {others}step {before.number}, {before.task.handler}, which is {describe_state(before.task)}"
     origin = view.origin(number)
     if origin is not None and (origin.task is None or origin.task.state.terminal):
         return f"{text}, behind {_describe_finished(origin, root)}"
@@ -451,7 +452,7 @@ def _describe_finished(step: Blocker, root: str | None) -> str:
         return f"{name} succeeded, so it is not needed"
     if step.task.state is TaskState.FAILED:
         return f"{name} failed: taskmq workflow retry {root}"
-    return f"{name} is {step.task.state} and cannot be retried: taskmq workflow cancel {root}"
+    return f"{name} is {describe_state(step.task)} and cannot be retried: taskmq workflow cancel {root}"
 
 
 def _waits_for_steps(store: Inspect, task: TaskInfo, view: WorkflowView) -> str:

@@ -11,7 +11,8 @@ import click
 import msgspec
 
 from taskmq._diagnostics.explain import describe_limit
-from taskmq._diagnostics.wait_counts import longest_waits
+from taskmq._diagnostics.state_names import describe_state, is_deferred
+from taskmq._diagnostics.wait_counts import FullPartition, longest_waits
 from taskmq._handlers import early_start
 from taskmq._handlers.checkpoint_listing import activities
 from taskmq._handlers.replay import replay
@@ -117,6 +118,8 @@ def echo_tasks(tasks: Iterable[TaskInfo], as_json: bool, store: Store | None = N
         return
     tasks = list(tasks)
     activity_of = {} if store is None else activities(store, tasks)
+    if sys.stdout.isatty():  # scripts may match the released word
+        activity_of = {task.id: describe_state(task) for task in tasks if is_deferred(task)} | activity_of
     echo_table(
         TASK_COLUMNS, (task_row(task, activity_of.get(task.id)) for task in tasks), numbers=("priority", "attempt")
     )
@@ -145,7 +148,7 @@ def echo_matches(tasks: Iterable[TaskInfo], handlers: Mapping[str, Any]) -> None
             task.handler,
             short_time(task.created_at),
             _cut(call_of(task, handlers.get(task.handler))),
-            _cut(task.error or ""),
+            "" if task.state is TaskState.SUCCEEDED else _cut(task.error or ""),
         )
         for task in tasks
     )
@@ -231,15 +234,15 @@ def _echo_attempt(attempt: Attempt, ended_at: str) -> None:
 
 
 def queue_rows(
-    queues: Sequence[QueueStats], limits: Sequence[LimitInfo] = (), now: int = 0
+    queues: Sequence[QueueStats], limits: Sequence[LimitInfo] = (), now: int = 0, full: Sequence[FullPartition] = ()
 ) -> Iterator[tuple[str, ...]]:
-    """Yield a row of the status table for each queue. The oldest wait includes the backlogs of ``limits``."""
+    """Yield a row of the status table for each queue. The oldest wait includes ``limits`` and ``full`` partitions."""
     for queue in queues:
         counts = queue.counts
         yield (
             queue.name,
             *(str(counts[state]) for state in ("ready", "scheduled", "running", "retrying", "dead")),
-            duration(max(longest_waits(queue, limits, now).values(), default=queue.oldest_ready_age)),
+            duration(max(longest_waits(queue, limits, now, full).values(), default=queue.oldest_ready_age)),
             str(queue.config.weight),
             queue.config.order,
             "paused" if queue.config.paused else "open",

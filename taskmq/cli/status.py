@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from taskmq._diagnostics.wait_counts import MAX_KEYS, REASONS, count_waits
+from taskmq._diagnostics.wait_counts import MAX_KEYS, REASONS, count_waits, full_partitions
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.cli.formatters import queue_json, queue_rows, worker_json
 from taskmq.cli.output import duration, echo_json, echo_table, json_option
@@ -74,9 +74,10 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
         columns = ("queue", *_COUNTS, "oldest", "weight", "order", "state", *wait_columns)
         has_backlogs = any(counts["limit"] for counts in waits.values())
         limits = busy_limits(store, None, MAX_KEYS) if has_backlogs else []
+        full = full_partitions(store, queues)
         rows = [
             (*row, *(str(waits[row[0]][reason]) for reason in reasons))
-            for row in queue_rows(queues, limits, store.now() if limits else 0)
+            for row in queue_rows(queues, limits, store.now() if limits or full else 0, full)
         ]
         if sys.stdout.isatty():  # scripts may match the released heading
             columns = tuple("failed" if column == "dead" else column for column in columns)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, tzinfo
 from re import Pattern
@@ -12,7 +13,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, urlencode
 from zoneinfo import ZoneInfo
 
-from taskmq._diagnostics.wait_counts import longest_waits
+from taskmq._diagnostics.wait_counts import FullPartition, longest_waits
 from taskmq._utils.redaction import as_json, call_of, redacted_call, redacted_result
 from taskmq._utils.validation import check_name
 from taskmq.app import App
@@ -45,6 +46,7 @@ class PageContext:
     * ``groups``: the grouped failed tasks.
     * ``activity``: the recent starts and failures of each queue's partitions.
     * ``limits``: the first page of busy limit keys.
+    * ``full_partitions``: the partitions that wait because of their ``max_running``.
     * ``stopped``: the badge of the Partitions page.
     * ``missing``: the parts of this page that could not be read.
     * ``hide``: a pattern for the names of arguments whose values are hidden.
@@ -58,6 +60,7 @@ class PageContext:
     history: History
     findings: Shared[list[Finding]]
     limits: Shared[list[LimitInfo]]
+    full_partitions: Shared[list[FullPartition]]
     stopped: Shared[str]
     groups: Groups
     activity: SharedByKey[Activity]
@@ -121,8 +124,15 @@ class PageContext:
         return call_of(task, self.app.handlers.get(task.handler), self.hide, "\n", as_json)
 
     def longest_waits(self, queue: QueueStats) -> dict[int, int]:
-        """Return the longest wait of a queue's ready tasks by priority, including those that wait for a limit."""
-        return longest_waits(queue, self.limits.get() or (), self.now)
+        """Return the longest wait of a queue's ready tasks by priority, including those behind a limit or a maximum."""
+        return longest_waits(queue, self.limits.get() or (), self.now, self.full_partitions.get() or ())
+
+    def failed_counts(self) -> Counter[str]:
+        """Count the failed tasks by queue, without the workflows that have failed only because a step has."""
+        counts = Counter({queue.name: queue.dead for queue in self.snapshot.queues})
+        with suppress(ConfigError, TransportError):
+            counts -= self.groups.get(self.snapshot).roots if counts.total() else Counter()
+        return counts
 
     def url(self, path: str, **query: object) -> str:
         """Return a dashboard link that keeps the current time zone."""

@@ -14,7 +14,7 @@ from re import Pattern
 from typing import TYPE_CHECKING, Any
 
 from taskmq._diagnostics.doctor import examine
-from taskmq._diagnostics.wait_counts import WaitCounts, count_waits
+from taskmq._diagnostics.wait_counts import FullPartition, WaitCounts, count_waits, full_partitions
 from taskmq._utils.redaction import HIDE
 from taskmq.control import MAX_LIMIT_KEYS
 from taskmq.errors import InvalidArgument, ScheduleNotFound, TaskMQError, TaskNotFound, TransportError
@@ -42,7 +42,8 @@ from taskmq.web.pages.search import search
 from taskmq.web.pages.task import part, task
 from taskmq.web.pages.tasks import tasks
 from taskmq.web.pages.workers import workers
-from taskmq.web.pages.workflows import workflow, workflows
+from taskmq.web.pages.workflow import workflow
+from taskmq.web.pages.workflows import workflows
 from taskmq.web.rendering import Renderer, static
 from taskmq.web.snapshot import Shared, SharedByKey, Snapshot, stopped_partitions_badge
 from taskmq.web.timeouts import CallTimeouts
@@ -118,6 +119,7 @@ class Dashboard:
             lambda: examine(app, write=False, quick=True), FINDINGS_INTERVAL, partial(call, "findings")
         )
         self._limits = Shared(lambda: _busy_limits(app.store), within=partial(call, "limits"))
+        self._full = Shared(self._find_full_partitions, within=partial(call, "full partitions"))
         self._waits = Shared(self._count_waits, within=partial(call, "waits"))
         self._stopped = Shared(
             lambda: stopped_partitions_badge(app.store, self._snapshots.get()),
@@ -167,9 +169,13 @@ class Dashboard:
         if snapshot is None:
             return Response(status=503, body=f"{self._snapshots.error}\n".encode(), kind="text/plain; charset=utf-8")
         findings, limits = self._findings.get() or [], self._limits.get() or []
-        waits = self._waits.get() or {}
-        kind, text = as_text(of_store(snapshot.queues, snapshot.workers, findings, snapshot.at, limits, waits))
+        waits, full = self._waits.get() or {}, self._full.get() or []
+        kind, text = as_text(of_store(snapshot.queues, snapshot.workers, findings, snapshot.at, limits, waits, full))
         return Response(body=text, kind=kind)
+
+    def _find_full_partitions(self) -> list[FullPartition]:
+        snapshot = self._snapshots.get()
+        return [] if snapshot is None else full_partitions(self._app.store, snapshot.queues)
 
     def _count_waits(self) -> WaitCounts:
         snapshot = self._snapshots.get()
@@ -223,7 +229,7 @@ class Dashboard:
         try:
             return act(context, context.request.path.removeprefix("/do/"))
         finally:  # the next page must show the change
-            for shared in (self._snapshots, self._findings, self._groups, self._activity, self._limits):
+            for shared in (self._snapshots, self._findings, self._groups, self._activity, self._limits, self._full):
                 shared.forget()
             if "sofar" not in context.request.form:  # not for every batch of a bulk action
                 self._stopped.forget()
@@ -243,6 +249,7 @@ class Dashboard:
             history=self._history,
             findings=self._findings,
             limits=self._limits,
+            full_partitions=self._full,
             stopped=self._stopped,
             groups=self._groups,
             activity=self._activity,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from taskmq._utils.ids import is_step, number_of
@@ -23,6 +23,10 @@ MAX_KEY_LENGTH = 200
 """Number of characters of an error type or message that distinguish groups."""
 MAX_QUEUES = 10
 """Number of queues that are scanned, in equal parts, when no queue is selected."""
+FEW_FAILURES = 200
+"""Up to this number of failed tasks, the groups are read again whenever the number changes."""
+STEP_FAILED = " ended FAILED"
+"""A part of the error of a workflow that has failed because of a step."""
 _DIGITS = re.compile(r"(?<!\S)(?![\"'(\[]?[45]\d\d[\"')\]]?[:,.]?(?!\S))[^\s\d]*\d\S*")
 """A word that contains a digit, except a status code of HTTP or SMTP."""
 
@@ -61,6 +65,8 @@ class Failures:
     all: int
     workflows: Sequence[str] = ()
     """The ids of the failed workflows among them. They are not grouped, because their failed steps are."""
+    roots: Counter[str] = field(default_factory=Counter)
+    """The number of these workflows in each queue, including those that are steps of other workflows."""
 
     @property
     def complete(self) -> bool:
@@ -70,7 +76,7 @@ class Failures:
 
 def is_failed_root(task: TaskInfo) -> bool:
     """Return whether a task has failed only because one of its steps has."""
-    return task.state is TaskState.FAILED and task.reason == STEPS and " ended FAILED" in (task.error or "")
+    return task.state is TaskState.FAILED and task.reason == STEPS and STEP_FAILED in (task.error or "")
 
 
 def kind_of(task: TaskInfo) -> Kind:
@@ -93,6 +99,7 @@ def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Fail
     worst = sorted((queue for queue in queues if queue.dead), key=lambda queue: (-queue.dead, queue.name))[:MAX_QUEUES]
     groups: list[Group] = []
     workflows: list[str] = []
+    roots: Counter[str] = Counter()
     looked_at = 0
     for queue in worst:
         scan_limit = MAX_SCANNED if len(worst) == 1 else MAX_SCANNED // 5
@@ -105,9 +112,10 @@ def failures(store: Store, queues: Sequence[QueueStats], since: int = 0) -> Fail
             task.id for task in tasks if is_failed_root(task) and not (is_step(task.id) and number_of(task.id))
         ]
         causes = [task for task in tasks if not is_failed_root(task)]
+        roots[queue.name] = len(tasks) - len(causes)
         groups += [group if share >= 1 else _estimate(group, share) for group in group_by_kind(causes)]
     groups.sort(key=lambda group: (-group.tasks, -group.last, group.kind.handler))
-    return Failures(groups, looked_at, sum(queue.dead for queue in queues), workflows)
+    return Failures(groups, looked_at, sum(queue.dead for queue in queues), workflows, roots)
 
 
 def group_by_kind(tasks: Iterable[TaskInfo]) -> list[Group]:
@@ -136,7 +144,7 @@ def _estimate(group: Group, share: float) -> Group:
 
 
 class Groups:
-    """A cache of failure groups that all viewers share. Each selection is read at most every 15 seconds."""
+    """A cache of failure groups that all viewers share. Many failures are read at most every 15 seconds."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -151,7 +159,8 @@ class Groups:
             queues = [stats for stats in self._queues if queue in (None, stats.name)]
             return failures(self._store, queues, since)
 
-        return self._cache.get((queue, since), read)
+        failed_count = sum(stats.dead for stats in snapshot.queues)
+        return self._cache.get((queue, since, min(failed_count, FEW_FAILURES)), read)
 
     def forget(self) -> None:
         """Clear the cache after an action."""

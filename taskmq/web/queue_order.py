@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from taskmq.policy.queue_ranking import in_turn
@@ -21,8 +22,11 @@ class Served(NamedTuple):
     words: str
 
 
-def order(snapshot: Snapshot) -> list[Served]:
-    """Return all queues by priority level, eligible ones by turn before blocked ones; then paused and empty ones."""
+def order(snapshot: Snapshot, causes: Mapping[str, str] = {}) -> list[Served]:
+    """Return all queues by priority level, eligible ones by turn before blocked ones; then paused and empty ones.
+
+    ``causes`` says, by queue, why none of its ready tasks can start.
+    """
     free = sum(max(0, worker.concurrency - worker.running) for worker in snapshot.workers)
     open_ = {queue.name: queue for queue in snapshot.queues if _competes(queue)}
     obstacles = {name: _obstacle(queue, snapshot) for name, queue in open_.items()}
@@ -38,7 +42,7 @@ def order(snapshot: Snapshot) -> list[Served]:
     idle = [queue for queue in snapshot.queues if queue.name not in open_]
     idle.sort(key=lambda queue: (not queue.ready, queue.name))
     served = [Served(open_[name], bands[name], describe(name)) for name in names]
-    return served + [Served(queue, None, _idle(queue)) for queue in idle]
+    return served + [Served(queue, None, _idle(queue, causes)) for queue in idle]
 
 
 def _competes(queue: QueueStats) -> bool:
@@ -49,12 +53,14 @@ def _band(queue: QueueStats) -> int:
     return 0 if queue.config.order == "aging" else max(queue.oldest)
 
 
-def _idle(queue: QueueStats) -> str:
+def _idle(queue: QueueStats, causes: Mapping[str, str]) -> str:
     if queue.config.paused:
         return "Paused"
     if not queue.ready:
         return "Nothing is ready"
-    return "Blocked by partitions or limits" if queue.partitions else "Blocked by a concurrency or rate limit"
+    return causes.get(
+        queue.name, "Waiting for earlier tasks or for limits" if queue.partitions else "Waiting for a limit"
+    )
 
 
 def _obstacle(queue: QueueStats, snapshot: Snapshot) -> str | None:

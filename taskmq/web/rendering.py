@@ -12,6 +12,7 @@ from urllib.parse import urlencode
 
 from taskmq import __version__
 from taskmq._diagnostics.explain import describe_limit
+from taskmq._diagnostics.state_names import describe_state, state_name
 from taskmq._utils.escaping import escape_controls
 from taskmq._utils.extras import how_to_install
 from taskmq._utils.ids import is_step
@@ -106,7 +107,9 @@ def _templates() -> Environment:
         "cut": formatting.plain,
         "sentence": formatting.sentence,
         "queue_path": queue_path,
-        "state": formatting.state_name,
+        "state": state_name,
+        "exact_state": describe_state,
+        "error": formatting.error_text,
         "terms": describe_limit,
     }
     templates.tests["step"] = is_step
@@ -141,11 +144,11 @@ class Renderer:
             "time": lambda us: formatting.clock(us, zone, now),
             "iso": lambda us: formatting.iso(us, zone),
             "ago": lambda us: f"{formatting.span(now - us)} ago",
-            "zoned": lambda text: formatting.localize_times(text, zone, now),
+            "zoned": lambda text: formatting.localize_times(formatting.without_commands(text), zone, now),
             "as_of": AS_OF,
             "zone": getattr(zone, "key", "UTC"),
             "stopped_badge": page_context.stopped.get(),
-            "dead": sum(queue.dead for queue in page_context.snapshot.queues),
+            "dead": page_context.failed_counts().total(),
         }
         html = _templates().get_template(page.template).render({**context, **page.words})
         etag = f'"{hashlib.blake2b(html.encode(errors="replace"), digest_size=12).hexdigest()}"'

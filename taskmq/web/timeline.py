@@ -46,12 +46,13 @@ class Axis(NamedTuple):
 
 
 class Lane(NamedTuple):
-    """One row of a timeline. ``task`` is the step or child that it shows, if any."""
+    """One row of a timeline. ``task`` is the step or child that it shows, if any, and ``activity`` its suspension."""
 
     name: str
     note: str
     stretches: Sequence[Stretch]
     task: TaskInfo | None = None
+    activity: str | None = None
 
 
 def axis_of(task: TaskInfo, now: int) -> Axis:
@@ -82,7 +83,7 @@ def _periods(task: TaskInfo, begin: int, end: int) -> Iterator[Period]:
         yield Period("wait", at, end)
 
 
-def task_lane(name: str, task: TaskInfo, axis: Axis) -> Lane:
+def task_lane(name: str, task: TaskInfo, axis: Axis, activity: str | None = None) -> Lane:
     """Return the row of a step or a child. A step begins to wait when its dependencies have finished."""
     if task.available_at >= UNKNOWN and not task.epoch:
         return Lane(name, "", [], task)
@@ -93,11 +94,14 @@ def task_lane(name: str, task: TaskInfo, axis: Axis) -> Lane:
     waited = sum(max(0, until - since) for kind, since, until in periods if kind in _WAITS)
     runs = [max(0, until - since) for kind, since, until in periods if kind not in _WAITS]
     note = f"waited {span(waited)}" + (f", ran {span(sum(runs))}" if runs else "")
-    return Lane(name, note, [axis.place(period) for period in periods], task)
+    return Lane(name, note, [axis.place(period) for period in periods], task, activity)
 
 
 def checkpoint_lanes(
-    checkpoints: Sequence[tuple[Checkpoint, int | None]], children: Mapping[str, TaskInfo], axis: Axis
+    checkpoints: Sequence[tuple[Checkpoint, int | None]],
+    children: Mapping[str, TaskInfo],
+    activities: Mapping[str, str],
+    axis: Axis,
 ) -> Iterator[Lane]:
     """Yield a row for each checkpoint, wait and child that was stored with a time.
 
@@ -105,7 +109,7 @@ def checkpoint_lanes(
     """
     for position, (checkpoint, at) in enumerate(checkpoints):
         if checkpoint.kind == "child" and checkpoint.value in children:
-            yield task_lane(checkpoint.name, children[checkpoint.value], axis)
+            yield task_lane(checkpoint.name, children[checkpoint.value], axis, activities.get(checkpoint.value))
         elif at is None:
             continue
         elif checkpoint.kind in ("sleep", "receive", "message", "timeout", "backoff"):

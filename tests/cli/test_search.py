@@ -9,6 +9,7 @@ import pytest
 
 from taskmq import App
 from taskmq.cli.output import echo_table
+from taskmq.web.formatting import short_id
 from tests.cli.project import URL, Taskmq, kill, tasks
 
 pytestmark = pytest.mark.usefixtures("shop")
@@ -46,6 +47,18 @@ def test_commands_accept_a_short_id_and_list_the_candidates_of_an_ambiguous_one(
         ambiguous = taskmq("task", "cancel", first[:6], *APP)
         assert (ambiguous.code, first in ambiguous.err, second in ambiguous.err) == (2, True, True)
     assert tasks()[0].state == "QUEUED"
+
+
+def test_commands_accept_the_short_ids_that_the_dashboard_shows(taskmq: Taskmq, shop: Path) -> None:
+    task_id = enqueue("a")
+    with App(f"sqlite:///{shop}/shop.db") as app:
+        runs = [app.start([app.ref("part").step()]) for _ in range(2)]
+        step_ids = [step.id for run in runs for step in run.steps()]
+    for full_id in (task_id, runs[0].id, *step_ids):
+        assert full_id in taskmq("why", short_id(full_id), "--json", *APP).out
+    assert runs[1].id in taskmq("workflow", "show", short_id(step_ids[1]), *APP).out
+    assert taskmq("task", "cancel", short_id(step_ids[0]), *APP).out == f"{step_ids[0]} cancelled\n"
+    assert "pass the last 14 digits" in taskmq("why", step_ids[0][-6:], *APP).err
 
 
 @pytest.mark.parametrize(("arguments", "meant"), [(["stauts"], "status"), (["task", "lsit"], "list")])

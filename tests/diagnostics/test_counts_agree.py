@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from taskmq import App, Limit, Partition, current
 from taskmq._diagnostics.explain import reasons, why
+from taskmq._diagnostics.state_names import state_name
 from taskmq._diagnostics.wait_counts import COUNTED_STATES
 from taskmq._handlers.checkpoint_listing import AWAITS_MESSAGE, activities
 from taskmq._workflows.runtime import ROOT
@@ -21,7 +22,6 @@ from taskmq.state import TaskState
 from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Access, Dashboard
-from taskmq.web.formatting import state_name
 from tests.sizes import exhaustive
 from tests.support.waiting import until
 from tests.web.shop import Visitor, text, worker

@@ -230,14 +230,14 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
 @pytest.mark.parametrize(
     ("task", "gates", "expected_text"),
     [
-        (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached: 2 tasks .* maximum is 2; 5 are parked"),
-        (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached: 3 tasks .* maximum is 2; 0 are parked"),
+        (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached: 2 tasks .* maximum is 2; 5 wait"),
+        (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached: 3 tasks .* maximum is 2; 0 wait"),
         (PARKED, Gates(limit=limit(1, 5)), "waits its turn in the backlog of its limit user:7"),
         (PARKED, Gates(), "waits its turn"),
         (
             PACED,
             Gates(limit=limit(1, 5, NOW + 57_000_000)),
-            "limit user:7 .* rate of 6 in 60 s; the next one may start at 2023-11-14T22:13:27.000Z, and 5 are",
+            "limit user:7 .* rate of 6 in 60 s; the next one may start at 2023-11-14T22:13:27.000Z, and 5 wait",
         ),
         (PACED, Gates(limit=limit(2, 5, NOW + 57_000_000)), "2 tasks with this key run and the maximum is 2"),
         (PACED, Gates(limit=limit(1, 5, NOW + 50_000_000)), "waits its turn"),

@@ -89,7 +89,10 @@ def test_results_enter_the_payloads_of_later_steps(tenant: Running) -> None:
         (4, "ship", "WAITING"),
     ]
     (hold,) = data(tenant.http.get(f"/v1/tasks/{steps_of(tenant, run)[3]['task_id']}/why"))["holds"]
-    assert (hold["rule"], hold["text"]) == ("steps", "it waits for step 2, echo and 1 other; that one is WAITING")
+    assert (hold["rule"], hold["text"]) == (
+        "steps",
+        "it waits for 2 steps, among them step 2, echo, which is waiting for steps",
+    )
     with worker(tenant) as payloads:
         root = ended(tenant, run)
     combined = {"parts": [[{"n": 9007199254740993}, 1], {"order": {"n": 9007199254740993}, "gift": True}]}

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
-from taskmq import App, Limit, Partition
+from taskmq import App, Limit, Partition, Retry
 from taskmq._workflows.runtime import ROOT
-from taskmq.outcome import Ack, Dead
+from taskmq.outcome import Ack, Dead, DeferLimit
 from taskmq.testing.servers import RedisServer
-from taskmq.transport.base import Reserve
+from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Dashboard
 from taskmq.web.http import Request
+from tests.support.waiting import until
 from tests.web.shop import EVIL, end, forms, links, opened, text, worker
 
 CUSTOMER = "/partitions?queue=default&code=customer-42"
@@ -54,6 +57,10 @@ def test_a_partition_at_its_maximum_can_be_given_a_higher_one(app):
     assert len(claim(app)) == 2
     assert_both_pages_say(app, "max_running=2")
     with opened(app) as visitor:
+        overview = text(visitor.get("/"))
+        assert "Partition customer-42 is at its maximum of 2 running tasks . It holds back 3 tasks." in overview
+        assert "No problems found" not in overview
+        assert "Longest wait –" not in overview
         form = dict(forms(visitor.get(CUSTOMER)))["/do/configure_partition"]
         assert visitor.post("/do/configure_partition", **form | {"weight": "0"}).status == 400
         page = visitor.follow(visitor.post("/do/configure_partition", **form | {"weight": "7", "max_running": "3"}))
@@ -69,7 +76,8 @@ def test_a_spent_budget_is_named(app):
     with opened(app) as visitor:
         assert "/limits?key=llm" in links(visitor.get(CUSTOMER))
         assert "Waiting, or raising the limit llm" in text(visitor.get(CUSTOMER))
-        assert "Reached 1 4" in text(visitor.get("/limits?key=llm"))
+        assert "Reached A waiting task costs 60, and 40 of 100 are left. 1 4" in text(visitor.get("/limits?key=llm"))
+        assert "Limit llm is reached . It holds back 4 tasks." in text(visitor.get("/"))
 
 
 def test_a_limit_is_paused_and_resumed_on_its_page(app):
@@ -78,10 +86,58 @@ def test_a_limit_is_paused_and_resumed_on_its_page(app):
     with opened(app) as visitor:
         visitor.follow(visitor.post("/do/pause_limit", key="llm"))
         assert claim(app) == []
-        assert_both_pages_say(app, "limit llm is paused")
+        assert_both_pages_say(app, "limit llm is paused by an operator")
+        assert "taskmq limit" not in text(visitor.get(CUSTOMER))
+    with opened(app) as visitor:
+        for url in ("/", CUSTOMER):
+            assert dict(forms(visitor.get(url)))["/do/resume_limit"]["key"] == "llm"
         form = dict(forms(visitor.get("/limits")))["/do/resume_limit"]
         assert "Limit llm is resumed" in text(visitor.follow(visitor.post("/do/resume_limit", **form)))
     assert len(claim(app)) == 1
+
+
+def test_a_pause_names_the_task_that_caused_it(app):
+    enqueue(app, limit=Limit("llm", 1))
+    (delivery,) = claim(app)
+    app.store.settle(Settle(items=[Settlement(delivery, DeferLimit(600_000_000), 1)]))
+    with opened(app) as visitor:
+        page = text(visitor.get("/limits"))
+        assert f"{delivery.id[-8:]} of ask has paused it with Defer(limit=True)" in page
+        assert "4 and 1 more to come" in page
+        assert "State deferred" in text(visitor.get(f"/tasks/{delivery.id}"))
+        for url in ("/tasks", "/queues/default?state=retrying"):
+            assert "Deferred" in text(visitor.get(url))
+
+
+def test_a_failed_step_counts_once_and_is_not_done(app):
+    is_broken = True
+
+    @app.task(name="pay", retry=Retry(max_attempts=1))
+    def pay() -> None:
+        if is_broken:
+            raise ValueError("the bank is closed")
+
+    @app.task(name="ship")
+    def ship(payment: None) -> None: ...
+
+    run = app.start(ship.step(pay.step()))
+    with app.worker():
+        until(lambda: run.state() == "FAILED")
+    shipping = [*run.steps()][1].id
+    with opened(app) as visitor:
+        assert "Failures 1 " in text(visitor.get("/workers"))
+        assert "Failed tasks 1 " in text(visitor.get("/"))
+        assert "1 failed task is kept" in text(visitor.get("/failures"))
+        for url in ("/workflows", f"/workflows/{run.id}"):
+            assert "0 of 2, 1 failed" in text(visitor.get(url))
+        for url in ("/workflows", "/tasks", f"/workflows/{run.id}", f"/tasks/{run.id}", f"/tasks/{shipping}"):
+            assert not re.search("max_attempts|taskmq workflow|FAILED|QUEUED", text(visitor.get(url))), url
+        is_broken = False
+        visitor.post("/do/retry_workflow", **dict(forms(visitor.get(f"/tasks/{shipping}")))["/do/retry_workflow"])
+        with app.worker():
+            until(lambda: run.state() == "SUCCEEDED")
+        for url in ("/tasks", f"/workflows/{run.id}", f"/tasks/{run.id}"):
+            assert "the bank is closed" not in text(visitor.get(url)), url
 
 
 def test_a_paused_partition_is_named(app):

@@ -20,7 +20,7 @@ from taskmq.transport.base import Totals
 from taskmq.web import Access, Dashboard
 from taskmq.web.failures import Groups, kind_of
 from taskmq.web.http import Request, Response
-from taskmq.web.pages.workflows import COUNTED
+from taskmq.web.pages.workflow import SAMPLE_SIZE
 from taskmq.web.rendering import FOLDER
 from taskmq.web.snapshot import Shared, Snapshot
 from taskmq.web.timeline import NARROWEST, WIDTH, stretches
@@ -209,13 +209,13 @@ def test_a_workflow_is_a_graph_of_its_stages() -> None:
     @app.task(name="shop.report")
     def report(orders: list[int]) -> None: ...
 
-    run = app.start(report.step([fetch.step(order) for order in range(COUNTED + 1)]), key="report-7")
+    run = app.start(report.step([fetch.step(order) for order in range(SAMPLE_SIZE + 1)]), key="report-7")
     with app, opened(app) as visitor:
         assert f"/workflows/{run.id}" in links(visitor.get("/workflows"))
         page = visitor.get(f"/workflows/{run.id}")
     assert (page.status, page.body.count(b'class="box '), page.body.count(b'class="edge"')) == (200, 2, 1)
     assert "shop.fetch steps 1 to 1,001 1,000 ready of the first 1,000" in text(page)
-    assert "shop.report step 1,002 1 waiting it waits for step 1, shop.fetch" in text(page)
+    assert "1 waiting for steps it waits for 1,001 steps, among them step 1, shop.fetch, which is ready" in text(page)
 
 
 def test_links_stay_where_the_dashboard_is_mounted(app: App) -> None:
@@ -335,7 +335,7 @@ def test_a_finding_leads_to_its_queue(app: App) -> None:
     """The link of a stopped partition shows it, although another queue with partitions comes first."""
     app.ref("shop.bill", queue="bills").using(partition="customer-7").enqueue()
     with opened(app) as visitor:
-        page_links = re.findall(r'class="do" href="([^"]+)">([^<]+)', visitor.get("/").body.decode())
+        page_links = re.findall(r'<a href="([^"]+)">([^<]+)', visitor.get("/").body.decode())
         links_by_label = {label: link for link, label in page_links}
         assert "Blocked by a failed task" in text(visitor.get(links_by_label["Show blocked partitions"]))
     assert links_by_label["See the queue"] == "/queues/imports"

@@ -185,7 +185,7 @@ def test_queue_blocked_by_a_limit_names_the_limit_and_lists_its_tasks(app: App) 
         waiting = [call.enqueue().id for _ in range(4)][1:]
         sandbox.run()
         with opened(app) as visitor:
-            assert "Blocked by a concurrency or rate limit" in text(visitor.get("/"))
+            assert "Limit stripe is reached" in text(visitor.get("/"))
             page = visitor.get("/queues/api")
     assert ("stripe" in text(page), listed(page)) == (True, waiting)
 

@@ -19,7 +19,7 @@ from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve
 from taskmq.web.failures import kind_of
 from taskmq.web.formatting import sentence
-from taskmq.web.pages.workflows import COUNTED
+from taskmq.web.pages.workflow import SAMPLE_SIZE
 from tests.support.waiting import until
 from tests.web.shop import EVIL, end, forms, links, opened, text, worker
 
@@ -49,7 +49,7 @@ def test_failed_workflows_are_one_problem_and_a_button_retries_them(app):
         assert handles[0].info().error == "part ended FAILED: the provider is down"
         assert {step.delete_at for step in handles[0].steps()} == {handles[0].info().delete_at}
         page = text(visitor.get(f"/workflows/{handles[0].id}"))
-        for expected in ("Finished steps 2 of 2", "Partition acme", 'document=71 text="•••"', "2. part Failed waited"):
+        for expected in ("1 of 2, 1 failed", "Partition acme", 'document=71 text="•••"', "2. part Failed waited"):
             assert expected in page
         assert "document=72" in text(visitor.get("/workflows"))
         assert "whole" not in text(visitor.get("/failures"))
@@ -64,7 +64,7 @@ def test_failed_workflows_are_one_problem_and_a_button_retries_them(app):
 def test_a_failed_step_beyond_the_counted_ones_is_listed(app):
     app.store.heartbeat(worker(handlers=[ROOT]), 600_000_000)
     work = app.ref("work")
-    handle = app.start([*(work.step() for _ in range(COUNTED + 5)), work.using(priority=9).step()])
+    handle = app.start([*(work.step() for _ in range(SAMPLE_SIZE + 5)), work.using(priority=9).step()])
     end(app, "default", DeadOutcome("failed", "KeyError: 'late'"), 1)
     with opened(app) as visitor:
         page = visitor.get(f"/workflows/{handle.id}")

@@ -1,23 +1,35 @@
-"""Suggest how to unblock a waiting task, using only its blocking rules and the snapshot."""
+"""Suggest how to unblock a waiting task, given the rules that block it."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from taskmq._diagnostics.explain import Reason
 from taskmq._utils.validation import covers
-from taskmq.state import TaskInfo
+from taskmq._workflows.runtime import root_of
+from taskmq.errors import ConfigError, TaskNotFound, TransportError
+from taskmq.state import TaskInfo, TaskState
 from taskmq.web.context import PageContext, queue_path
 
 
+class Button(NamedTuple):
+    """A button that performs one of the dashboard's actions with these form fields."""
+
+    action: str
+    label: str
+    fields: Mapping[str, str]
+
+
 class Remedy(NamedTuple):
-    """A suggestion, with its page or command."""
+    """A suggestion, with its page, and with a button or else a command."""
 
     text: str
     link: str | None = None
     command: str | None = None
+    button: Button | None = None
 
 
 def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> list[Remedy]:
@@ -28,11 +40,17 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
     start = f"taskmq worker module:app --queues {shlex.quote(task.queue)}"
     if holding == ["turn"]:
         return [Remedy(f"A worker for {task.queue} alone", command=start), *_suggest_aging(context, task)]
+    if holding == ["steps"]:
+        return list(_suggest_retry(context, task))
+    resume_queue = Button("resume_queue", "Resume queue", {"queue": task.queue})
+    resume_partition = Button(
+        "resume_partition", "Resume partition", {"queue": task.queue, "code": task.partition or ""}
+    )
     remedies_by_rule = {
-        "paused": Remedy(f"Resuming queue {task.queue}", queue),
+        "paused": Remedy(f"Resuming queue {task.queue}", queue, button=resume_queue),
         "max_running": Remedy(f"A higher max_running for {task.queue}", queue),
         "start_rate": Remedy(f"A higher rate for {task.queue}", queue),
-        "partition_paused": Remedy("Resuming its partition", partition),
+        "partition_paused": Remedy("Resuming its partition", partition, button=resume_partition),
         "partition_held": Remedy("Retrying or skipping the failed task that blocks its partition", partition),
         "partition_full": Remedy("A higher max_running for its partition", partition),
         "no_worker": Remedy(f"A worker for {task.queue}", command=start),
@@ -44,14 +62,23 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
     for rule in {"resource_key", "resource_rate"}.intersection(holding):
         assert task.limit is not None
         remedies_by_rule[rule] = _limit_remedy(context, task.limit.key)
-    return list(dict.fromkeys(remedies_by_rule[rule] for rule in holding if rule in remedies_by_rule))
+    suggestions = (remedies_by_rule[rule] for rule in holding if rule in remedies_by_rule)
+    return list({remedy.text: remedy for remedy in suggestions}.values())
 
 
 def _limit_remedy(context: PageContext, key: str) -> Remedy:
     page = context.url("/limits", key=key)
     if any(info.paused_until is not None for info in context.store.limits([key])):
-        return Remedy(f"Resuming the limit {key}", page, f"taskmq limit resume {shlex.quote(key)}")
+        return Remedy(f"Resuming the limit {key}", page, button=Button("resume_limit", "Resume limit", {"key": key}))
     return Remedy(f"Waiting, or raising the limit {key} in the code that enqueues these tasks", page)
+
+
+def _suggest_retry(context: PageContext, step: TaskInfo) -> Iterator[Remedy]:
+    """Suggest a retry if the workflow of a waiting step has failed."""
+    with suppress(ConfigError, TransportError, TaskNotFound):
+        if (root := root_of(context.store, step)).state is TaskState.FAILED:
+            button = Button("retry_workflow", "Retry failed steps", {"task": root.id})
+            yield Remedy("Retrying its failed workflow", context.url(f"/workflows/{root.id}"), button=button)
 
 
 def _suggest_aging(context: PageContext, task: TaskInfo) -> Iterator[Remedy]:

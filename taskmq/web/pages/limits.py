@@ -3,24 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from taskmq._diagnostics.explain import describe_limit
+from taskmq._diagnostics.state_names import is_deferred
 from taskmq._utils.escaping import restore_invisible
 from taskmq._utils.validation import check_key
 from taskmq.control import busy_limits
 from taskmq.errors import ConfigError
 from taskmq.policy.limits import UNTIL_RESUMED
-from taskmq.state import TaskState
+from taskmq.queue import Limit
+from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_PAGE_SIZE, Find, LimitInfo
-from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.limit_control import ControlsLimits, has_room
 from taskmq.transport.markers import supports
 from taskmq.web.context import Page, PageContext
-from taskmq.web.formatting import clock
+from taskmq.web.formatting import SECOND, clock, count
 from taskmq.web.pages.partition_status import Status
 
 PAGE_SIZE = 50
 MAX_SAMPLED_QUEUES = 5
 SAMPLE_SCAN = 1000
+
+
+class Row(NamedTuple):
+    """A limit key with its status and settings, and the number of its waiting tasks that are not in its backlog."""
+
+    info: LimitInfo
+    status: Status
+    terms: str
+    other_tasks: int
 
 
 def limits(context: PageContext) -> Page:
@@ -36,32 +48,66 @@ def limits(context: PageContext) -> Page:
             infos = busy_limits(store, parameters.get("after"), PAGE_SIZE)
     except ConfigError as error:
         unavailable = str(error)
-    terms: dict[str, str] = {}
+    tasks_by_key: dict[str, list[TaskInfo]] = {}
     with context.part("the settings of the limits"):
-        terms = _sample_terms(context, infos)
+        tasks_by_key = _sample_tasks(context, infos)
     variables = {
         "key": key,
-        "limits": [(info, _status(info, context)) for info in infos],
-        "terms": terms,
+        "limits": [_row(context, info, tasks_by_key.get(info.key, [])) for info in infos],
         "unavailable": unavailable,
         "after": infos[-1].key if len(infos) == PAGE_SIZE else None,
     }
     return Page("limits.html", "Limits", variables, "/limits")
 
 
-def _status(info: LimitInfo, context: PageContext) -> Status:
+def _row(context: PageContext, info: LimitInfo, tasks: Sequence[TaskInfo]) -> Row:
+    """Describe a key. Only tasks have the settings of a limit, so they come from the best of the sampled ``tasks``."""
+    first = min(tasks, key=lambda task: (not task.parked, -task.priority, task.seq), default=None)
+    limit = None if first is None else first.limit
+    status = _pause_status(context, info, tasks) or _backlog_status(context, info, limit)
+    return Row(info, status, "" if limit is None else describe_limit(limit), sum(not task.parked for task in tasks))
+
+
+def _pause_status(context: PageContext, info: LimitInfo, tasks: Sequence[TaskInfo]) -> Status | None:
+    """Say who has paused a key, and until when. A handler's pause ends when the task that it has deferred is due."""
+    if info.paused_until is None:
+        return None
     if info.paused_until == UNTIL_RESUMED:
-        return Status("Paused", "warn")
-    if info.paused_until is not None:
-        return Status(f"Paused until {clock(info.paused_until, context.zone, context.now)}", "warn")
-    return Status("Reached", "warn") if info.parked else Status("Open")
+        return Status("Paused", "warn", "an operator has paused it until it is resumed")
+    label = f"Paused until {clock(info.paused_until, context.zone, context.now)}"
+    for task in tasks:
+        if is_deferred(task) and abs(task.available_at - info.paused_until) < SECOND:
+            return Status(label, "warn", f"task {task.id} of {task.handler} has paused it with Defer(limit=True)")
+    return Status(label, "warn", "an operator or a handler's Defer(limit=True) has paused it")
 
 
-def _sample_terms(context: PageContext, infos: Sequence[LimitInfo]) -> dict[str, str]:
-    """Describe the limits by key. Only tasks have the settings, so this reads some tasks of the backlogs' queues."""
-    queues = sorted({backlog.queue for info in infos for backlog in info.backlogs})[:MAX_SAMPLED_QUEUES]
-    terms: dict[str, str] = {}
-    for queue in queues:
-        page = context.store.find(Find(queue=queue, states=[TaskState.QUEUED], limit=MAX_PAGE_SIZE, look=SAMPLE_SCAN))
-        terms |= {task.limit.key: describe_limit(task.limit) for task in page.tasks if task.limit is not None}
-    return terms
+def _backlog_status(context: PageContext, info: LimitInfo, limit: Limit | None) -> Status:
+    """Say which part of a limit holds the backlog back."""
+    if not info.parked:
+        return Status("Open")
+    if info.backlogs and all(backlog.is_open for backlog in info.backlogs):
+        return Status("Open", "", "its next task waits for a worker")
+    detail = ""
+    if limit is not None and limit.n is not None and info.running >= limit.n:
+        detail = f"{count(info.running, 'task runs', 'tasks run')}, which is the maximum"
+    elif limit is not None and (budget := limit._budget) and info.spent + (limit.cost or 0) > budget.amount:
+        remaining = max(0, budget.amount - info.spent)
+        detail = f"a waiting task costs {limit.cost:,}, and {remaining:,} of {budget.amount:,} are left"
+    elif limit is not None and not has_room(info, limit, context.now):
+        detail = f"its rate of {limit.rate} is used up"
+    return Status("Reached", "warn", detail)
+
+
+def _sample_tasks(context: PageContext, infos: Sequence[LimitInfo]) -> dict[str, list[TaskInfo]]:
+    """Read some ready and retrying tasks of the backlogs' queues, or else of the largest queues, by limit key."""
+    names = {backlog.queue for info in infos for backlog in info.backlogs}
+    queues = [queue for queue in context.snapshot.queues if queue.ready or queue.retrying] if infos else []
+    queues.sort(key=lambda queue: (queue.name not in names, -queue.ready))
+    tasks_by_key: dict[str, list[TaskInfo]] = {}
+    for queue in queues[:MAX_SAMPLED_QUEUES]:
+        for state in (TaskState.QUEUED, TaskState.RETRYING) if queue.counts["retrying"] else (TaskState.QUEUED,):
+            find = Find(queue=queue.name, states=[state], limit=MAX_PAGE_SIZE, look=SAMPLE_SCAN)
+            for task in context.store.find(find).tasks:
+                if task.limit is not None:
+                    tasks_by_key.setdefault(task.limit.key, []).append(task)
+    return tasks_by_key

@@ -9,9 +9,10 @@ from contextlib import suppress
 from taskmq._diagnostics.doctor.workflows import reports_failed_steps
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Finding, QueueStats
+from taskmq.web.blockages import Blockage, find_blockages
 from taskmq.web.charts import Chart, chart
 from taskmq.web.context import Page, PageContext, queue_path
-from taskmq.web.formatting import HOUR, MINUTE, number
+from taskmq.web.formatting import HOUR, MINUTE, count, number
 from taskmq.web.history import HOURS, Point, Ring, Sample, series
 from taskmq.web.http import Refused
 from taskmq.web.queue_order import Served, order
@@ -20,6 +21,7 @@ MAX_QUEUES = 200
 """Maximum number of queues in the table. If there are more, those with failures or work come first."""
 MAX_RETRIED = 100
 """Maximum number of failed workflows that one click retries."""
+MAX_BLOCKAGES = 5
 SORTS = ("turn", "failed", "waiting", "name")
 LONG = 10 * MINUTE
 QUARTER = 15 * MINUTE
@@ -31,6 +33,12 @@ FINDING_LINKS = {
     **dict.fromkeys(("workers", "handlers", "misfits", "versions", "heartbeat", "waits"), ("See workers", "/workers")),
 }
 """The doctor checks that have a page with more detail."""
+FINDING_ADVICE = {
+    "paused": "None of its tasks starts until the queue is resumed.",
+    "partitions": "The Partitions page has buttons that resume a partition, and retry or skip its first task.",
+    "dead-letters": "Review them, then retry or delete them.",
+}
+"""The texts that replace doctor's commands where the dashboard has buttons."""
 
 
 def overview(context: PageContext) -> Page:
@@ -39,7 +47,6 @@ def overview(context: PageContext) -> Page:
     sort = parameters.get("sort", "turn")
     if sort not in SORTS:
         raise Refused(400, f"sort must be one of {', '.join(SORTS)}")
-    served = _sort_queues(order(context.snapshot), sort)
     samples = context.history.samples(HOURS)
     rates = samples[-1].queues if samples else {}
     findings = context.findings.get()
@@ -50,14 +57,20 @@ def overview(context: PageContext) -> Page:
         failed_workflows = context.groups.get(context.snapshot).workflows
     if findings and failed_workflows:
         findings = [finding for finding in findings if not reports_failed_steps(finding)]
+    blockages = find_blockages(context)
+    served = _sort_queues(order(context.snapshot, _causes(blockages, findings or ())), sort)
+    failed_counts = context.failed_counts()
     waits = {queue.name: context.longest_waits(queue) for queue in context.snapshot.queues}
     paused = {queue.name for queue in context.snapshot.queues if queue.config.paused}
     total = sum(rates.values(), Point()) if rates else None
     return Page(
         "overview.html",
-        _title(None if findings is None else len(findings) + bool(failed_workflows)),
+        _title(None if findings is None else len(findings) + bool(failed_workflows) + len(blockages)),
         {
             "findings": findings,
+            "advice": FINDING_ADVICE,
+            "blockages": blockages[:MAX_BLOCKAGES],
+            "more_blockages": len(blockages[MAX_BLOCKAGES:]),
             "queues": served[:MAX_QUEUES],
             "more": max(0, len(served) - MAX_QUEUES),
             "ready": sum(queue.ready for queue in context.snapshot.queues),
@@ -69,7 +82,7 @@ def overview(context: PageContext) -> Page:
             "running": sum(queue.running for queue in context.snapshot.queues),
             "slots": sum(worker.concurrency for worker in context.snapshot.workers),
             "total": total,
-            "dead": sum(queue.dead for queue in context.snapshot.queues),
+            "failed_counts": failed_counts,
             "rates": rates,
             "priorities": priorities(context, context.snapshot.queues),
             "charts": charts(samples, context.now, None),
@@ -83,6 +96,21 @@ def overview(context: PageContext) -> Page:
             "long": LONG,
         },
     )
+
+
+def _causes(blockages: Sequence[Blockage], findings: Sequence[Finding]) -> dict[str, str]:
+    """Return the first of the causes that hold each queue's ready tasks back, with the number of further ones."""
+    causes: dict[str, list[str]] = {}
+    for finding in findings:
+        if finding.check == "partitions" and finding.queue is not None:
+            causes[finding.queue] = ["A partition is stopped"]
+    for blockage in blockages:
+        for queue in blockage.queues:
+            causes.setdefault(queue, []).append(blockage.cause)
+    return {
+        queue: f"{first}, and {count(len(others), 'other cause')}" if others else first
+        for queue, (first, *others) in causes.items()
+    }
 
 
 def _finding_link(context: PageContext, finding: Finding) -> tuple[str, str] | None:

@@ -8,13 +8,15 @@ from typing import Any
 
 from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._diagnostics.explain import blocking_reason, describe_queue
+from taskmq._diagnostics.state_names import describe_state, is_deferred
 from taskmq._diagnostics.wait_counts import count_waits
+from taskmq._handlers.checkpoint_listing import activities
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
 from taskmq.transport.base import WAITS, Find, Found, Line, QueueStats
 from taskmq.web.context import Page, PageContext, queue_in
-from taskmq.web.formatting import MINUTE, number, sentence, span
+from taskmq.web.formatting import MINUTE, number, sentence, span, without_commands
 from taskmq.web.history import HOURS, WEEK, Point
 from taskmq.web.http import Refused
 from taskmq.web.pages.overview import charts, priorities
@@ -56,7 +58,7 @@ def queue(context: PageContext, part: str) -> Page:
         handler=parameters.get("handler"),
         after=parameters.get("after"),
         limit=PAGE,
-        brief=True,
+        brief=state != "retrying",  # only its attempts tell a retry from a deferral
     )
     page, missing, blocked = Found(tasks=[]), None, False
     try:
@@ -74,16 +76,19 @@ def queue(context: PageContext, part: str) -> Page:
             elif first.rule == "parked":
                 reason = "its ready tasks wait for their limits"
     wait_counts: dict[str, int] = {}
+    activity_of = {task.id: describe_state(task) for task in page.tasks if is_deferred(task)}
     with context.part("what its tasks wait for"):
         wait_counts = count_waits(context.store, [stats])[name]
+        activity_of |= activities(context.store, page.tasks)
     rate = context.history.rates().get(name)
     return Page(
         "queue.html",
         name,
         {
             "queue": stats,
-            "why": sentence(reason.removeprefix(f"its queue {name} ")),
+            "why": sentence(without_commands(reason).removeprefix(f"its queue {name} ")),
             "blocked": blocked,
+            "activities": activity_of,
             "wait_counts": wait_counts,
             "settings": _summary(stats.config),
             "forecast": _forecast(stats, rate),

@@ -9,6 +9,7 @@ from itertools import groupby
 import msgspec
 
 from taskmq._diagnostics.explain import reasons
+from taskmq._diagnostics.state_names import describe_state
 from taskmq._handlers import stored_log
 from taskmq._handlers.checkpoint_listing import activities, timed_checkpoints
 from taskmq._handlers.streams import latest_events
@@ -21,8 +22,8 @@ from taskmq.state import Checkpoint, Event, LogLine, TaskInfo, TaskState
 from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.delays import can_end_delays
 from taskmq.web.context import Page, PageContext
-from taskmq.web.failures import Group, kind_of
-from taskmq.web.formatting import clock, count, sentence, state_name
+from taskmq.web.failures import STEP_FAILED, Group, is_failed_root, kind_of
+from taskmq.web.formatting import clock, count, error_text, sentence, without_commands
 from taskmq.web.http import Refused, Response
 from taskmq.web.pages.hints import remedies
 from taskmq.web.timeline import axis_of, checkpoint_lanes, stretches
@@ -36,7 +37,7 @@ NO_SUCH_TASK = "there is no such task: it was never enqueued, or its retention h
 def task(context: PageContext, task_id: str) -> Page:
     """Show one task."""
     context.query_parameters()
-    info = with_retention(context.store, find(context, task_id))
+    info = _without_step_errors(with_retention(context.store, find(context, task_id)))
     rules = []
     if not info.state.terminal:
         with context.part("what it waits for"):
@@ -44,6 +45,7 @@ def task(context: PageContext, task_id: str) -> Page:
     timed: list[tuple[Checkpoint, int | None]] = []
     events: list[Event] = []
     children: dict[str, TaskInfo] = {}
+    child_activities: dict[str, str] = {}
     activity = None
     with context.part("its checkpoints"):
         activity = activities(context.store, [info]).get(info.id)
@@ -51,6 +53,7 @@ def task(context: PageContext, task_id: str) -> Page:
         timed, events = timed_checkpoints(info, values), latest_events(values, MAX_EVENTS)
         child_ids = [checkpoint.value for checkpoint, _ in timed[-MAX_CHECKPOINTS:] if checkpoint.kind == "child"]
         children = {child.id: child for child in (context.store.get(child_ids) if child_ids else ()) if child}
+        child_activities = activities(context.store, list(children.values()))
     checkpoints = [checkpoint for checkpoint, _ in timed]
     axis = axis_of(info, context.now)
     lines: list[LogLine] = []
@@ -68,12 +71,12 @@ def task(context: PageContext, task_id: str) -> Page:
             "task": info,
             "rules": rules,
             "remedies": remedies(context, info, rules),
-            "alike": _alike(context, info) if info.state is TaskState.FAILED else None,
+            "alike": _alike(context, info) if info.state is TaskState.FAILED and not is_failed_root(info) else None,
             "holding": holding,
-            "sentence": _describe_end(info, context) if holding is None else sentence(holding.text),
+            "sentence": _describe_end(info, context) if holding is None else sentence(without_commands(holding.text)),
             "stretches": parts,
             "axis": axis,
-            "lanes": list(checkpoint_lanes(timed[-MAX_CHECKPOINTS:], children, axis)),
+            "lanes": list(checkpoint_lanes(timed[-MAX_CHECKPOINTS:], children, child_activities, axis)),
             "events": [(event, as_line(redacted(event.value, context.hide))) for event in reversed(events)],
             "arguments": context.formatted_arguments(info),
             "priority": getattr(context.app, "_describe_priority", str)(info.priority),
@@ -92,6 +95,14 @@ def task(context: PageContext, task_id: str) -> Page:
         },
         "/tasks",
     )
+
+
+def _without_step_errors(info: TaskInfo) -> TaskInfo:
+    """Omit the attempts in which a task has only noted the failure of a step. The step's own page shows them."""
+    if info.returned is None:
+        return info
+    attempts = [attempt for attempt in info.attempts if STEP_FAILED not in (attempt.error or "") or attempt.traceback]
+    return msgspec.structs.replace(info, attempts=attempts)
 
 
 def _value(checkpoint: Checkpoint, context: PageContext) -> str:
@@ -128,9 +139,9 @@ _ENDS = {
 
 def _describe_end(info: TaskInfo, context: PageContext) -> str:
     if not info.state.terminal:  # its rules could not be read
-        return f"It is {state_name(info.state)}."
-    tries = f", after {count(info.attempt, 'attempt')}" if info.state is TaskState.FAILED else ""
-    error = "" if info.error is None or info.state is TaskState.SUCCEEDED else f": {info.error}"
+        return f"It is {describe_state(info)}."
+    tries = f", after {count(info.attempt, 'attempt')}" if info.state is TaskState.FAILED and not info.returned else ""
+    error = "" if info.error is None or info.state is TaskState.SUCCEEDED else f": {error_text(info)}"
     at = clock(info.finished_at, context.zone, context.now)
     return f"{_ENDS[info.state]} at {at}{tries}{error}"
 

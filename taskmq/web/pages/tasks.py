@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from datetime import datetime
 
+from taskmq._diagnostics.state_names import state_name
 from taskmq._diagnostics.wait_counts import COUNTED_STATES
 from taskmq._handlers.checkpoint_listing import activities
 from taskmq._search import scan, search_page
@@ -14,7 +15,6 @@ from taskmq.control import task_query
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
 from taskmq.web.context import Page, PageContext
-from taskmq.web.formatting import state_name
 from taskmq.web.http import Refused
 
 FILTERS = ("q", "state", "queue", "handler", "tag", "partition", "since", "until")

@@ -1,0 +1,66 @@
+"""Find the limits and the partition maximums that hold ready tasks back, for the overview."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from taskmq.policy.limits import UNTIL_RESUMED
+from taskmq.transport.base import LimitInfo
+from taskmq.web.context import PageContext
+from taskmq.web.formatting import clock, count, plain
+
+MAX_NAME_LENGTH = 80
+
+
+class Blockage(NamedTuple):
+    """A limit key or a partition whose ready tasks cannot start.
+
+    ``cause`` is a sentence without its period, and ``since`` is when the longest-waiting task became due. ``link`` is
+    the text and URL of the page with details. ``paused_key`` is the key of a paused limit.
+    """
+
+    cause: str
+    tasks: int
+    since: int
+    queues: frozenset[str]
+    link: tuple[str, str]
+    paused_key: str | None = None
+
+
+def find_blockages(context: PageContext) -> list[Blockage]:
+    """Return the blockages, longest wait first."""
+    return sorted([*_of_limits(context), *_of_partitions(context)], key=lambda blockage: blockage.since)
+
+
+def _of_limits(context: PageContext) -> Iterator[Blockage]:
+    for info in context.limits.get() or ():
+        if backlogs := [backlog for backlog in info.backlogs if not backlog.is_open]:
+            yield Blockage(
+                cause=f"Limit {plain(info.key, MAX_NAME_LENGTH)} is {_describe_limit_state(context, info)}",
+                tasks=sum(backlog.parked for backlog in backlogs),
+                since=min(backlog.since for backlog in backlogs),
+                queues=frozenset(backlog.queue for backlog in backlogs),
+                link=("See the limit", context.url("/limits", key=info.key)),
+                paused_key=None if info.paused_until is None else info.key,
+            )
+
+
+def _describe_limit_state(context: PageContext, info: LimitInfo) -> str:
+    if info.paused_until is None:
+        return "reached"
+    if info.paused_until == UNTIL_RESUMED:
+        return "paused by an operator"
+    return f"paused until {clock(info.paused_until, context.zone, context.now)}"
+
+
+def _of_partitions(context: PageContext) -> Iterator[Blockage]:
+    for info, since, _ in context.full_partitions.get() or ():
+        maximum = count(info.max_running or 0, "running task")
+        yield Blockage(
+            cause=f"Partition {plain(info.code, MAX_NAME_LENGTH)} is at its maximum of {maximum}",
+            tasks=info.waiting,
+            since=since,
+            queues=frozenset([info.queue]),
+            link=("See the partition", context.url("/partitions", queue=info.queue, code=info.code)),
+        )
