@@ -43,7 +43,7 @@ UNDECLARED_RETENTION = 7 * DAY
 """How long a schedule that no worker declares is kept before it is deleted."""
 PENDING = 10_000_000
 """A tick at most this old counts as being in progress, and survives a change to its schedule."""
-_UNFINISHED = {"skip": 1, "queue": 2, "allow": MAX_CATCH_UP}
+_UNFINISHED_TO_SKIP = {"skip": 1, "queue": 2, "allow": MAX_CATCH_UP}
 """How many of the last two tasks must be unfinished for a tick to be skipped. ``allow`` never reaches its number."""
 _COMPARED_TICKS = 1000
 """Number of upcoming ticks that must be equal for two definitions to have the same times."""
@@ -343,40 +343,42 @@ def decide(
         return Decided(schedule, look_at(schedule, now + max(MINUTE, inactive_for), now))
     if version.number != state.version:
         state = _put_in_force(schedule, schedule, now, version).state
-    waited = state.refused_at
+    refused_since = state.refused_at
     state = replace(state, version=version.number, resting_at=None, refused_at=None, at=_trusted_tick(state.at, now))
     messages: Sequence[Message] = ()
     tick = None
     if not state.paused:
-        state, messages, tick = _decide(schedule.name, state, version, now, unfinished, new_id, waited, room)
+        state, messages, tick = _decide_due_ticks(
+            schedule.name, state, version, now, unfinished, new_id, refused_since, room
+        )
     if state.declared and len(declared) > 1:  # the last worker of the newest version may leave
         tick = min(now + MINUTE, tick or now + MINUTE)
     schedule = schedule._replace(state=state)
     return Decided(schedule, look_at(schedule, tick, now), messages)
 
 
-def _decide(
+def _decide_due_ticks(
     name: str,
     state: State,
     version: Version,
     now: int,
     unfinished: Collection[str],
     new_id: Callable[[], str],
-    waited: int | None,
+    refused_since: int | None,
     room: int,
 ) -> tuple[State, list[Message], int | None]:
     """Return the new state, the tasks and the next tick.
 
-    ``waited`` is since when ticks have waited for a full queue.
+    ``refused_since`` is since when ticks have waited for a full queue.
     """
     definition = version.definition
-    first, fired, missed, upcoming = _due(definition, state.at, now)
+    first, fired, missed, upcoming = _divide_due_ticks(definition, state.at, now)
     if first is None:
         return state, [], upcoming
-    if waited is not None and first <= waited:
+    if refused_since is not None and first <= refused_since:
         unfinished = ()  # these ticks belong to the same catch-up as those that did fit
     if len(fired) > room:
-        state, upcoming = replace(state, refused_at=waited or now), fired[room]
+        state, upcoming = replace(state, refused_at=refused_since or now), fired[room]
         fired = fired[:room]
     decisions = [] if missed is None else [Decision("missed", first, now, version.number, last=missed)]
     messages = []
@@ -393,7 +395,7 @@ def _decide(
 
 def overlaps(definition: Definition, unfinished: int) -> bool:
     """Return whether a tick is skipped while this many of the schedule's last two tasks are unfinished."""
-    return unfinished >= _UNFINISHED[definition.overlap]
+    return unfinished >= _UNFINISHED_TO_SKIP[definition.overlap]
 
 
 def partition_code(name: str, generation: int) -> str:
@@ -410,18 +412,18 @@ class _Due(NamedTuple):
     upcoming: int | None
 
 
-def _due(definition: Definition, after: int, now: int) -> _Due:
+def _divide_due_ticks(definition: Definition, after: int, now: int) -> _Due:
     """Divide the ticks in (after, now] into those that fire and those that are missed, according to ``misfire``."""
-    walk = ticks(definition, after)
-    first = next(walk, None)
+    later_ticks = ticks(definition, after)
+    first = next(later_ticks, None)
     if first is None or first > now:
         return _Due(None, [], None, first)
-    skips = definition.misfire == "skip"
-    upcoming = next(walk, None)
+    skips_late_ticks = definition.misfire == "skip"
+    upcoming = next(later_ticks, None)
     if upcoming is None or upcoming > now:  # the common case: a single due tick needs only one pass
-        is_too_late = skips and first < now - definition.grace
+        is_too_late = skips_late_ticks and first < now - definition.grace
         return _Due(first, [] if is_too_late else [first], first if is_too_late else None, upcoming)
-    since = max(after, now - definition.grace - 1) if skips else after
+    since = max(after, now - definition.grace - 1) if skips_late_ticks else after
     fired = newest(definition, since, now, 1 if definition.misfire == "once" else definition.most)
     missed = newest(definition, after, fired[0] - 1 if fired else now, 1)
     return _Due(first, fired, next(iter(missed), None), next(ticks(definition, now), None))
@@ -446,13 +448,13 @@ def message(name: str, version: Version, tick: int, start: int, now: int, task_i
         body=encode_envelope(replace(envelope, tags=[*envelope.tags, tag], tick=tick_info)),
         tags=(*task.tags, tag),
         run_after=Moment(start, relative=False) if start > now else None,
-        expires=_from(start, task.expires),
-        deadline=_from(start, task.deadline),
+        expires=_time_after(start, task.expires),
+        deadline=_time_after(start, task.deadline),
         partition=Partition(partition_code(name, generation)) if definition.overlap == "queue" else task.partition,
     )
 
 
-def _from(start: int, duration: Moment | None) -> Moment | None:
+def _time_after(start: int, duration: Moment | None) -> Moment | None:
     """Return the absolute time that lies ``duration`` after ``start``."""
     return None if duration is None else Moment(start + duration.us, relative=False)
 
@@ -463,7 +465,7 @@ def _from(start: int, duration: Moment | None) -> Moment | None:
 def define(schedule: Schedule | None, name: str, definition: Definition, now: int) -> Schedule | None:
     """Create or update a schedule that is not declared in code. Return None if its content is unchanged."""
     if schedule is None:
-        return _new(name, definition, now)
+        return _new_schedule(name, definition, now)
     if schedule.versions[-1].digest == definition.digest():
         return None
     return _put_in_force(_with_version(schedule, definition, now), schedule, now)
@@ -474,7 +476,7 @@ def declare(
 ) -> Schedule | None:
     """Apply a starting worker's declaration, given the digests that others declare. Return None if nothing changes."""
     if schedule is None:
-        new = _new(name, definition, now)
+        new = _new_schedule(name, definition, now)
         return new._replace(state=replace(new.state, declared=True))
     digest, changed = definition.digest(), schedule
     if all(version.digest != digest for version in schedule.versions):
@@ -497,7 +499,7 @@ def pause(schedule: Schedule, now: int, paused: bool) -> Schedule | None:
     return schedule._replace(state=replace(state, paused=paused, at=at, revision=state.revision + 1, moved=None))
 
 
-def _new(name: str, definition: Definition, now: int) -> Schedule:
+def _new_schedule(name: str, definition: Definition, now: int) -> Schedule:
     trigger, at = definition.trigger, now
     if isinstance(trigger, Once) and now - definition.grace <= trigger.at:
         at = min(now, trigger.at - 1)  # it was still on time when it was requested
@@ -516,16 +518,21 @@ def _put_in_force(changed: Schedule, before: Schedule, now: int, version: Versio
     except for a tick that is being decided at this moment.
     """
     version = version or changed.versions[-1]
-    at, old = now, next((candidate for candidate in before.versions if candidate.number == before.state.version), None)
-    if old is not None and not before.state.paused:
-        decided = _trusted_tick(before.state.at, now)
+    last_decided_tick = now
+    old_version = next((candidate for candidate in before.versions if candidate.number == before.state.version), None)
+    if old_version is not None and not before.state.paused:
+        trusted_tick = _trusted_tick(before.state.at, now)
         with suppress(InvalidArgument):  # this machine does not know the old time zone
-            if same_times(old.definition, version.definition, decided):
-                at = decided
-            elif (tick := next(ticks(old.definition, max(decided, now - PENDING)), None)) is not None and tick <= now:
-                at = tick - 1
+            if same_times(old_version.definition, version.definition, trusted_tick):
+                last_decided_tick = trusted_tick
+            elif (
+                tick := next(ticks(old_version.definition, max(trusted_tick, now - PENDING)), None)
+            ) is not None and tick <= now:
+                last_decided_tick = tick - 1
     state = changed.state
-    return changed._replace(state=replace(state, version=version.number, at=at, revision=state.revision + 1))
+    return changed._replace(
+        state=replace(state, version=version.number, at=last_decided_tick, revision=state.revision + 1)
+    )
 
 
 def same_times(first: Definition, other: Definition, after: int) -> bool:

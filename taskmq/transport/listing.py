@@ -110,24 +110,24 @@ def in_turn(
     ``flows`` yields the partitions (see ``head_of``) and ``line`` the unpartitioned tasks, both beginning at ``start``.
     ``v`` and ``tag`` are the queue's current values.
     """
-    unpartitioned = claim.Flow("", keys=[], read=lambda k: list(islice(line, k)), tag=max(start.tag, tag))
+    unpartitioned = claim.Flow("", keys=[], read=lambda count: list(islice(line, count)), tag=max(start.tag, tag))
     queue = claim.Queue(
         "",
         flows=[],
-        read=lambda k: list(islice(flows, k)),
+        read=lambda count: list(islice(flows, count)),
         plain=unpartitioned,
         v=max(start.v, v),
         aging=aging,
         turns=partitioned and not aging,
     )
-    plain, turn = start.plain, start.turn
+    last_unpartitioned_key, turn = start.plain, start.turn
     while (best := queue.best()) is not None:
         flow, key = queue.take()
         if flow is unpartitioned:
-            plain = (key[0], key[1], key[2])
+            last_unpartitioned_key = (key[0], key[1], key[2])
         else:
             turn = best.ref
-        yield Place(plain, turn, queue.v, unpartitioned.tag), key
+        yield Place(last_unpartitioned_key, turn, queue.v, unpartitioned.tag), key
 
 
 def head_of(turn: Turn, key: Key, aging: bool) -> claim.Flow:

@@ -54,7 +54,12 @@ def max_queued_counts_only_what_is_in_line(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("queued")
 def max_queued_counts_no_parked_ones(patch: pytest.MonkeyPatch) -> None:
-    _room(patch, lambda queue: -sum(partition.aside for partition in (queue.unpartitioned, *queue.partitions.values())))
+    _room(
+        patch,
+        lambda queue: (
+            -sum(partition.retrying_or_parked for partition in (queue.unpartitioned, *queue.partitions.values()))
+        ),
+    )
 
 
 @mutant("queued")

@@ -402,7 +402,7 @@ class MemoryInspect(MemoryWorkflows):
             code=partition.code,
             ordered=partition.ordered,
             weight=partition.weight,
-            waiting=len(partition.ready) + partition.aside,
+            waiting=len(partition.ready) + partition.retrying_or_parked,
             running=len(partition.running),
             max_running=partition.max_running,
             blocked_until=partition.blocked_until,

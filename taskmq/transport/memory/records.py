@@ -162,7 +162,6 @@ class PartitionRecord:
     """A partition that is blocked or has ready, running or retrying tasks, or the unpartitioned tasks of a queue."""
 
     __slots__ = (
-        "aside",
         "blocked_seq",
         "blocked_until",
         "code",
@@ -173,6 +172,7 @@ class PartitionRecord:
         "parked",
         "paused",
         "ready",
+        "retrying_or_parked",
         "running",
         "tag",
         "turn",
@@ -188,7 +188,7 @@ class PartitionRecord:
         self.max_running: int | None = None
         self.ready: ReadyLists[Key] = ReadyLists()
         self.running: SortedList[Key] = SortedList()
-        self.aside = 0
+        self.retrying_or_parked = 0
         """The number of tasks that are outside the ready list because they await a retry or are parked."""
         self.parked: SortedList[Key] = SortedList()
         """The parked tasks of an ordered partition. No task behind the first of them may start."""
@@ -219,7 +219,7 @@ class PartitionRecord:
 
     def empty(self) -> bool:
         """Return whether the partition is unused and can be deleted, including its tag."""
-        return not (self.ready or self.running or self.aside or self.stopped())
+        return not (self.ready or self.running or self.retrying_or_parked or self.stopped())
 
     def stopped(self) -> bool:
         """Return whether a pause, a dead head or a delay prevents all claims from the partition."""
@@ -280,19 +280,17 @@ class QueueRecord:
         heads = [(partition, self.head(partition)) for partition in partitions if partition.ordered and partition.live]
         self.aging_us = aging_us
         for partition in partitions:
-            line, partition.ready = partition.ready, ReadyLists()
-            for task in (self.tasks[key[SEQ]] for key in line.walk()):
+            previous_ready, partition.ready = partition.ready, ReadyLists()
+            for task in (self.tasks[key[SEQ]] for key in previous_ready.walk()):
                 partition.ready.add(task.key(), task.spec)
             partition.running = SortedList(self.tasks[key[SEQ]].key() for key in partition.running)
             partition.parked = SortedList(self.tasks[key[SEQ]].key() for key in partition.parked)
-            partition.tag, partition.live = (
-                0,
-                partition.live or partition.eligible(),
-            )  # all partitions restart with the same tag
+            partition.live = partition.live or partition.eligible()
+            partition.tag = 0  # all partitions restart with the same tag
             self.update_eligibility(partition)
         for task in self.tasks.values():
             if task.location == task.PARKED:
-                self.limits.reorder(self._parked_line(task), task.key(), task.code)
+                self.limits.reorder(self._parked_list_of(task), task.key(), task.code)
         for partition, head in heads:
             if self.head(partition) is not head:
                 self._release_missed_slot(head)
@@ -311,12 +309,12 @@ class QueueRecord:
 
     def room(self, now: int) -> int | None:
         """Return how many tasks may start now, or None if there is no limit."""
-        rooms = []
+        remaining_by_limit = []
         if self.config.max_running is not None:
-            rooms.append(max(0, self.config.max_running - self.running))
+            remaining_by_limit.append(max(0, self.config.max_running - self.running))
         if self._rate is not None:
-            rooms.append(queue_rate.tokens(self._rate, self.level, self.level_at, now))
-        return min(rooms, default=None)
+            remaining_by_limit.append(queue_rate.tokens(self._rate, self.level, self.level_at, now))
+        return min(remaining_by_limit, default=None)
 
     def count_starts(self, started: int, now: int) -> None:
         """Take the tokens for these starts from the rate's bucket."""
@@ -340,9 +338,9 @@ class QueueRecord:
 
         An aging queue has one order for all priorities.
         """
-        for line in self.unpartitioned.ready.by_spec():
-            yield from (self.tasks[key[SEQ]] for key in self._first_of_each_rank(line))
-        for turn in self._first_of_each_rank(self.turns.walk()):
+        for ready_keys in self.unpartitioned.ready.by_spec():
+            yield from (self.tasks[key[SEQ]] for key in self._first_of_each_priority(ready_keys))
+        for turn in self._first_of_each_priority(self.turns.walk()):
             yield self.head(self.partitions[turn[-1]])
 
     def overdue(self, now: int) -> Iterator[tuple[TaskRecord, int]]:
@@ -354,16 +352,16 @@ class QueueRecord:
         yield from islice(((self.tasks[seq], at) for at, seq, code in due if code is None), 1)
         for at, code in islice(((at, code) for at, _, code in due if code is not None), 1):
             if (head := self.partitions[code].head()) is not None:
-                yield self.tasks[head[2]], at
+                yield self.tasks[head[SEQ]], at
         yield from ((self.tasks[seq], at) for at, seq in takewhile(lambda entry: entry[0] <= now, self.leases))
 
-    def _first_of_each_rank(self, entries: Iterable[T]) -> Iterator[T]:
+    def _first_of_each_priority(self, entries: Iterable[T]) -> Iterator[T]:
         """Yield the first entry of each priority, or only the very first entry in an aging queue."""
-        ranks = set()
+        seen_priorities = set()
         for entry in entries:
-            rank = 0 if self.aging_us else entry[0]
-            if rank not in ranks:
-                ranks.add(rank)
+            priority = 0 if self.aging_us else entry[0]
+            if priority not in seen_priorities:
+                seen_priorities.add(priority)
                 yield entry
 
     def partition_for(self, code: str) -> PartitionRecord:
@@ -403,30 +401,28 @@ class QueueRecord:
         """
         head = self.head(partition)
         first, second, third = head.key()
-        return (first, second, third, partition.code) if self.aging_us else (
-            first,
-            partition.tag,
-            0,
-            partition.code,
-        ), head.spec
+        if self.aging_us:
+            return (first, second, third, partition.code), head.spec
+        return (first, partition.tag, 0, partition.code), head.spec
 
     def head(self, partition: PartitionRecord) -> TaskRecord:
         """Return the first task of a partition's ready list, which must not be empty."""
-        return self.tasks[next(partition.ready.walk())[2]]
+        return self.tasks[next(partition.ready.walk())[SEQ]]
 
     def release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
         for partition in stopped:
-            for key in islice(partition.ready.walk(), MAX_SCANNED if self.limited and not partition.live else 0):
-                self._release_missed_slot(self.tasks[key[SEQ]])
+            if self.limited and not partition.live:
+                for key in islice(partition.ready.walk(), MAX_SCANNED):
+                    self._release_missed_slot(self.tasks[key[SEQ]])
 
     def _release_missed_slot(self, task: TaskRecord) -> None:
         """Record that a ready task cannot use the limit slot that it was counted for."""
         if task.limit is not None:
-            self.limits.missed(self._parked_line(task))
+            self.limits.missed(self._parked_list_of(task))
 
-    def _parked_line(self, task: TaskRecord) -> ParkedList:
+    def _parked_list_of(self, task: TaskRecord) -> ParkedList:
         assert task.limit is not None
         return ParkedList.of(task.limit, self.name, task.spec)
 
@@ -448,9 +444,7 @@ class QueueRecord:
             self.park(task)
         else:
             if partition.ordered and partition.live and task.key() < (head := self.head(partition)).key():
-                self._release_missed_slot(
-                    head
-                )  # the more urgent task displaces the head, whose slot goes to other tasks
+                self._release_missed_slot(head)  # the more urgent task displaces the head
             self.make_ready(task, partition)
         self.update_eligibility(partition)
 
@@ -476,11 +470,11 @@ class QueueRecord:
         assert task.limit is not None
         task.location = task.PARKED
         task.worker = task.started_at = None
-        partition.aside += 1
+        partition.retrying_or_parked += 1
         if partition.ordered:
             partition.parked.add(task.key())
         self.limits.park(
-            self._parked_line(task),
+            self._parked_list_of(task),
             task.key(),
             partition.code,
             partition.weight,
@@ -493,30 +487,30 @@ class QueueRecord:
         """Remove a task from the parked tasks."""
         partition = task.partition
         assert partition is not None
-        partition.aside -= 1
+        partition.retrying_or_parked -= 1
         if partition.ordered:
             partition.parked.remove(task.key())
-        self.limits.unpark(self._parked_line(task), task.seq)
+        self.limits.unpark(self._parked_list_of(task), task.seq)
 
     def return_parked(self, limit: int) -> int:
-        """Move parked tasks that are owed a slot back to their ready lists, in key order, and return the count."""
-        moved, opened = 0, self.limits.open(self.name, limit)
-        for line in self.limits.lists_with_returns_due(self.name):
-            while moved < limit and (key := self.limits.next_to_return(line)) is not None:
+        """Move parked tasks whose return is due back to their ready lists, in key order, and return the count."""
+        moved_count, credited_list_count = 0, self.limits.open(self.name, limit)
+        for parked_list in self.limits.lists_with_returns_due(self.name):
+            while moved_count < limit and (key := self.limits.next_to_return(parked_list)) is not None:
                 task = self.tasks[key[SEQ]]
                 partition = task.partition
                 assert partition is not None
                 assert task.limit is not None
-                if not self.limits.grant(line, task.limit, key):
+                if not self.limits.grant(parked_list, task.limit, key):
                     break
                 self.leave(task)
                 self.make_ready(task, partition)
                 self.update_eligibility(partition)
-                moved += 1
+                moved_count += 1
                 # If this task cannot use the slot, the next one is unparked as well.
                 can_start = partition.live and not (partition.ordered and partition.head() != key)
-                self.limits.returned(line, task.limit, can_start)
-        return max(moved, opened)
+                self.limits.returned(parked_list, task.limit, can_start)
+        return max(moved_count, credited_list_count)
 
     def block(self, partition: PartitionRecord, until: int, seq: int) -> None:
         """Block a partition until the given time, unless it is already blocked for longer."""
@@ -544,7 +538,7 @@ class QueueRecord:
         else:
             self.due.remove((task.retry_at if task.retry_at is not None else task.available_at, task.seq, None))
             if partition is not None:
-                partition.aside -= 1
+                partition.retrying_or_parked -= 1
 
     def drop(self, task: TaskRecord) -> None:
         """Permanently remove a waiting task that is cancelled, expired or skipped."""
@@ -573,19 +567,19 @@ class QueueRecord:
 
     def promote(self, now: int, limit: int) -> int:
         """Make due tasks ready and unblock due partitions, ordered by due time and then seq. Return the count."""
-        done = 0
-        while self.due and self.due[0][0] <= now and done < limit:
+        promoted_count = 0
+        while self.due and self.due[0][0] <= now and promoted_count < limit:
             _, seq, code = self.due.pop(0)
-            done += 1
+            promoted_count += 1
             if code is None:
                 task = self.tasks[seq]
                 if task.expires_at is not None:
                     self.expiring.remove((task.expires_at, seq))
                 if task.partition is not None:
-                    task.partition.aside -= 1
+                    task.partition.retrying_or_parked -= 1
                 self.enter(task)
             else:
                 partition = self.partitions[code]
                 partition.blocked_until = None
                 self.update_eligibility(partition)
-        return done
+        return promoted_count

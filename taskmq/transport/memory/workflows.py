@@ -124,7 +124,7 @@ class MemoryWorkflows(MemoryCore):
             return
         queue.leave(task)
         if partition is not None:
-            partition.aside += 1
+            partition.retrying_or_parked += 1
         for name in ("available_at", "retry_at", "expires_at", "deadline_at"):
             time = getattr(task, name)
             if time is not None and time >= UNKNOWN:

@@ -40,12 +40,12 @@ class Engine(Protocol):
         ...
 
     @property
-    def plain(self) -> bool:
+    def publishes_unlocked(self) -> bool:
         """Whether sessions can enqueue plain tasks, which have no partition or limit, without locking a queue."""
         ...
 
     @property
-    def fast(self) -> bool:
+    def has_fast_statements(self) -> bool:
         """Whether sessions can settle and claim in one round trip (operations/fast_path.py)."""
         ...
 

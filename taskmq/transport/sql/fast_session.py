@@ -1,7 +1,7 @@
 """Optional fast paths: enqueue and settle plain tasks without the queue lock, and claim them in one statement.
 
-A *plain task* has no partition or limit, and a *plain queue* has no partitions, limits or rate. An engine offers each
-protocol through an attribute of its ``Session`` (``unlocked``, ``plain`` and ``fast``), which is None otherwise.
+A *plain task* has no partition or limit, and a *simple queue* has no partitions, limits or rate. An engine offers each
+protocol through an attribute of its ``Session`` of the same name, which is None otherwise.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Notice = tuple[str, str]
 """A notification's channel and payload."""
 
 
-class Unlocked(Protocol):
+class UnlockedStatements(Protocol):
     """The statements that do not contend with other transactions (see operations/publish.py)."""
 
     def keep_queues(self, names: Sequence[str]) -> None:
@@ -56,7 +56,7 @@ class Unlocked(Protocol):
         ...
 
 
-class PlainPublish(Protocol):
+class UnlockedPublisher(Protocol):
     """Enqueueing without the queue lock."""
 
     def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
@@ -68,7 +68,7 @@ class PlainPublish(Protocol):
         ...
 
 
-class FastSession(Protocol):
+class FastStatements(Protocol):
     """Statements that check their own conditions, using the server's current time (see operations/fast_path.py)."""
 
     def publish_locked(self, message: Message) -> Promise[bool]:
@@ -97,5 +97,5 @@ class FastSession(Protocol):
         ...
 
     def claim_plain(self, claim: Reserve, batch: int) -> Promise[PlainClaim | None]:
-        """Claim from a locked queue if it is plain and has nothing due. Otherwise change nothing and give None."""
+        """Claim from a locked queue if it is simple and has nothing due. Otherwise change nothing and give None."""
         ...

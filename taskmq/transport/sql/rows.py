@@ -13,7 +13,7 @@ Terms that all SQL modules use:
 * To *promote* a task is to move it to its ready list when it becomes due. A task whose limit is full is *parked*: it
   waits in a *parked list* until that list is *owed* a free slot (policy/limits.py).
 * A *run* is several tasks of an ordered partition that one claim takes. A task's ``epoch`` counts its claims.
-* A *plain* task has no partition and no limit. A plain queue has no partitions, limits or rate.
+* A *plain* task has no partition and no limit. A *simple* queue has no partitions, limits or rate.
 """
 
 from __future__ import annotations
@@ -598,7 +598,7 @@ class StageCount(msgspec.Struct):
 
 
 class PlainClaim(msgspec.Struct):
-    """The tasks claimed from a plain queue, in order, and the queue's state at the time."""
+    """The tasks claimed from a simple queue, in order, and the queue's state at the time."""
 
     tasks: list[ClaimedTask]
     now: int

@@ -202,7 +202,7 @@ class _Steps:
 
         Raises _Conflict if a start is not simple after all, because task rows must not be locked before their queues.
         """
-        row_locks_suffice = not self._session.shared or self._session.fast is not None
+        row_locks_suffice = not self._session.shared or self._session.fast_statements is not None
         only_starts = all(isinstance(step, StartTask) for _, steps in calls for step in steps)
         if claims or not only_starts or not row_locks_suffice:
             return self.run(calls, claims)

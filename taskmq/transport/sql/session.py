@@ -21,7 +21,7 @@ from taskmq.message import Message
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.base import Settlement
-from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
+from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
@@ -69,11 +69,11 @@ class Session(Protocol):
     """Maximum number of tasks in a queue that one operation promotes, reaps or expires."""
     shared: bool
     """Whether other transactions can write concurrently. If not, the transaction itself is the lock."""
-    unlocked: Unlocked | None
+    unlocked_statements: UnlockedStatements | None
     """Statements on unlocked queues, if other transactions can write concurrently."""
-    plain: PlainPublish | None
+    unlocked_publisher: UnlockedPublisher | None
     """Enqueueing of plain tasks without the queue lock, if the engine benefits from it."""
-    fast: FastSession | None
+    fast_statements: FastStatements | None
     """Claiming and settling in one round trip, if the engine has round trips."""
     caller: CallerTransaction | None
     """Statements for enqueueing, if this is the caller's transaction on a database server."""
@@ -135,10 +135,10 @@ class Session(Protocol):
         ...
 
     def insert_target(self, message: Message) -> InsertTarget | None:
-        """Return the fields needed to insert one plain task, if its queue is locked and passes ``_is_plain``.
+        """Return the fields for inserting one plain task, if its queue is locked and passes ``_accepts_without_lock``.
 
         Return None otherwise, and also if the task id or key exists, the handler is not registered, or the engine has
-        ``plain``.
+        ``unlocked_publisher``.
         """
         ...
 
@@ -392,7 +392,7 @@ class OwnTransactions(Protocol):
         ...
 
 
-class CallerTransaction(Unlocked, Protocol):
+class CallerTransaction(UnlockedStatements, Protocol):
     """The statements that run in the caller's transaction (see operations/publish_in_transaction.py)."""
 
     own_transactions: OwnTransactions

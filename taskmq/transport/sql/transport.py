@@ -82,7 +82,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
 
     def __init__(self, engine: Engine) -> None:
         super().__init__(engine)
-        self._fast_path = FastPath(engine.fast)
+        self._fast_path = FastPath(engine.has_fast_statements)
         self._rated = set()
         self._maintenance_cursor = ""
         self._spare = ExtraQueues()
@@ -126,7 +126,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
 
         def store() -> list[Receipt]:
             has_submit_quota = self._enforced and any(name in self._enforced for name in SUBMITS)
-            if self._engine.plain and not has_submit_quota and self._fast_path.publish(write, messages):
+            if self._engine.publishes_unlocked and not has_submit_quota and self._fast_path.publish(write, messages):
                 return [Receipt(message.id, duplicate=False) for message in messages]
             return write(lambda session: publish(session, messages, of_submits(session, self._enforced)))
 
@@ -141,8 +141,8 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
 
         def write(work: Callable[[Session], T]) -> T:
             def work_and_notify(session: Session) -> T:
-                assert session.fast is not None
-                session.fast.notify_after_commit(notice)
+                assert session.fast_statements is not None
+                session.fast_statements.notify_after_commit(notice)
                 return work(session)
 
             return self._engine.write(work_and_notify)
@@ -219,9 +219,13 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         """Use the fast path where possible, and the general path for the rest."""
         if claim is not None and not claim.queues:
             return self._settle_and_claim(items, None, write)[0] if items else [], Reserved(deliveries=[])
-        if unopened is not None or not self._engine.fast or not self._fast_path.fits(items, claim):
+        if (
+            unopened is not None
+            or not self._engine.has_fast_statements
+            or not self._fast_path.is_worth_trying(items, claim)
+        ):
             return self._general_path(items, claim, write, unopened)
-        done, fast_reserved = write(lambda session: self._fast_path.go(session, items, claim))()
+        done, fast_reserved = write(lambda session: self._fast_path.settle_and_claim(session, items, claim))()
         if fast_reserved is not None and all(done):
             return done, fast_reserved
         remaining_items = [item for item, ended in zip(items, done, strict=True) if not ended]
@@ -259,7 +263,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
             results = settle(session, items, queue_states, now, opened) if items else []
             reserved = _empty_claim if claim is None else reserve(session, claim, queue_states, now, unopened=unopened)
             self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)
-        if self._engine.fast:
+        if self._engine.has_fast_statements:
             for name, state in queue_states.items():
                 self._fast_path.observe(state, now, claimed=state.row.served != served[name])
             self._fast_path.avoid(item.delivery.queue for item in items if isinstance(item.outcome, (Retry, Defer)))
@@ -269,8 +273,8 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         items = params.items
 
         def renew(session: Session) -> Promise[list[Renewed]]:
-            if session.fast is not None and len({item.delivery.token for item in items}) == len(items):
-                return session.fast.extend_distinct(items)
+            if session.fast_statements is not None and len({item.delivery.token for item in items}) == len(items):
+                return session.fast_statements.extend_distinct(items)
             results = leases.extend(session, items)
             return lambda: results
 

@@ -33,7 +33,7 @@ class BatchPlan:
 
     def __init__(self, jobs: list[Job]) -> None:
         self.ordered = are_one_run([jobs[0].delivery, jobs[-1].delivery])
-        self.calls = deque(_calls(jobs, self.ordered))
+        self.calls = deque(_split_into_calls(jobs, self.ordered))
         self.current: list[Job] = []
         self.job: Job | None = None
         self.is_split = False
@@ -45,9 +45,15 @@ class BatchPlan:
             self.job = jobs[0]
             self.job.claimed = now  # waiting for other items does not count as being held too long
             return self.job
-        until, band = min([job.usable_until for job in jobs]), max([job.band for job in jobs])
+        usable_until, band = min([job.usable_until for job in jobs]), max([job.band for job in jobs])
         self.job = Job(
-            BatchDelivery.of([job.delivery for job in jobs]), band, jobs[0].at, now, until, until, cleared=True
+            BatchDelivery.of([job.delivery for job in jobs]),
+            band,
+            jobs[0].at,
+            now,
+            usable_until,
+            usable_until,
+            cleared=True,
         )
         for job in jobs:
             job.started, job.call = now, self.job
@@ -79,12 +85,12 @@ class BatchPlan:
     def drop_unstartable(self, now: float) -> list[Job]:
         """Hand back the next call's cancelled, lost or expired tasks. In an ordered batch, also all later tasks."""
         jobs = self.calls[0]
-        first = next((at for at, job in enumerate(jobs) if now >= job.usable_until), None)
-        if first is None:
+        first_unstartable = next((index for index, job in enumerate(jobs) if now >= job.usable_until), None)
+        if first_unstartable is None:
             return []
         if self.ordered:
-            self.calls[0] = jobs[first:]
-            startable_jobs, dropped = jobs[:first], self.release()
+            self.calls[0] = jobs[first_unstartable:]
+            startable_jobs, dropped = jobs[:first_unstartable], self.release()
         else:
             self.calls.popleft()
             startable_jobs = [job for job in jobs if job.startable(now)]
@@ -107,7 +113,7 @@ def handed_back(jobs: list[Job]) -> list[Job]:
     return jobs
 
 
-def _calls(jobs: list[Job], ordered: bool) -> Iterator[list[Job]]:
+def _split_into_calls(jobs: list[Job], ordered: bool) -> Iterator[list[Job]]:
     """Split a batch into calls. A task on its last attempt runs alone, so that no other can make it fail by a crash."""
     shared: list[Job] = []
     for job in jobs:

@@ -29,7 +29,7 @@ EXPIRY_MARGIN = 0.1
 EXPIRY_ROUND_TRIPS = 5
 """The store calls for which a gathering leaves time: its own mark, and those that the fetch loop may be making."""
 
-Kind = tuple[str, str, str]
+GatheringKey = tuple[str, str, str]
 """The queue, handler and version that the tasks of one gathering share."""
 
 
@@ -58,12 +58,12 @@ class Batcher:
         self._handlers = handlers
         self._handler_count = 0
         self._sizes: tuple[tuple[str, int], ...] = ()
-        self._gatherings: dict[Kind, Gathering] = {}
-        self._fillable: set[Kind] = set()
+        self._gatherings: dict[GatheringKey, Gathering] = {}
+        self._fillable: set[GatheringKey] = set()
         """The gatherings for which a separate claim may find more tasks."""
-        self._ordered_kinds: set[Kind] = set()
-        """The kinds that have had ordered tasks. A claim to fill their gathering could take hundreds of partitions."""
-        self._ready: dict[BatchPlan, bool] = {}
+        self._keys_with_ordered_tasks: set[GatheringKey] = set()
+        """A claim to fill the gathering of such a key could take hundreds of partitions."""
+        self._between_calls: dict[BatchPlan, bool] = {}
         """The batches between calls, and whether the store already counts the next call's tasks as started."""
         self._running: dict[Job, BatchPlan] = {}
 
@@ -79,7 +79,7 @@ class Batcher:
     @property
     def batches(self) -> int:
         """The number of batches, each of which takes a worker slot."""
-        return len(self._ready) + len(self._running)
+        return len(self._between_calls) + len(self._running)
 
     @property
     def is_splitting(self) -> bool:
@@ -101,16 +101,18 @@ class Batcher:
         sizes = dict(self._sizes)
         unbatched_jobs: list[Job] = []
         runs: dict[tuple[str, str | None], list[Job]] = {}
-        followed = {(job.delivery.queue, job.delivery.partition) for job in followers}
+        partitions_with_followers = {(job.delivery.queue, job.delivery.partition) for job in followers}
         for job in heads:
             partition = job.delivery.queue, job.delivery.partition
             if job.delivery.handler not in sizes:
                 unbatched_jobs.append(job)
-            elif job.delivery.ordered and (partition in followed or not job.delivery.has_own_partition):
+            elif job.delivery.ordered and (
+                partition in partitions_with_followers or not job.delivery.has_own_partition
+            ):
                 runs[partition] = [job]
             else:
                 self._add(job, has_more_tasks)
-        plans, other_followers = list(runs.values()), []
+        complete_runs, other_followers = list(runs.values()), []
         for job in reversed(followers):
             delivery = job.delivery
             run = runs.get((delivery.queue, delivery.partition))
@@ -119,53 +121,58 @@ class Batcher:
             else:  # a store that ignores ``Reserve.runs`` may deliver any followers
                 runs.pop((delivery.queue, delivery.partition), None)
                 other_followers.append(job)
-        for run in plans:
+        for run in complete_runs:
             head = run[0].delivery
-            self._ordered_kinds.add((head.queue, head.handler, head.version))
-            self._ready[BatchPlan(run)] = True
-        largest = max((sizes[run[0].delivery.handler] for run in plans), default=None)
-        self.max_heads = None if largest is None else MAX_BATCH_FOLLOWERS // largest
+            self._keys_with_ordered_tasks.add((head.queue, head.handler, head.version))
+            self._between_calls[BatchPlan(run)] = True
+        largest_size = max((sizes[run[0].delivery.handler] for run in complete_runs), default=None)
+        self.max_heads = None if largest_size is None else MAX_BATCH_FOLLOWERS // largest_size
         growth = (
             min(len(gathering.jobs), gathering.size - len(gathering.jobs)) for gathering in self._gatherings.values()
         )
-        self.growth = 0 if unbatched_jobs or plans else max(growth, default=0)
+        self.growth = 0 if unbatched_jobs or complete_runs else max(growth, default=0)
         self.task_count += len(heads) + len(followers) - len(unbatched_jobs) - len(other_followers)
         return unbatched_jobs, other_followers[::-1]
 
     def _add(self, job: Job, has_more_tasks: bool) -> None:
-        """Add a job to the gathering of its kind, and end that gathering if it is full."""
+        """Add a job to the gathering of its key, and end that gathering if it is full."""
         delivery = job.delivery
-        kind = delivery.queue, delivery.handler, delivery.version
-        gathering = self._gatherings.get(kind)
+        gathering_key = delivery.queue, delivery.handler, delivery.version
+        gathering = self._gatherings.get(gathering_key)
         if gathering is None:
             task = self._handlers[delivery.handler]
-            gathering = self._gatherings[kind] = Gathering(task.batch_size, job.claimed + task.batch_wait)
+            gathering = self._gatherings[gathering_key] = Gathering(task.batch_size, job.claimed + task.batch_wait)
         gathering.jobs.append(job)
         if job.start_by != FOREVER and delivery.expires_at is not None:
-            # The term in parentheses is the time at which the claim was sent (``jobs_of``).
-            round_trip = job.claimed - (job.start_by - (delivery.expires_at - job.at) / 1e6)
+            seconds_to_expiry = (delivery.expires_at - job.at) / 1e6
+            claim_sent_at = job.start_by - seconds_to_expiry
+            round_trip = job.claimed - claim_sent_at
             gathering.due = min(gathering.due, job.start_by - EXPIRY_MARGIN - EXPIRY_ROUND_TRIPS * round_trip)
         if len(gathering.jobs) >= gathering.size:
-            self._close(kind)
+            self._close(gathering_key)
         elif has_more_tasks:
-            self._fillable.add(kind)
+            self._fillable.add(gathering_key)
 
-    def next_to_fill(self) -> tuple[Kind, int] | None:
+    def next_to_fill(self) -> tuple[GatheringKey, int] | None:
         """Return a gathering that needs a separate claim and the number of tasks that it lacks, or None."""
         while self._fillable:
-            kind = self._fillable.pop()
-            if kind in self._gatherings and kind not in self._ordered_kinds:
-                return kind, self._gatherings[kind].size - len(self._gatherings[kind].jobs)
+            gathering_key = self._fillable.pop()
+            if gathering_key in self._gatherings and gathering_key not in self._keys_with_ordered_tasks:
+                return gathering_key, self._gatherings[gathering_key].size - len(self._gatherings[gathering_key].jobs)
         return None
 
     def close_gatherings(self, now: float, free_slots: int) -> None:
         """Turn the gatherings that are due into batches, or all of them if there is no free slot for each."""
         lacks_slots = len(self._gatherings) > free_slots
-        for kind in [kind for kind, gathering in self._gatherings.items() if lacks_slots or now >= gathering.due]:
-            self._close(kind)
+        for gathering_key in [
+            gathering_key
+            for gathering_key, gathering in self._gatherings.items()
+            if lacks_slots or now >= gathering.due
+        ]:
+            self._close(gathering_key)
 
-    def _close(self, kind: Kind) -> None:
-        self._ready[BatchPlan(self._gatherings.pop(kind).jobs)] = False
+    def _close(self, gathering_key: GatheringKey) -> None:
+        self._between_calls[BatchPlan(self._gatherings.pop(gathering_key).jobs)] = False
 
     # ── running ──
 
@@ -175,24 +182,24 @@ class Batcher:
         ``extend`` marks a call's tasks as started, and reveals those that were cancelled or lost in the meantime. If it
         raises, nothing has changed.
         """
-        sent = monotonic()
-        jobs = [job for plan, is_marked in self._ready.items() if not is_marked for job in plan.calls[0]]
+        sent_at = monotonic()
+        jobs = [job for plan, is_marked in self._between_calls.items() if not is_marked for job in plan.calls[0]]
         results = extend(Extend(items=[Renewal(job.delivery, job.cleared) for job in jobs])) if jobs else []
         for job, renewed in zip(jobs, results, strict=True):
             job.lost = renewed.lease_until is None
             is_over = job.lost or renewed.cancel
-            job.usable_until = NEVER if is_over else min(sent + job.delivery.lease / 1e6, job.start_by)
+            job.usable_until = NEVER if is_over else min(sent_at + job.delivery.lease / 1e6, job.start_by)
         calls: list[Job] = []
         dropped: list[Job] = []
-        ready, self._ready, now = self._ready, {}, monotonic()
-        for plan in ready:
-            checked = plan.calls[0]
+        plans, self._between_calls, now = self._between_calls, {}, monotonic()
+        for plan in plans:
+            checked_jobs = plan.calls[0]
             dropped += plan.drop_unstartable(now)
-            if plan.calls and plan.calls[0][0] in checked:
+            if plan.calls and plan.calls[0][0] in checked_jobs:
                 calls.append(plan.begin(now))
                 self._running[calls[-1]] = plan
             elif plan.calls:
-                self._ready[plan] = False
+                self._between_calls[plan] = False
         self.task_count -= len(dropped)
         return calls, dropped
 
@@ -208,17 +215,17 @@ class Batcher:
             tasks += decided
             self.task_count -= len(decided)
             if plan.calls:
-                self._ready[plan] = False
+                self._between_calls[plan] = False
         return tasks
 
     # ── shutdown ──
 
     def release(self) -> list[Job]:
         """Return the tasks that are not in a call, to be handed back."""
-        for kind in list(self._gatherings):
-            self._close(kind)
-        jobs = [job for plan in (*self._ready, *self._running.values()) for job in plan.release()]
-        self._ready.clear()
+        for gathering_key in list(self._gatherings):
+            self._close(gathering_key)
+        jobs = [job for plan in (*self._between_calls, *self._running.values()) for job in plan.release()]
+        self._between_calls.clear()
         self.task_count -= len(jobs)
         return jobs
 

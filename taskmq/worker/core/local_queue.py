@@ -6,20 +6,20 @@ non-empty level. Finished jobs return through one deque of outcomes. No lock is 
 and the fetch thread pops from the right to hand it back.
 
 An idle thread parks by acquiring, for a second time, a lock that it already holds. Another thread wakes it by removing
-that lock from ``_parked`` and releasing it. Each release thus matches exactly one park, and there are no spurious
+that lock from ``_idle_waiters`` and releasing it. Each release thus matches exactly one park, and there are no spurious
 wake-ups. No wake-up is lost either:
 
-* The handler thread checks for a job, adds its lock to ``_parked``, checks again, and only then blocks.
-* The fetch thread appends the job first and reads ``_parked`` afterwards.
+* The handler thread checks for a job, adds its lock to ``_idle_waiters``, checks again, and only then blocks.
+* The fetch thread appends the job first and reads ``_idle_waiters`` afterwards.
 
 In any interleaving, either the fetch thread sees the lock or the handler thread sees the job. If the second check finds
-a job but the lock has already been removed from ``_parked``, a release is imminent. The thread must wait for it, or
-that stale release would end its next park immediately.
+a job but the lock has already been removed from ``_idle_waiters``, a release is imminent. The thread must wait for it,
+or that stale release would end its next park immediately.
 
-The fetch thread sleeps on a binary semaphore, and sets ``_need`` to the number of outcomes that should wake it. It
-writes ``_need`` and then counts the outcomes, while a handler thread appends an outcome and then reads ``_need``, so
-again one sees the other. The waking thread first sets ``_need`` to ``OUT_OF_REACH``, so that other threads do not
-repeat the release.
+The fetch thread sleeps on a binary semaphore, and sets ``_wake_threshold`` to the number of outcomes that should wake
+it. It writes ``_wake_threshold`` and then counts the outcomes, while a handler thread appends an outcome and then reads
+``_wake_threshold``, so again one sees the other. The waking thread first sets ``_wake_threshold`` to ``OUT_OF_REACH``,
+so that other threads do not repeat the release.
 """
 
 from __future__ import annotations
@@ -54,15 +54,15 @@ class LocalQueue:
         """Marked jobs that no thread is waiting for. They are taken before all others."""
         self.closed = False
         self._by_priority: tuple[deque[Job], ...] = tuple(deque() for _ in range(MAX_PRIORITY + 1))
-        self._bands = self._by_priority[::-1]  # the same deques, highest priority first
-        self._used: tuple[deque[Job], ...] = ()
+        self._highest_first = self._by_priority[::-1]  # the same deques, highest priority first
+        self._used_levels: tuple[deque[Job], ...] = ()
         """The priority levels that have ever had a job, highest first. Most programs use only one or two."""
         self._priorities: set[int] = set()
-        self._parked: deque[Wakeable] = deque()
+        self._idle_waiters: deque[Wakeable] = deque()
         self.stopped: dict[PartitionKey, Job] = {}
         """Partitions that a handler has blocked, each with the job that did so, until that job is settled."""
-        self._need = OUT_OF_REACH
-        self._eager = False
+        self._wake_threshold = OUT_OF_REACH
+        self._wakes_when_idle = False
         self._event = AutoResetEvent()
 
     # ── the fetch thread puts ──
@@ -73,17 +73,17 @@ class LocalQueue:
         for job in jobs:
             if job.band not in priorities:
                 priorities.add(job.band)
-                self._used = tuple(levels[priority] for priority in sorted(priorities, reverse=True))
+                self._used_levels = tuple(levels[priority] for priority in sorted(priorities, reverse=True))
             levels[job.band].append(job)
         self._reject_blocked()
-        self._release(wake)
+        self._wake_threads(wake)
 
     def wake_parked(self) -> None:
         """Wake as many threads as there are jobs to take."""
-        self._release(self.available_count())
+        self._wake_threads(self.available_count())
 
-    def _release(self, count: int) -> None:
-        parked = self._parked
+    def _wake_threads(self, count: int) -> None:
+        parked = self._idle_waiters
         with suppress(IndexError):
             for _ in range(count):
                 parked.pop().release()  # the most recently parked thread has the warmest caches
@@ -99,15 +99,15 @@ class LocalQueue:
             job = self.take_nowait()
             if job is not None:
                 return job
-            self._parked.append(thread_lock)
+            self._idle_waiters.append(thread_lock)
             job = self.take_nowait()
             if job is None and not self.closed:
-                if self._eager and self.outcomes:
+                if self._wakes_when_idle and self.outcomes:
                     self.wake()
                 thread_lock.acquire()
                 continue
             try:
-                self._parked.remove(thread_lock)
+                self._idle_waiters.remove(thread_lock)
             except ValueError:
                 thread_lock.acquire()  # already removed by a waker, so consume its release
             if job is not None:
@@ -119,13 +119,13 @@ class LocalQueue:
 
         Return False, without parking, if a job is already available. A sleeper parked in a closed queue stays parked.
         """
-        self._parked.append(sleeper)
+        self._idle_waiters.append(sleeper)
         if not self.waiting():
-            if self._eager and self.outcomes:
+            if self._wakes_when_idle and self.outcomes:
                 self.wake()
             return True
         try:
-            self._parked.remove(sleeper)
+            self._idle_waiters.remove(sleeper)
         except ValueError:
             return True  # it is being released
         return False
@@ -135,13 +135,13 @@ class LocalQueue:
         for job in reversed(jobs):
             self._by_priority[job.band].appendleft(job)
         self._reject_blocked()
-        self._release(len(jobs))
+        self._wake_threads(len(jobs))
 
     def take_nowait(self) -> Job | None:
         """Take and return the next job, or return None."""
         if self.cleared:
             return self.cleared.popleft()
-        for level in self._used:
+        for level in self._used_levels:
             if level:
                 try:
                     return level.popleft()
@@ -151,11 +151,11 @@ class LocalQueue:
 
     def waiting(self) -> bool:
         """Return whether a job is available."""
-        return bool(self.cleared) or any(self._bands)
+        return bool(self.cleared) or any(self._highest_first)
 
     def available_count(self) -> int:
         """Return the number of available jobs."""
-        return len(self.cleared) + sum(map(len, self._bands))
+        return len(self.cleared) + sum(map(len, self._highest_first))
 
     def done(self, job: Job, outcome: Outcome) -> None:
         """Return a finished job. A job that a shutdown has already given back keeps the outcome it got then."""
@@ -166,7 +166,7 @@ class LocalQueue:
             self._stop_partition(job, outcome)
         outcomes = self.outcomes
         outcomes.append(job)
-        if len(outcomes) >= self._need:
+        if len(outcomes) >= self._wake_threshold:
             self.wake()
 
     def _stop_partition(self, job: Job, outcome: Outcome) -> None:
@@ -182,7 +182,7 @@ class LocalQueue:
         interleaving one of the two callers sees both.
         """
         if self.stopped:
-            for level in self._bands:
+            for level in self._highest_first:
                 for job in tuple(level):
                     if _partition_key(job) in self.stopped:
                         job.refuse()
@@ -213,13 +213,13 @@ class LocalQueue:
     def close(self) -> None:
         """Stop jobs from starting and wake all parked threads."""
         self.closed = True
-        self._release(len(self.running))
+        self._wake_threads(len(self.running))
 
     # ── the fetch thread takes back ──
 
     def oldest(self) -> list[float | None]:
         """Return the claim time of the first job at each priority level, highest level first."""
-        return [_first_claim_time(level) for level in self._bands]
+        return [_first_claim_time(level) for level in self._highest_first]
 
     def oldest_held(self) -> float | None:
         """Return the earliest claim time of any waiting job, or None."""
@@ -227,7 +227,7 @@ class LocalQueue:
 
     def take_back(self, first_band: int = 0) -> list[Job]:
         """Remove the jobs of this level (0 is the highest) and all lower ones, last first to preserve their order."""
-        return [job for level in reversed(self._bands[first_band:]) for job in _newest_first(level)]
+        return [job for level in reversed(self._highest_first[first_band:]) for job in _newest_first(level)]
 
     def take_back_all(self) -> list[Job]:
         """Remove all unstarted jobs, last first."""
@@ -241,14 +241,14 @@ class LocalQueue:
 
     def take_back_stopped(self) -> list[Job]:
         """Remove the waiting jobs of partitions that a handler has blocked, last first."""
-        back = []
-        for level in reversed(self._bands):
+        taken_jobs = []
+        for level in reversed(self._highest_first):
             for job in reversed(tuple(level)):
                 if _partition_key(job) in self.stopped:
                     with suppress(ValueError):  # a handler thread took it and will hand it back
                         level.remove(job)
-                        back.append(job)
-        return back
+                        taken_jobs.append(job)
+        return taken_jobs
 
     # ── the fetch thread sleeps ──
 
@@ -257,19 +257,19 @@ class LocalQueue:
 
         With ``eager``, also wake when a handler thread is idle and there is at least one outcome.
         """
-        self._need = need
-        self._eager = eager
+        self._wake_threshold = need
+        self._wakes_when_idle = eager
         outcomes = self.outcomes
-        woken = len(outcomes) >= need or (eager and bool(outcomes) and bool(self._parked) and not self.waiting())
+        woken = len(outcomes) >= need or (eager and bool(outcomes) and bool(self._idle_waiters) and not self.waiting())
         if not woken:
             woken = self._event.wait(timeout)
-        self._need = OUT_OF_REACH
-        self._eager = False
+        self._wake_threshold = OUT_OF_REACH
+        self._wakes_when_idle = False
         return woken
 
     def wake(self) -> None:
         """Wake the fetch thread, or make its next sleep return immediately."""
-        self._need = OUT_OF_REACH
+        self._wake_threshold = OUT_OF_REACH
         self._event.signal()
 
 

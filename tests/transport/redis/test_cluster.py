@@ -703,8 +703,8 @@ def test_task_cache_is_bounded(store: RedisClusterTransport, monkeypatch: pytest
     monkeypatch.setattr("taskmq.transport.redis.cluster.transport.REMEMBERED_TASKS", 10)
     for number in range(100):
         store._remember("q", [str(number)])
-        assert len(store._queue_of) + len(store._before) <= 21
-    assert {str(number) for number in range(90, 100)} <= {*store._queue_of, *store._before}
+        assert len(store._queue_of) + len(store._older_queue_of) <= 21
+    assert {str(number) for number in range(90, 100)} <= {*store._queue_of, *store._older_queue_of}
 
 
 def test_moved_slot_is_recorded_only_if_table_exists() -> None:

@@ -53,14 +53,14 @@ MAX_PREFETCH = 64
 
 Read = tuple[bytes, ...]
 
-_OF_MANY_KEYS = frozenset((b"MGET", b"EXISTS", b"SINTER"))
-READS = _OF_MANY_KEYS | frozenset(
+_MULTI_KEY_READS = frozenset((b"MGET", b"EXISTS", b"SINTER"))
+READS = _MULTI_KEY_READS | frozenset(
     {
         *(b"GET", b"HGET", b"HMGET", b"HGETALL", b"LLEN", b"SMISMEMBER", b"TIME"),
         *(b"ZRANGE", b"ZRANGEBYSCORE", b"ZCARD", b"ZSCORE", b"ZCOUNT"),
     }
 )
-_STEADY = frozenset(
+_RECURRING_KEYS = frozenset(
     {
         *(b"conf", b"state", b"served", b"specs", b"line", b"turns", b"leases", b"counts", b"wake", b"seq"),
         *(b"delayed", b"retries", b"blocks"),
@@ -81,26 +81,26 @@ class Engine:
             ) from error
         self._new_runtime = partial(LuaRuntime, encoding=None, register_eval=False, register_builtins=False)
         renew_in_forks(self, Engine._make_lock)
-        self._idle: list[Interpreter] = []
-        self._ahead: dict[tuple[str, bytes, Any], tuple[Read, ...]] = {}
-        """The reads to prefetch, by script name, key prefix and ``_topic``."""
-        self._permitted: WeakSet[Server] = WeakSet()
+        self._idle_interpreters: list[Interpreter] = []
+        self._reads_to_prefetch: dict[tuple[str, bytes, Any], tuple[Read, ...]] = {}
+        """The reads to prefetch, by script name, key prefix and ``_prefetch_key``."""
+        self._checked_servers: WeakSet[Server] = WeakSet()
 
     def _make_lock(self) -> None:
         self._mutex = threading.Lock()
 
     def run(self, server: Server, call: ScriptCall, idempotent: bool) -> Any:
         """Run a script and return its reply. ``idempotent`` allows rerunning it if the reply to EXEC is lost."""
-        if server not in self._permitted:
+        if server not in self._checked_servers:
             self._check_permissions(server)
         with self._mutex:
-            interpreter = self._idle.pop() if self._idle else None
+            interpreter = self._idle_interpreters.pop() if self._idle_interpreters else None
         interpreter = interpreter or Interpreter(self._new_runtime())
         try:
             return self._run(server, interpreter, call._replace(args=[_bytes(arg) for arg in call.args]), idempotent)
         finally:
             with self._mutex:
-                self._idle.append(interpreter)
+                self._idle_interpreters.append(interpreter)
 
     def _check_permissions(self, server: Server) -> None:
         """Check that transactions work. If only MULTI were rejected, the following commands would run one by one."""
@@ -108,57 +108,56 @@ class Engine:
             for reply in exchange(server.settings.redacted_url, connection, [("MULTI",), ("EXEC",)]):
                 if isinstance(reply, Exception):
                     raise server.error(reply)
-        self._permitted.add(server)
+        self._checked_servers.add(server)
 
     def _run(self, server: Server, interpreter: Interpreter, call: ScriptCall, idempotent: bool) -> Any:
         """Run a script until its transaction commits. Retry after conflicts, and once after a lost connection."""
         name, args = call.script.name, call.args
         # The prefix of the script's keys. In a cluster, the first key is that prefix followed by "state".
-        start = call.keys[0][: -len("state")] if call.keys else args[0]
-        topic = (name, start, _topic(name, args))
-        lost = 0
-        doubt: OutcomeUnknown | None = None
-        reduced = False
+        key_prefix = call.keys[0][: -len("state")] if call.keys else args[0]
+        prefetch_key = (name, key_prefix, _prefetch_key(name, args))
+        lost_connections = 0
+        unknown_outcome: OutcomeUnknown | None = None
+        is_limit_halved = False
         for attempt in range(TRIES):
-            if (
-                name == "reserve"
-                and not call.keys
-                and attempt % ATTEMPTS_BEFORE_HALVING == ATTEMPTS_BEFORE_HALVING - 1
-                and args[2] != b"1"
-            ):
-                # args[2] is the number of tasks to claim.
-                args, reduced = [*args[:2], b"%d" % (int(args[2]) // 2), *args[3:]], True
+            is_single_server_claim = name == "reserve" and not call.keys
+            if is_single_server_claim and (attempt + 1) % ATTEMPTS_BEFORE_HALVING == 0 and args[2] != b"1":
+                halved_limit = int(args[2]) // 2
+                args, is_limit_halved = [*args[:2], b"%d" % halved_limit, *args[3:]], True
             transaction = Transaction(server, trace_of(server.settings, call))
             try:
                 with server.connection() as connection:
-                    transaction.begin(connection, [*self._ahead.get(topic, ()), *_implied_reads(name, args, start)])
+                    transaction.begin(
+                        connection,
+                        [*self._reads_to_prefetch.get(prefetch_key, ()), *_implied_reads(name, args, key_prefix)],
+                    )
                     try:
                         reply = interpreter.run(call._replace(args=args), transaction)
-                        done = transaction.commit()
+                        is_committed = transaction.commit()
                     except (TaskMQError, Redirected):
                         raise
                     except Exception:  # a script error, which inconsistent reads may have caused
-                        if transaction.stands():
+                        if transaction.reads_are_consistent():
                             raise
-                        reply, done = None, False
+                        reply, is_committed = None, False
             except OutcomeUnknown as error:
-                lost += 1
-                doubt = doubt if transaction.reading else error
-                if lost > 1 or not (idempotent or transaction.reading):
-                    raise doubt or TransportUnavailable(str(error)) from error
+                lost_connections += 1
+                unknown_outcome = unknown_outcome if transaction.reading else error
+                if lost_connections > 1 or not (idempotent or transaction.reading):
+                    raise unknown_outcome or TransportUnavailable(str(error)) from error
                 continue
             except TransportUnavailable as error:
-                lost += 1
-                if lost == 1 and transaction.begun:  # the server was demoted, so try to reach its successor
+                lost_connections += 1
+                if lost_connections == 1 and transaction.begun:  # the server was demoted, so try to reach its successor
                     continue
-                if doubt is not None:  # only this attempt is known to have done nothing
-                    raise OutcomeUnknown(f"{doubt}; followed by: {error}") from error
+                if unknown_outcome is not None:  # only this attempt is known to have done nothing
+                    raise OutcomeUnknown(f"{unknown_outcome}; followed by: {error}") from error
                 raise
-            if len(self._ahead) > MAX_PREFETCH:
-                self._ahead.clear()
-            self._ahead[topic] = transaction.steady(len(start))
-            if done:
-                return [b"1", *reply[1:]] if reduced else reply  # a reduced claim must report ``more``
+            if len(self._reads_to_prefetch) > MAX_PREFETCH:
+                self._reads_to_prefetch.clear()
+            self._reads_to_prefetch[prefetch_key] = transaction.recurring_reads(len(key_prefix))
+            if is_committed:
+                return [b"1", *reply[1:]] if is_limit_halved else reply  # a reduced claim must report ``more``
             time.sleep(random.random() * exponential(attempt + 1, FIRST_PAUSE, LONGEST_PAUSE))
         raise TransportUnavailable(
             f"{server.settings.redacted_url}: a transaction conflicted {TRIES} times in a row; nothing was changed"
@@ -251,7 +250,7 @@ class Transaction:
         self.reading = True
         self._replies: dict[Read, Any] = {}
         self._strings: dict[bytes, Any] = {}
-        self._used: dict[Read, None] = {}
+        self._used_reads: dict[Read, None] = {}
         self._watched: set[bytes] = set()
         self._writes: list[Read] = []
 
@@ -265,7 +264,7 @@ class Transaction:
             return strings if command[0] == b"MGET" else strings[0]
         if command not in self._replies:
             self._read([command])
-        self._used[command] = None
+        self._used_reads[command] = None
         return self._replies[command]
 
     def _strings_of(self, keys: Read) -> list[Any]:
@@ -273,7 +272,7 @@ class Transaction:
         missing = tuple(key for key in keys if key not in self._strings)
         if missing:
             self._read([(b"MGET", *missing)])
-        self._used |= dict.fromkeys((b"GET", key) for key in keys)
+        self._used_reads |= dict.fromkeys((b"GET", key) for key in keys)
         return [self._strings[key] for key in keys]
 
     @property
@@ -281,11 +280,11 @@ class Transaction:
         """Whether a connection was obtained."""
         return self._connection is not None
 
-    def begin(self, connection: Any, ahead: list[Read]) -> None:
+    def begin(self, connection: Any, expected_reads: list[Read]) -> None:
         """Prefetch the expected reads in one round trip."""
         self._connection = connection
-        if ahead:
-            self._read(ahead)
+        if expected_reads:
+            self._read(expected_reads)
 
     def _read(self, commands: list[Read]) -> None:
         keys = {key for command in commands for key in _watchable(command)} - self._watched
@@ -309,24 +308,28 @@ class Transaction:
         if self._trace is None:
             return self._exchange([(b"MULTI",), *self._writes, (b"EXEC",)])[-1] is not None
         settings = self._server.settings
-        *_, done, confirmed = self._exchange(
+        *_, exec_reply, confirmed = self._exchange(
             [(b"MULTI",), *self._writes, self._trace, (b"EXEC",), wait_command(settings)]
         )
-        if done is not None and (error := doubt(settings, (confirmed,))):
+        if exec_reply is not None and (error := doubt(settings, (confirmed,))):
             self.reading = False
             raise error
-        return done is not None
+        return exec_reply is not None
 
-    def stands(self) -> bool:
+    def reads_are_consistent(self) -> bool:
         """Return whether all reads were consistent, without writing. Inconsistent reads can make a script fail."""
         return self._exchange([(b"MULTI",), (b"EXEC",)])[-1] is not None
 
-    def steady(self, prefix: int) -> tuple[Read, ...]:
+    def recurring_reads(self, prefix_length: int) -> tuple[Read, ...]:
         """Return the reads of this run that the next run is likely to repeat."""
-        steady_reads = (read for read in self._used if len(read) > 1 and read[1][prefix:].partition(b":")[0] in _STEADY)
-        steady = tuple(read for read, _ in zip(steady_reads, range(MAX_PREFETCH), strict=False))
-        strings = tuple(key for command, key in (read[:2] for read in steady) if command == b"GET")
-        other_reads = tuple(read for read in steady if read[0] != b"GET")
+        candidates = (
+            read
+            for read in self._used_reads
+            if len(read) > 1 and read[1][prefix_length:].partition(b":")[0] in _RECURRING_KEYS
+        )
+        reads = tuple(read for read, _ in zip(candidates, range(MAX_PREFETCH), strict=False))
+        strings = tuple(key for command, key in (read[:2] for read in reads) if command == b"GET")
+        other_reads = tuple(read for read in reads if read[0] != b"GET")
         return ((b"MGET", *strings), *other_reads) if strings else other_reads
 
     def _exchange(self, commands: Sequence[Command]) -> list[Any]:
@@ -343,14 +346,14 @@ def _watchable(command: Read) -> Read:
     """Return the keys that a read command must watch."""
     if command[0] in (b"TIME", b"LLEN"):
         return ()
-    return command[1:] if command[0] in _OF_MANY_KEYS else command[1:2]
+    return command[1:] if command[0] in _MULTI_KEY_READS else command[1:2]
 
 
 _OUTCOME_ARGUMENTS = {b"a": 1, b"r": 3, b"n": 5, b"d": 1, b"s": 2, b"x": 3, b"w": 2, b"l": 2, b"c": 1}
 """The number of further arguments for each kind of outcome (lua/settle.lua)."""
 
 
-def _topic(name: str, args: Sequence[bytes]) -> Any:
+def _prefetch_key(name: str, args: Sequence[bytes]) -> Any:
     """Return the arguments that determine a script's repeated reads: its queues and its limit."""
     if name in ("publish", "settle"):
         return tuple(args[3 : 3 + int(args[2])])
@@ -358,18 +361,20 @@ def _topic(name: str, args: Sequence[bytes]) -> Any:
     return (args[2], *args[7:9], *args[11:]) if name == "reserve" else None
 
 
-def _implied_reads(name: str, args: Sequence[bytes], start: bytes) -> list[Read]:
+def _implied_reads(name: str, args: Sequence[bytes], key_prefix: bytes) -> list[Read]:
     """Return the reads that follow from the arguments: the clock, and the records to enqueue or settle."""
     clock: list[Read] = [(b"TIME",)] if args[1] == b"0" else []
     if name not in ("publish", "settle"):
         return clock
     arguments = args[3 + int(args[2]) :]  # skip the queue names, whose number is args[2]
     task_ids = _settled_ids(arguments) if name == "settle" else _enqueued_ids(arguments)
-    keys = [start + b"t:" + task_id for task_id in dict.fromkeys(task_ids)]
+    keys = [key_prefix + b"t:" + task_id for task_id in dict.fromkeys(task_ids)]
     if name == "settle":
         return [*clock, (b"MGET", *keys)]
-    alone: list[Read] = [(b"MGET", *keys)] if len(args) == 10 else []  # store_single_task of lua/include/fast_path.lua
-    return [*clock, *alone, (b"EXISTS", *keys)]
+    single_task_read: list[Read] = (
+        [(b"MGET", *keys)] if len(args) == 10 else []
+    )  # store_single_task of lua/include/fast_path.lua
+    return [*clock, *single_task_read, (b"EXISTS", *keys)]
 
 
 def _enqueued_ids(arguments: Sequence[bytes]) -> Iterator[bytes]:

@@ -35,7 +35,7 @@ CLOCK_MAX_AGE = 1_000_000
 """Microseconds for which a reading of a server's clock is reused."""
 
 
-_NEVER = (0, 0)
+_UNMEASURED = (0, 0)
 MAX_CACHED_PEEKS = 10_000
 """Maximum number of cached, prepacked peeks at simple queues."""
 
@@ -54,18 +54,18 @@ class Peeks:
     def __init__(self, keys_in: Callable[[str], Keys], clock: Clock | None) -> None:
         self._keys_in = keys_in
         self._clock = clock
-        self._lines: dict[str, int] = {}
+        self._ready_list_counts: dict[str, int] = {}
         """For each queue, its number of ready lists at the last peek. Missing or 0 if the queue was not simple."""
         self._cached_peeks: dict[tuple[str, int, int, bool], Peek] = {}
-        self._ahead: dict[str, tuple[int, int]] = {}
+        self._clock_offsets: dict[str, tuple[int, int]] = {}
         """For each queue, how far its server's clock is ahead of the local one, and when that was measured."""
 
     def simple(self, queue: str, n: int) -> Peek | None:
         """Return a peek without a script if the queue was simple last time, and None otherwise."""
-        lines = self._lines.get(queue, 0)
+        lines = self._ready_list_counts.get(queue, 0)
         if not lines:
             return None
-        is_clock_stale = self._clock is None and _now() - self._ahead.get(queue, _NEVER)[1] > CLOCK_MAX_AGE
+        is_clock_stale = self._clock is None and _now() - self._clock_offsets.get(queue, _UNMEASURED)[1] > CLOCK_MAX_AGE
         peek = self._cached_peeks.get((queue, n, lines, is_clock_stale))
         if peek is None:
             if len(self._cached_peeks) >= MAX_CACHED_PEEKS:
@@ -77,10 +77,10 @@ class Peeks:
 
     def _peek_ready_lists(self, queue: str, n: int, lines: int, *, with_clock: bool) -> Peek:
         keys = self._keys_in(queue)
-        in_line = [keys.of_spec("line", spec, queue) for spec in range(1, lines + 1)]
+        ready_list_keys = [keys.of_spec("line", spec, queue) for spec in range(1, lines + 1)]
         commands: list[Command] = [
             ["MGET", *(keys.of_queue(structure, queue) for structure in ("conf", "state", "served"))],
-            *(("ZRANGE", key, 0, n - 1, "WITHSCORES") for key in in_line),
+            *(("ZRANGE", key, 0, n - 1, "WITHSCORES") for key in ready_list_keys),
             *([("TIME",)] if with_clock else ()),
         ]
         return Peek(queue, Bundle(slot_of(keys.declared), commands, packed_ahead(commands)), lines)
@@ -91,7 +91,7 @@ class Peeks:
         if len(reply) == 2:
             return []
         _, _, served, weight, bands, followers, parks, lines = reply
-        self._lines[queue] = int(lines)
+        self._ready_list_counts[queue] = int(lines)
         return [Peeked(queue, served, int(weight), bands, followers, parks=parks == b"1")]
 
     def of_lines(self, peek: Peek, replies: Sequence[Any], n: int) -> Peeked | None:
@@ -100,10 +100,10 @@ class Peeks:
         lines = replies[1 : 1 + peek.lines]
         if len(replies) > 1 + peek.lines:
             seconds, micros = replies[-1]
-            self._ahead[peek.queue] = (int(seconds) * 1_000_000 + int(micros) - _now(), _now())
-        weight, aging, gated = _settings(conf or b"")
-        if gated or not state or not self._is_simple(peek, state):
-            self._lines.pop(peek.queue, None)
+            self._clock_offsets[peek.queue] = (int(seconds) * 1_000_000 + int(micros) - _now(), _now())
+        weight, aging, is_restricted = _settings(conf or b"")
+        if is_restricted or not state or not self._is_simple(peek, state):
+            self._ready_list_counts.pop(peek.queue, None)
             return None
         if len(lines) == 1:
             members = lines[0][::2]
@@ -119,7 +119,10 @@ class Peeks:
         lines, due = _parse_state(state)
         if lines != peek.lines:
             return False
-        return not due or due > (_now() + self._ahead[peek.queue][0] if self._clock is None else self._clock.now())
+        if not due:
+            return True
+        server_now = _now() + self._clock_offsets[peek.queue][0] if self._clock is None else self._clock.now()
+        return due > server_now
 
 
 @lru_cache(maxsize=4096)

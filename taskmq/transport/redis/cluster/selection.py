@@ -18,34 +18,35 @@ from collections.abc import Sequence
 from taskmq.policy.claim import Flow, Queue, choose
 from taskmq.policy.order import Key
 
+_ZERO_DIGIT = ord("0")
 _NO_KEY: Key = (0, 0, 0)
-_ANY = Flow("", keys=[], read=None)
+_PLACEHOLDER_FLOW = Flow("", keys=[], read=None)
 
 
 class Peeked(Queue):
     """The tasks that one queue would return.
 
-    ``seen`` is its service count at the time of the peek. ``parks`` means that some of its heads must be parked.
+    ``parks`` means that some of its heads must be parked.
     """
 
-    __slots__ = ("_bands", "_followers", "_heads", "_next", "heads", "parks", "seen")
+    __slots__ = ("_bands", "_follower_count", "_head_of_follower", "_heads", "heads", "parks", "served_at_peek")
 
     def __init__(self, name: str, served: bytes, weight: int, bands: bytes, followers: bytes, *, parks: bool) -> None:
         """``bands`` has a digit for each head. ``followers`` has each follower's head position and a comma."""
         super().__init__(name, flows=[], weight=weight, served=float(served))
         self._bands = bands
-        self.seen = served.decode()
+        self.served_at_peek = served.decode()
         self.parks = parks
         self.heads = 0
         """The number of heads chosen."""
-        self._followers = [int(position) for position in followers.split(b",")[:-1]]
+        self._head_of_follower = [int(position) for position in followers.split(b",")[:-1]]
         self._heads: list[Flow] = []
-        self._next = 0
+        self._follower_count = 0
 
     @property
     def followers(self) -> int:
         """The number of followers chosen."""
-        return self._next
+        return self._follower_count
 
     def is_line(self) -> bool:
         """Return False, because only the reported heads and followers are known."""
@@ -53,25 +54,28 @@ class Peeked(Queue):
 
     def best(self) -> Flow | None:
         """Return a placeholder if there is another head, which ``take`` then chooses."""
-        return None if len(self._heads) == len(self._bands) else _ANY
+        return None if len(self._heads) == len(self._bands) else _PLACEHOLDER_FLOW
 
     def band(self) -> int:
         """Return the priority of the next head."""
-        return self._bands[len(self._heads)] - 48  # 48 is ord("0")
+        return self._bands[len(self._heads)] - _ZERO_DIGIT
 
     def take(self) -> tuple[Flow, Key]:
         """Choose the next head."""
         position = len(self._heads) + 1
-        flow = Flow(self.name, keys=[], read=None, ordered=position in self._followers, ref=position)
+        flow = Flow(self.name, keys=[], read=None, ordered=position in self._head_of_follower, ref=position)
         self._heads.append(flow)
         self.heads += 1
         return flow, _NO_KEY
 
     def follow(self, flow: Flow) -> Key | None:
         """Choose the next follower if it belongs to this head."""
-        if self._next == len(self._followers) or self._followers[self._next] != flow.ref:
+        if (
+            self._follower_count == len(self._head_of_follower)
+            or self._head_of_follower[self._follower_count] != flow.ref
+        ):
             return None
-        self._next += 1
+        self._follower_count += 1
         self.served += 1
         return _NO_KEY
 
@@ -93,8 +97,9 @@ def plans(queues: Sequence[Peeked], picks: Sequence[Peeked], n: int) -> dict[str
     heads = sum(queue.heads for queue in queues)
     # The queue of the last pick, if heads alone fill the claim.
     last = picks[heads - 1] if heads == n > 0 else None
-    return {
-        queue.name: f"{queue.heads},{queue.followers},{int(queue is not last)},{queue.seen},{queue.served!r}"
-        for queue in queues
-        if queue.heads or queue.parks
-    }
+    plan_by_queue = {}
+    for queue in queues:
+        if queue.heads or queue.parks:
+            counts, examines_next_head = f"{queue.heads},{queue.followers}", int(queue is not last)
+            plan_by_queue[queue.name] = f"{counts},{examines_next_head},{queue.served_at_peek},{queue.served!r}"
+    return plan_by_queue

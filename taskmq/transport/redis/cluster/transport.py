@@ -72,8 +72,7 @@ from taskmq.transport.base import (
 from taskmq.transport.group_commit import GroupCall
 from taskmq.transport.reconnect import until_stored
 from taskmq.transport.redis import records, staging
-from taskmq.transport.redis.client.cluster import Cluster, all_or_error
-from taskmq.transport.redis.client.cluster import Request as Asked
+from taskmq.transport.redis.client.cluster import Cluster, Request, all_or_error
 from taskmq.transport.redis.client.scripts import ScriptCall, script
 from taskmq.transport.redis.cluster.peek import Peek, Peeks
 from taskmq.transport.redis.cluster.selection import Peeked, choose_from, plans
@@ -109,9 +108,11 @@ UNFINISHED_MOVE = 60_000_000
 """Microseconds after which a schedule that is still moving to another slot is checked."""
 WAITING_MS = 3000
 """Lifetime of a waiting worker's marker in milliseconds. It is renewed every second."""
-TOKENS = 32
+MAX_WAKE_TOKENS = 32
 """Maximum number of tokens in a queue's wake list."""
 DEAD = records.LETTER_OF[TaskState.FAILED].encode()
+NOT_DEAD, REPLAYED, MOVING = b"012"
+"""The statuses in the reply of the replay script, one byte for each task."""
 
 
 class RedisClusterTransport(ClusterWorkflows):
@@ -150,7 +151,7 @@ class RedisClusterTransport(ClusterWorkflows):
         self._indexed: set[str] = set()
         """Queues that this object has found in the index of queues or added to it."""
         self._queue_of: dict[str, str] = {}
-        self._before: dict[str, str] = {}
+        self._older_queue_of: dict[str, str] = {}
         """The previous generation of the cache. Evicting single entries from the front of a dict would be slow."""
 
     # ── key groups ──
@@ -174,25 +175,37 @@ class RedisClusterTransport(ClusterWorkflows):
 
     def _key_groups_of(self, task_ids: Sequence[str]) -> list[str | None]:
         """Return the queue of each task, or None. Try the remembered queue first, and then all queues."""
-        recent, before = self._queue_of, self._before
+        recent, older = self._queue_of, self._older_queue_of
         remembered = {
-            i: queue for i, task_id in enumerate(task_ids) if (queue := recent.get(task_id) or before.get(task_id))
+            index: queue
+            for index, task_id in enumerate(task_ids)
+            if (queue := recent.get(task_id) or older.get(task_id))
         }
         locations = self._locate_tasks(task_ids, list(remembered.items()))
         moved_copies: set[tuple[int, str]] = set()  # copies that are moving or have moved; used only as a last resort
         for _ in range(2):
-            dead = [(i, queue) for i, (queue, state) in locations.items() if state == DEAD]
-            dead_records = self._commands([("GET", self._keys_in(queue).task(task_ids[i])) for i, queue in dead])
+            dead_locations = [(index, queue) for index, (queue, state) in locations.items() if state == DEAD]
+            dead_records = self._commands(
+                [("GET", self._keys_in(queue).task(task_ids[index])) for index, queue in dead_locations]
+            )
             moved_copies |= {
-                of for of, text in zip(dead, dead_records, strict=True) if text is None or records.moves(text)
+                location
+                for location, text in zip(dead_locations, dead_records, strict=True)
+                if text is None or records.moves(text)
             }
-            unsure = [i for i in range(len(task_ids)) if i not in locations or (i, locations[i][0]) in moved_copies]
-            if not unsure:
+            unlocated = [
+                index
+                for index in range(len(task_ids))
+                if index not in locations or (index, locations[index][0]) in moved_copies
+            ]
+            if not unlocated:
                 break
             queues = self.queue_names()
-            candidates = [(i, queue) for i in unsure for queue in queues if (i, queue) not in moved_copies]
+            candidates = [
+                (index, queue) for index in unlocated for queue in queues if (index, queue) not in moved_copies
+            ]
             locations.update(self._locate_tasks(task_ids, candidates))
-        return [locations[i][0] if i in locations else None for i in range(len(task_ids))]
+        return [locations[index][0] if index in locations else None for index in range(len(task_ids))]
 
     def _locate_tasks(
         self, task_ids: Sequence[str], candidates: Sequence[tuple[int, str]]
@@ -210,7 +223,7 @@ class RedisClusterTransport(ClusterWorkflows):
         recent = self._queue_of
         recent.update(dict.fromkeys(task_ids, queue))
         if len(recent) > REMEMBERED_TASKS:
-            self._before, self._queue_of = recent, {}
+            self._older_queue_of, self._queue_of = recent, {}
 
     def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
         """Yield the waiting tasks of these queues in batches."""
@@ -224,29 +237,29 @@ class RedisClusterTransport(ClusterWorkflows):
     def _replies(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         return list(all_or_error(self._run_each(calls, idempotent=idempotent)))
 
-    def _run_each(self, requests: Sequence[Asked], *, idempotent: bool = False, optional: int = 0) -> list[Any]:
+    def _run_each(self, requests: Sequence[Request], *, idempotent: bool = False, optional: int = 0) -> list[Any]:
         """Return the replies, with errors in place of those that failed (cluster.py)."""
-        makes = {
+        written_queues = {
             request.key_group
             for request in requests
             if isinstance(request, ScriptCall) and request.script.writes and request.script is not RESERVE
         }
-        self._add_to_index(makes - self._indexed)
+        self._add_to_index(written_queues - self._indexed)
         replies = self._cluster.run_each(requests, idempotent=idempotent, optional=optional)
-        begun: set[str] = set()
-        woken: dict[str, int] = {}
-        for i, (request, reply) in enumerate(zip(requests, replies, strict=True)):
+        created_queues: set[str] = set()
+        wake_counts: dict[str, int] = {}
+        for index, (request, reply) in enumerate(zip(requests, replies, strict=True)):
             if isinstance(request, ScriptCall) and not isinstance(reply, Exception):
                 # In a cluster, a script adds the number of workers to wake and whether it has created the queue.
-                replies[i], count, new = reply
-                if count:
-                    woken[request.key_group] = count
-                if new:
-                    begun.add(request.key_group)
-        if begun:
-            self._add_to_index(begun)
-        if woken:
-            self._push(woken)
+                replies[index], wake_count, is_created = reply
+                if wake_count:
+                    wake_counts[request.key_group] = wake_count
+                if is_created:
+                    created_queues.add(request.key_group)
+        if created_queues:
+            self._add_to_index(created_queues)
+        if wake_counts:
+            self._wake_workers(wake_counts)
         return replies
 
     def _add_to_index(self, queues: set[str]) -> None:
@@ -259,12 +272,12 @@ class RedisClusterTransport(ClusterWorkflows):
             self._cluster.keep(("ZADD", self._keys.queues, "NX", *scores), self._keys.index)
             self._indexed.update(names)
 
-    def _push(self, woken: Mapping[str, int]) -> None:
+    def _wake_workers(self, wake_counts: Mapping[str, int]) -> None:
         """Wake waiting workers by pushing this many tokens to each queue's wake list."""
         commands: list[Any] = []
-        for queue, count in woken.items():
-            tokens = self._wakeup.list_of(queue)
-            commands += [("RPUSH", tokens, *["1"] * count), ("LTRIM", tokens, 0, TOKENS - 1)]
+        for queue, count in wake_counts.items():
+            wake_list = self._wakeup.list_of(queue)
+            commands += [("RPUSH", wake_list, *["1"] * count), ("LTRIM", wake_list, 0, MAX_WAKE_TOKENS - 1)]
         try:
             self._runner.commands(commands)
         except (OutcomeUnknown, TransportUnavailable):
@@ -327,11 +340,11 @@ class RedisClusterTransport(ClusterWorkflows):
     def settle(self, params: Settle) -> list[bool]:
         """Settle deliveries in order."""
         parts = _by_queue([item.delivery for item in params.items])
-        calls, looks = self._settle_calls(params, parts), self._note_commands(params.items)
-        replies = self._run_each([*calls, *looks.values()])
-        answers = _spread(parts, map(decode_settle, all_or_error(replies[: len(calls)])))
-        self._deliver_read_notes(looks, replies[len(calls) :])
-        return answers
+        calls, note_commands = self._settle_calls(params, parts), self._note_commands(params.items)
+        replies = self._run_each([*calls, *note_commands.values()])
+        settled_flags = _spread(parts, map(decode_settle, all_or_error(replies[: len(calls)])))
+        self._deliver_read_notes(note_commands, replies[len(calls) :])
+        return settled_flags
 
     def settle_and_reserve(self, settle: Settle, reserve: Reserve) -> tuple[list[bool], Reserved]:
         """Settle and then claim. The settlements and the peeks are sent together."""
@@ -340,23 +353,23 @@ class RedisClusterTransport(ClusterWorkflows):
         queues, original_claim = list(dict.fromkeys(reserve.queues)), reserve
         if reserve.limit > self._claim_limit:
             reserve = msgspec.structs.replace(reserve, limit=self._claim_limit)
-        looks = [self._first_step(reserve, queue, reserve.limit, alone=len(queues) == 1) for queue in queues]
-        peek_requests = _requests(looks)
+        peeks = [self._peek_or_claim(reserve, queue, reserve.limit, alone=len(queues) == 1) for queue in queues]
+        peek_requests = _requests(peeks)
         replies = iter(
             self._run_each(
                 [*calls, *notes.values(), *peek_requests], optional=len(peek_requests) if len(queues) > 1 else 0
             )
         )
-        answers = _spread(parts, map(decode_settle, all_or_error([*islice(replies, len(calls))])))
+        settled_flags = _spread(parts, map(decode_settle, all_or_error([*islice(replies, len(calls))])))
         self._deliver_read_notes(notes, [*islice(replies, len(notes))])
         try:
-            return answers, self._adapt_claim_limit(
-                original_claim, self._remember_claim(self._claim(reserve, looks, [*replies]))
+            return settled_flags, self._adapt_claim_limit(
+                original_claim, self._remember_claim(self._claim(reserve, peeks, [*replies]))
             )
         except (OutcomeUnknown, TransportUnavailable):
             if not calls:
                 raise
-            return answers, Reserved(deliveries=[], more=True)  # the caller must learn what was settled
+            return settled_flags, Reserved(deliveries=[], more=True)  # the caller must learn what was settled
 
     def _settle_calls(self, settle: Settle, parts: Mapping[str, Sequence[int]]) -> list[ScriptCall]:
         return [
@@ -364,38 +377,40 @@ class RedisClusterTransport(ClusterWorkflows):
             for queue, part in parts.items()
         ]
 
-    def _first_step(self, params: Reserve, queue: str, n: int, *, alone: bool = False, simple: bool = True) -> Peek:
+    def _peek_or_claim(
+        self, params: Reserve, queue: str, limit: int, *, alone: bool = False, simple: bool = True
+    ) -> Peek:
         """Return the first step of a claim: a peek at the queue, or the claim itself if it is the only queue."""
         if simple and not alone and params.takes_all:
-            peek = self._peeks.simple(self._key_group(queue), n)
+            peek = self._peeks.simple(self._key_group(queue), limit)
             if peek is not None:
                 return peek
-        return Peek(queue, self._claim_call(params, queue, n, "" if alone else "peek"), 0)
+        return Peek(queue, self._claim_call(params, queue, limit, "" if alone else "peek"), 0)
 
-    def _claim_call(self, params: Reserve, queue: str, n: int, plan: str, batch: str = "") -> ScriptCall:
-        args = [*self._claim_args(params, n, plan=plan, batch=batch), queue]
+    def _claim_call(self, params: Reserve, queue: str, limit: int, plan: str, batch: str = "") -> ScriptCall:
+        args = [*self._claim_args(params, limit, plan=plan, batch=batch), queue]
         return self._call(RESERVE, *args, key_group=self._key_group(queue))
 
-    def _claim(self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any]) -> Reserved:
-        """Complete a claim, given the first step for each queue in ``looks`` and the replies to those steps.
+    def _claim(self, params: Reserve, peeks: Sequence[Peek], replies: Sequence[Any]) -> Reserved:
+        """Complete a claim, given the first step for each queue in ``peeks`` and the replies to those steps.
 
         With one queue, that step was the claim itself. Otherwise these are steps 2 to 4 of the module's example.
         """
-        if len(looks) == 1:
+        if len(peeks) == 1:
             return decode_claim(all_or_error(replies)[0])
         deliveries: list[Any] = []
         followers: list[Any] = []  # those of batch handlers, which the scripts add to the chosen tasks
         errors: list[Exception] = []
         batch = secrets.token_hex(6)  # shared by all queues, because reaping considers tasks claimed together
-        has_more, due, remaining, optional = False, None, params.limit, True
+        has_more, next_due, remaining, optional = False, None, params.limit, True
         for _ in range(MAX_CLAIM_ROUNDS):
-            peeked, has_more, due, errors = self._read(params, looks, replies, remaining, optional=optional)
+            peeked, has_more, next_due, errors = self._parse_peeks(params, peeks, replies, remaining, optional=optional)
             picks = choose_from(peeked, remaining, runs=params.runs)
             queue_plans = plans(peeked, picks, remaining)
-            if not queue_plans and (any(peek.lines for peek in looks) or (errors and optional)):
+            if not queue_plans and (any(peek.lines for peek in peeks) or (errors and optional)):
                 optional = False  # nothing is ready: check the timers, and wait for nodes that did not reply
-                looks = [self._first_step(params, peek.queue, remaining, simple=False) for peek in looks]
-                replies = self._run_each(_requests(looks))
+                peeks = [self._peek_or_claim(params, peek.queue, remaining, simple=False) for peek in peeks]
+                replies = self._run_each(_requests(peeks))
                 continue
             if not queue_plans:
                 break
@@ -403,12 +418,13 @@ class RedisClusterTransport(ClusterWorkflows):
                 [self._claim_call(params, name, remaining, plan, batch) for name, plan in queue_plans.items()]
             )
             errors += [claim for claim in claims if isinstance(claim, Exception)]
-            answers = {
+            reserved_by_queue = {
                 name: decode_claim(claim) for name, claim in zip(queue_plans, claims, strict=True) if _is_answer(claim)
             }
-            has_more = has_more or any(reply.more for reply in answers.values())
+            has_more = has_more or any(reply.more for reply in reserved_by_queue.values())
             deliveries_by_queue = {
-                name: iter(answers[name].deliveries if name in answers else ()) for name in queue_plans
+                name: iter(reserved_by_queue[name].deliveries if name in reserved_by_queue else ())
+                for name in queue_plans
             }
             picked_deliveries = [
                 delivery for pick in picks if (delivery := next(deliveries_by_queue[pick.name], None)) is not None
@@ -418,36 +434,38 @@ class RedisClusterTransport(ClusterWorkflows):
             remaining -= len(picked_deliveries)
             if len(picked_deliveries) == len(picks) or errors:
                 break
-            looks = [self._first_step(params, peek.queue, remaining) for peek in looks]
-            peek_requests = _requests(looks)
+            peeks = [self._peek_or_claim(params, peek.queue, remaining) for peek in peeks]
+            peek_requests = _requests(peeks)
             replies = self._run_each(peek_requests, optional=len(peek_requests) if optional else 0)
         else:
             has_more = True
         if not deliveries:  # raising after a partial claim would strand those tasks until their leases expire
             all_or_error(errors)
         if followers:
-            heads = {(head.queue, head.partition): at for at, head in enumerate(deliveries)}
-            deliveries += sorted(followers, key=lambda follower: heads.get((follower.queue, follower.partition), 0))
-        return Reserved(deliveries=deliveries, more=has_more, next_due=None if deliveries else due)
+            head_positions = {(head.queue, head.partition): position for position, head in enumerate(deliveries)}
+            deliveries += sorted(
+                followers, key=lambda follower: head_positions.get((follower.queue, follower.partition), 0)
+            )
+        return Reserved(deliveries=deliveries, more=has_more, next_due=None if deliveries else next_due)
 
-    def _read(
-        self, params: Reserve, looks: Sequence[Peek], replies: Sequence[Any], n: int, *, optional: bool
+    def _parse_peeks(
+        self, params: Reserve, peeks: Sequence[Peek], replies: Sequence[Any], limit: int, *, optional: bool
     ) -> tuple[list[Peeked], bool, int | None, list[Exception]]:
         """Return the peeked queues, whether they have more to process, the next due time, and any errors."""
         peeked: list[Peeked] = []
         errors: list[Exception] = []
         repeated_peeks: list[Peek] = []
         script_replies: list[Sequence[bytes]] = []
-        for peek, reply in zip(looks, replies, strict=True):
+        for peek, reply in zip(peeks, replies, strict=True):
             if isinstance(reply, Exception):
                 errors.append(reply)
             elif not peek.lines:
                 script_replies.append(reply)
                 peeked += self._peeks.of_script(peek.queue, reply)
-            elif (simple := self._peeks.of_lines(peek, reply, n)) is not None:
+            elif (simple := self._peeks.of_lines(peek, reply, limit)) is not None:
                 peeked.append(simple)
             else:
-                repeated_peeks.append(self._first_step(params, peek.queue, n, simple=False))
+                repeated_peeks.append(self._peek_or_claim(params, peek.queue, limit, simple=False))
         if repeated_peeks:
             peek_requests = _requests(repeated_peeks)
             for peek, reply in zip(
@@ -460,9 +478,9 @@ class RedisClusterTransport(ClusterWorkflows):
                 else:
                     script_replies.append(reply)
                     peeked += self._peeks.of_script(peek.queue, reply)
-        dues = [int(reply[1]) for reply in script_replies if reply[1]]
+        due_times = [int(reply[1]) for reply in script_replies if reply[1]]
         has_more = any(reply[0] == b"1" for reply in script_replies)
-        return peeked, has_more, min(dues, default=None), errors
+        return peeked, has_more, min(due_times, default=None), errors
 
     def _remember_claim(self, reserved_tasks: Reserved) -> Reserved:
         for delivery in reserved_tasks.deliveries:
@@ -534,13 +552,17 @@ class RedisClusterTransport(ClusterWorkflows):
 
         def poll() -> tuple[bool, float | None]:
             self._runner.commands(
-                [("SET", self._keys_in(self._key_group(q)).of_queue("waiting", q), 1, "PX", waiting_ms) for q in queues]
+                [
+                    ("SET", self._keys_in(self._key_group(queue)).of_queue("waiting", queue), 1, "PX", waiting_ms)
+                    for queue in queues
+                ]
             )
             replies = self._replies(
-                [self._call(HAS_WORK, *exclusions, q, key_group=self._key_group(q)) for q in queues], idempotent=True
+                [self._call(HAS_WORK, *exclusions, queue, key_group=self._key_group(queue)) for queue in queues],
+                idempotent=True,
             )
-            dues = [int(due) for _, due in replies if due]
-            return any(work for work, _ in replies), (min(dues) - self.now()) / 1e6 if dues else None
+            due_times = [int(due) for _, due in replies if due]
+            return any(work for work, _ in replies), (min(due_times) - self.now()) / 1e6 if due_times else None
 
         return self._wakeup.wait(params, poll)
 
@@ -557,10 +579,9 @@ class RedisClusterTransport(ClusterWorkflows):
             elif queue and queue != key_group:
                 replies += [self._move(task_id, key_group, queue) for task_id in ids]
             else:
-                # Each status is an ASCII digit: 48 ("0") not a dead letter, 49 ("1") replayed, 50 ("2") moving.
-                reply = self._run_per_key_group(REPLAY, ("",), ids, 48)
+                reply = self._run_per_key_group(REPLAY, ("",), ids, NOT_DEAD)
                 replies += [
-                    self._move(task_id, key_group, key_group) if status == 50 else status == 49
+                    self._move(task_id, key_group, key_group) if status == MOVING else status == REPLAYED
                     for task_id, status in zip(ids, reply, strict=True)
                 ]
         self._deliver_notes_in(task_ids)
@@ -596,7 +617,7 @@ class RedisClusterTransport(ClusterWorkflows):
     def flush(self) -> None:
         """Delete everything of this namespace, on all masters, and nothing else."""
         self._indexed.clear()
-        self._queue_of, self._before = {}, {}
+        self._queue_of, self._older_queue_of = {}, {}
         for keys in self._own_keys():
             self._commands([("UNLINK", key) for key in keys])
 
@@ -626,8 +647,8 @@ def _spread(parts: Mapping[str, Sequence[int]], replies: Iterable[Iterable[T]]) 
     return [results[i] for i in range(len(results))]
 
 
-def _requests(looks: Sequence[Peek]) -> list[Asked]:
-    return [peek.request for peek in looks]
+def _requests(peeks: Sequence[Peek]) -> list[Request]:
+    return [peek.request for peek in peeks]
 
 
 def _is_answer(reply: Any) -> bool:

@@ -26,7 +26,7 @@ from taskmq.policy.checkpoints import COMPLETED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
-from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
+from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
@@ -74,9 +74,10 @@ class MysqlSession(NetworkedSession):
     ) -> None:
         super().__init__(namespace, [Sent(statement) for statement in begin], fixed_time)
         self._cursor = cursor
-        self.unlocked: Unlocked | None = self
-        self.plain: PlainPublish | None = self
-        self.fast: FastSession | None = None
+        # The optional groups of statements (fast_session.py). This class implements two of the three itself.
+        self.unlocked_statements: UnlockedStatements | None = self
+        self.unlocked_publisher: UnlockedPublisher | None = self
+        self.fast_statements: FastStatements | None = None
 
     # ── round trips ──
 

@@ -73,8 +73,8 @@ class ServerEngine(ABC, Generic[C]):
     name: str
     capabilities = with_all_features(durable=True, shared=True)
     batch: ClassVar[int] = SHARED_BATCH
-    plain: ClassVar[bool] = True
-    fast: ClassVar[bool] = False
+    publishes_unlocked: ClassVar[bool] = True
+    has_fast_statements: ClassVar[bool] = False
     dialect: ClassVar[Dialect]
     next_due: ClassVar[str]
     clock_text: ClassVar[str]

@@ -37,9 +37,9 @@ from taskmq.transport.sql.statements.queue_ranking import (
     RankingRow,
     SubscriptionIds,
     build_ranking,
-    given_lines,
+    heads_query,
+    lines_table,
     newest_of,
-    only_heads,
     ranking_query,
 )
 from taskmq.transport.sql.statements.shortlist import (
@@ -106,8 +106,8 @@ class ShortlistRanker(QueueRanker, ABC):
     def __init__(self, dialect: Dialect, namespace: str, statements: Statements) -> None:
         super().__init__(dialect, namespace)
         self._statements = statements
-        self._ranking_query = ranking_query(dialect, given_lines(dialect), first_only=False)
-        self._heads_query = only_heads(dialect, given_lines(dialect))
+        self._ranking_query = ranking_query(dialect, lines_table(dialect), first_only=False)
+        self._heads_query = heads_query(dialect, lines_table(dialect))
         self._count_restricted_query = count_restricted(dialect)
         self._guesses: WeakKeyDictionary[SubscriptionIds, Guess] = WeakKeyDictionary()
         self._rankings_to_skip: WeakKeyDictionary[SubscriptionIds, int] = WeakKeyDictionary()
@@ -125,7 +125,7 @@ class ShortlistRanker(QueueRanker, ABC):
 
     def first(self, query: Query, names: Sequence[str], maximum: int, now: int) -> QueueRanking:
         """Like ``rank``, but if ``maximum`` queues have work, timers that are not due at ``now`` may be omitted."""
-        subscription = self._numbers(query, names)
+        subscription = self._ids_of(query, names)
         guess = self._guesses.get(subscription)
         if guess is not None and (ranking := self._shortlist(query, subscription, guess, maximum, now)) is not None:
             return ranking
@@ -133,7 +133,7 @@ class ShortlistRanker(QueueRanker, ABC):
             self._rankings_to_skip[subscription] = RANKINGS_WITHOUT_SCAN
         self._guesses.pop(subscription, None)
         ranking = self.rank(query, names, maximum, accepts_all_tasks=True)
-        subscription = self._numbers(query, names)
+        subscription = self._ids_of(query, names)
         if rankings_to_skip := self._rankings_to_skip.get(subscription):
             self._rankings_to_skip[subscription] = rankings_to_skip - 1
         elif len(ranking.first) == maximum and subscription.examined_many:
@@ -148,8 +148,10 @@ class ShortlistRanker(QueueRanker, ABC):
         if len(subscription.queues) < MIN_QUEUES or _id_span(subscription) > MAX_ID_SPREAD * len(subscription.queues):
             return None
         ((index_count,),) = self._query(query, self._statements.indexed)
-        ((restricted_count,),) = self._query(query, self._count_restricted_query, queues=subscription.given["queues"])
-        if index_count < len(SHORTLIST_INDEXES) or restricted_count > subscription.few:
+        ((restricted_count,),) = self._query(
+            query, self._count_restricted_query, queues=subscription.packed_ids["queues"]
+        )
+        if index_count < len(SHORTLIST_INDEXES) or restricted_count > subscription.max_for_skip_scan:
             return None
         unmarked_band = _Band(last_rank.band, frozenset(), NOT_SUBSCRIBED * _id_span(subscription), {})
         band = self._with_assumed_empty(subscription, unmarked_band, frozenset(subscription.queues))
@@ -163,7 +165,7 @@ class ShortlistRanker(QueueRanker, ABC):
         urgent_heads = range(MAX_PRIORITY - guess.band.priority)
         changes = self._query(query, self._statements.changes, **subscription.bounds, now=now, heads=urgent_heads)
         due_counts = {queue: count for kind, queue, count, _ in changes if kind == "due"}
-        was_refreshed = self._caught_up(query, subscription, newest_of(changes)) is not subscription
+        was_refreshed = self._with_new_handlers(query, subscription, newest_of(changes)) is not subscription
         if was_refreshed or sum(due_counts.values()) >= MAX_DUE:
             return None
         has_urgent_tasks = any(kind == "urgent" for kind, *_ in changes)
@@ -247,9 +249,9 @@ class ShortlistRanker(QueueRanker, ABC):
         ranks = in_turn(  # use the service counts that selected the rows, even if others have claimed since
             (row.band, entries_by_name.get(row.name, row).service, row.name)
             for row in rows
-            if row.is_line and row.band >= band.priority
+            if row.has_ready_task and row.band >= band.priority
         )
-        ranking = build_ranking(ranks, [row for row in rows if not row.is_line], maximum)
+        ranking = build_ranking(ranks, [row for row in rows if not row.has_ready_task], maximum)
         next_guess = self._correct_guess(subscription, guess, entries, ranks)
         has_read_all_queues = len(entries) < row_limit
         if has_read_all_queues or (

@@ -1,11 +1,11 @@
-"""The fast path: enqueue plain tasks, or acknowledge them and claim from one plain queue, in one round trip.
+"""The fast path: enqueue plain tasks, or acknowledge them and claim from one simple queue, in one round trip.
 
 A *plain task* has no partition or concurrency limit. Enqueueing it is one statement that checks the queue itself
 (publish.py lists the conditions). Unless its idempotency key ends with it, acknowledging it is one statement without
 the queue lock, which finds the task by epoch, removes it and decrements the running count. A single task that changes
 the serving order of a queue without limits is enqueued by one statement after the queue's lock.
 
-A *plain queue* has no partitions, limits or rate. If it is the only queue in a claim and has nothing due, its ready
+A *simple queue* has no partitions, limits or rate. If it is the only queue in a claim and has nothing due, its ready
 list is the result, and the claim is one statement after the queue's row lock. The lock is held only while the server
 executes, so concurrent claimers wait for each other's statements and not for each other's processes.
 
@@ -18,7 +18,7 @@ A workflow step is acknowledged in the same way and counted under its stages' lo
 for other steps. This covers all but the last members of a group.
 
 Everything else falls back to the general path (settle.py, reserve.py) in a following transaction. A store remembers
-which queues are not plain, and sends their operations to the general path directly.
+which queues are not simple, and sends their operations to the general path directly.
 
 On PostgreSQL, the fast path is 1.0 to 1.5 times as fast as the general path with one claimer, and 2.4 to 2.9 times with
 ten claimers of one queue. The remaining cost is in the server. In a large batch, a task takes 20 µs to claim (a new row
@@ -48,68 +48,77 @@ from taskmq.transport.sql.session import Session
 FALLBACK_PERIOD = 0.25
 """Seconds for which enqueues to a queue skip the fast path after two consecutive fallbacks within that time."""
 GENERAL_CLAIMS = 4
-"""How many claims must take tasks from a queue that is plain again before the next one tries the fast path."""
-PREPARED_ENQUEUES = 20
+"""How many claims must take tasks from a queue that is simple again before the next one tries the fast path."""
+LOCKING_ENQUEUES = 20
 """How many unpartitioned enqueues after one that needed the queue lock also send the statement that takes it."""
 TIMER_HORIZON = 1_000_000
-"""A queue whose first timer is at most this many microseconds away does not count as plain."""
+"""A queue whose first timer is at most this many microseconds away does not count as simple."""
 
 Write = Callable[[Callable[[Session], Promise[bool]]], Promise[bool]]
 """``Engine.write``."""
-Done = tuple[list[bool], Reserved | None]
+SettleAndClaimResult = tuple[list[bool], Reserved | None]
 """Which settlements were applied, and the claim's result, or None if the claim needs the general path."""
 
 
 class FastPath:
-    """Decides which operations of one store use the fast path. ``locks`` means that its sessions have ``fast``."""
+    """Decides which operations of one store use the fast path."""
 
-    def __init__(self, locks: bool) -> None:
-        self._locks = locks
+    def __init__(self, can_lock_in_statement: bool) -> None:
+        self._can_lock_in_statement = can_lock_in_statement
         self._skip_until: dict[str, float] = {}
         """The time until which enqueues skip the fast path, by "publish <queue>".
 
         Enqueues with idempotency keys use "keyed <queue>", so that duplicates do not slow down tasks without keys.
         """
-        self._partitioned: dict[str, int] = {}
-        """For each queue that has had partitions, how many more unpartitioned enqueues come prepared to lock it."""
-        self._general_claims: dict[str, int] = {}
-        """For each queue that was seen not to be plain, how many more claims use the general path."""
+        self._locking_enqueues_left: dict[str, int] = {}
+        """For each queue that has had partitions, how many more unpartitioned enqueues also try with the lock."""
+        self._general_claims_left: dict[str, int] = {}
+        """For each queue that was seen not to be simple, how many more claims use the general path."""
 
     def publish(self, write: Write, messages: Sequence[Message]) -> bool:
         """Store plain tasks or one partitioned task. Return False, with nothing stored, if that is not possible."""
         kind = "keyed" if any(message.key is not None for message in messages) else "publish"
-        keys = [f"{kind} {name}" for name in {message.queue for message in messages}]
-        plain, message = are_plain(messages), messages[0]
-        may_lock = self._locks and len(messages) == 1 and _takes_turn(message)
-        if not (plain or may_lock) or (self._skip_until and any(map(self._is_skipped, keys))):
+        skip_keys = [f"{kind} {name}" for name in {message.queue for message in messages}]
+        first_message = messages[0]
+        can_store_unlocked = are_plain(messages)
+        can_store_locked = self._can_lock_in_statement and len(messages) == 1 and _changes_only_order(first_message)
+        if not (can_store_unlocked or can_store_locked):
             return False
-        lock = may_lock and (not plain or self._partitioned.get(message.queue, 0) > 0)
-        stored = self._store(write, messages, plain=plain, lock=lock)
-        if not stored and may_lock and not lock:
-            stored = self._store(write, messages, plain=False, lock=True)
-        if not stored:
-            self._record_fallback(keys)
-        elif self._skip_until:
-            self._skip_until = {key: end for key, end in self._skip_until.items() if key not in keys}
-        return stored
+        if self._skip_until and any(map(self._is_skipped, skip_keys)):
+            return False
 
-    def _store(self, write: Write, messages: Sequence[Message], *, plain: bool, lock: bool) -> bool:
+        # In a queue that has partitions, even a plain task may need the lock to join the serving order.
+        try_locked = can_store_locked and (
+            not can_store_unlocked or self._locking_enqueues_left.get(first_message.queue, 0) > 0
+        )
+        is_stored = self._store(write, messages, try_unlocked=can_store_unlocked, try_locked=try_locked)
+        if not is_stored and can_store_locked and not try_locked:
+            is_stored = self._store(write, messages, try_unlocked=False, try_locked=True)
+        if not is_stored:
+            self._record_fallback(skip_keys)
+        elif self._skip_until:
+            self._skip_until = {key: end for key, end in self._skip_until.items() if key not in skip_keys}
+        return is_stored
+
+    def _store(self, write: Write, messages: Sequence[Message], *, try_unlocked: bool, try_locked: bool) -> bool:
         """Try to store the messages without the queue lock, then with it, or both in one round trip."""
         queue = messages[0].queue
 
         def send(session: Session) -> Promise[bool]:
-            assert session.plain is not None
-            # ``bool`` serves as a promise whose result is False.
-            unlocked = session.plain.publish_plain(messages) if plain else bool
-            if not lock or session.fast is None:
-                return unlocked
-            locked = session.fast.publish_locked(messages[0])
+            assert session.unlocked_publisher is not None
+            stored_unlocked = session.unlocked_publisher.publish_plain(messages) if try_unlocked else _not_stored
+            if not try_locked or session.fast_statements is None:
+                return stored_unlocked
+            stored_locked = session.fast_statements.publish_locked(messages[0])
 
-            def store() -> bool:
-                self._partitioned[queue] = PREPARED_ENQUEUES if locked() else self._partitioned.get(queue, 0) - 1
-                return locked() or unlocked()
+            def is_stored() -> bool:
+                if stored_locked():
+                    self._locking_enqueues_left[queue] = LOCKING_ENQUEUES
+                    return True
+                self._locking_enqueues_left[queue] = self._locking_enqueues_left.get(queue, 0) - 1
+                return stored_unlocked()
 
-            return store
+            return is_stored
 
         return write(send)()
 
@@ -118,47 +127,51 @@ class FastPath:
         row = queue_state.row
         due_soon = queue_state.promoted or (row.due_at is not None and row.due_at <= now + TIMER_HORIZON)
         if row.flows or row.limited or row.rate or row.paused or due_soon or queue_state.freed_keys:
-            self._general_claims[row.name] = GENERAL_CLAIMS
-        elif claimed and self._general_claims.get(row.name):
-            self._general_claims[row.name] -= 1
+            self._general_claims_left[row.name] = GENERAL_CLAIMS
+        elif claimed and self._general_claims_left.get(row.name):
+            self._general_claims_left[row.name] -= 1
 
     def avoid(self, names: Iterable[str]) -> None:
         """Use the general path for the next claims from these queues."""
-        self._general_claims.update(dict.fromkeys(names, GENERAL_CLAIMS))
+        self._general_claims_left.update(dict.fromkeys(names, GENERAL_CLAIMS))
 
-    def fits(self, items: Sequence[Settlement], claim: Reserve | None) -> bool:
+    def is_worth_trying(self, items: Sequence[Settlement], claim: Reserve | None) -> bool:
         """Return whether the fast path is worth trying for these settlements and this claim."""
         if claim is not None:
             if not claim.takes_all or claim.reservation or len(claim.queues) != 1 or claim.limit < 1:
                 return False
-            if self._general_claims.get(claim.queues[0]):
+            if self._general_claims_left.get(claim.queues[0]):
                 return False
-        return all(_is_plain(item) for item in items) and counts_of(_steps(items)) is not None
+        return all(_is_plain_success(item) for item in items) and counts_of(_workflow_step_ids(items)) is not None
 
-    def go(self, session: Session, items: Sequence[Settlement], claim: Reserve | None) -> Promise[Done]:
+    def settle_and_claim(
+        self, session: Session, items: Sequence[Settlement], claim: Reserve | None
+    ) -> Promise[SettleAndClaimResult]:
         """Send the settlements and the claim. As everywhere, the queue is locked before the tasks."""
-        fast, steps = session.fast, _steps(items)
-        assert fast is not None
-        counts = counts_of(steps)
-        if counts is None:  # another thread has changed the cached stage since ``fits``
+        statements, step_ids = session.fast_statements, _workflow_step_ids(items)
+        assert statements is not None
+        stage_counts = counts_of(step_ids)
+        if stage_counts is None:  # another thread has changed the cached stage since ``is_worth_trying``
             return lambda: ([False] * len(items), None)
         if claim is not None:
             session.lock_later(claim.queues)
         queues = {item.delivery.queue for item in items}
-        acked = fast.succeed_plain([_success(item) for item in items], queues, DEFAULT_RETENTION_OK, counts)
+        acked_seqs = statements.succeed_plain(
+            [_success(item) for item in items], queues, DEFAULT_RETENTION_OK, stage_counts
+        )
         # The random number identifies this claim in the tasks' ``batch`` column.
-        claimed = None if claim is None else fast.claim_plain(claim, random.getrandbits(62))
+        claimed = None if claim is None else statements.claim_plain(claim, random.getrandbits(62))
 
-        def done() -> Done:
-            ended = _applied_flags(items, acked())
+        def read_result() -> SettleAndClaimResult:
+            applied = _applied_flags(items, acked_seqs())
             if claim is None or claimed is None:
-                return ended, Reserved(deliveries=[])
+                return applied, Reserved(deliveries=[])
             reserved = self._to_reserved(claim, claimed())
-            if steps and not all(ended) and reserved is not None and not reserved.deliveries:
-                return ended, None  # settling the remaining steps may make their dependents claimable
-            return ended, reserved
+            if step_ids and not all(applied) and reserved is not None and not reserved.deliveries:
+                return applied, None  # settling the remaining steps may make their dependents claimable
+            return applied, reserved
 
-        return done
+        return read_result
 
     def _is_skipped(self, key: str) -> bool:
         return bool(self._skip_until) and self._skip_until.get(key, 0.0) > time.monotonic()
@@ -167,10 +180,10 @@ class FastPath:
         """Record a fallback. A single one is ignored, as it may be due to a queue's first task or a due timer."""
         now = time.monotonic()
         # A first fallback stores the current time, which skips nothing. A second one finds that entry and extends it.
-        noted = {key: end for key, end in self._skip_until.items() if end > now - FALLBACK_PERIOD}
+        skip_until = {key: end for key, end in self._skip_until.items() if end > now - FALLBACK_PERIOD}
         for key in keys:
-            noted[key] = now + FALLBACK_PERIOD if key in noted else now
-        self._skip_until = noted
+            skip_until[key] = now + FALLBACK_PERIOD if key in skip_until else now
+        self._skip_until = skip_until
 
     def _to_reserved(self, claim: Reserve, claimed: PlainClaim | None) -> Reserved | None:
         """Convert the result of ``claim_plain``. None means that the claim needs the general path."""
@@ -183,16 +196,20 @@ class FastPath:
         deliveries = [delivery(task, name, bool(claimed.aging_us), now + lease, lease) for task in claimed.tasks]
         if len(deliveries) == claim.limit:
             return Reserved(deliveries=deliveries)
-        ends = [claimed.due_at, claimed.lease_end, now + lease if deliveries else None]
-        return Reserved(deliveries=deliveries, next_due=min((end for end in ends if end is not None), default=None))
+        timers = [claimed.due_at, claimed.lease_end, now + lease if deliveries else None]
+        return Reserved(deliveries=deliveries, next_due=min((at for at in timers if at is not None), default=None))
 
 
-def _takes_turn(message: Message) -> bool:
+def _not_stored() -> bool:
+    return False
+
+
+def _changes_only_order(message: Message) -> bool:
     """Return whether a message changes nothing but its queue's serving order and its own rows."""
     return not (message.limit or message.origin or message.run_after or held_until_started(message))
 
 
-def _is_plain(item: Settlement) -> bool:
+def _is_plain_success(item: Settlement) -> bool:
     task: Delivery = item.delivery
     return (
         isinstance(item.outcome, Ack) and task.partition is None and task.limit_key is None and task.token is not None
@@ -203,19 +220,19 @@ def _applied_flags(items: Sequence[Settlement], deleted_seqs: set[int]) -> list[
     """Return which items were applied. Of several deliveries of one task, only the latest counts, and only once."""
     if len(deleted_seqs) == len(items):
         return [True] * len(items)
-    latest: dict[int, int] = {}
+    latest_epochs: dict[int, int] = {}
     for item in items:
-        latest[item.delivery.token] = max(latest.get(item.delivery.token, 0), item.delivery.epoch)
-    ended = []
+        latest_epochs[item.delivery.token] = max(latest_epochs.get(item.delivery.token, 0), item.delivery.epoch)
+    applied = []
     for item in items:
         token = item.delivery.token
-        ended.append(token in deleted_seqs and item.delivery.epoch == latest[token])
-        if ended[-1]:
+        applied.append(token in deleted_seqs and item.delivery.epoch == latest_epochs[token])
+        if applied[-1]:
             deleted_seqs.discard(token)
-    return ended
+    return applied
 
 
-def _steps(items: Sequence[Settlement]) -> list[str]:
+def _workflow_step_ids(items: Sequence[Settlement]) -> list[str]:
     return [item.delivery.id for item in items if is_step(item.delivery.id)]
 
 

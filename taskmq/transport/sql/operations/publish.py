@@ -5,8 +5,8 @@ whose id is the negated handler id if the task has no partition, and a delayed t
 
 In general this locks each queue, because a task may make a partition eligible or reach ``max_queued``. A plain task
 changes only its own row, a count and the row of an unused idempotency key. On a database server it is enqueued without
-the lock if nothing else would happen under the lock (see ``_is_plain``). On SQLite, which has a single writer, the same
-condition lets a single task be enqueued with only one read.
+the lock if nothing else would happen under the lock (see ``_accepts_without_lock``). On SQLite, which has a single
+writer, the same condition lets a single task be enqueued with only one read.
 
 The primary key of ``taskmq_keys`` decides between concurrent enqueues with one key. The later transaction waits for the
 earlier one, fails, and finds the key when it is retried. Existing keys, even expired ones, need the lock.
@@ -40,7 +40,7 @@ from taskmq.transport.sql.constants import (
     KEY_WITH_TTL,
     READY,
 )
-from taskmq.transport.sql.fast_session import Unlocked
+from taskmq.transport.sql.fast_session import UnlockedStatements
 from taskmq.transport.sql.operations.debouncing import KeyHolders
 from taskmq.transport.sql.operations.idempotency import check_batch, holders_of, key_row, wanted_keys
 from taskmq.transport.sql.operations.queue_state import QueueState, known_handlers, locked_queues
@@ -101,7 +101,7 @@ def _needs_lock(message: Message) -> bool:
     )
 
 
-def _is_plain(row: QueueRow, now: int) -> bool:
+def _accepts_without_lock(row: QueueRow, now: int) -> bool:
     """Return whether a plain task may be added to the queue without its lock.
 
     The queue must have no ``max_queued``. If it has partitions, its unpartitioned tasks must already be in the serving
@@ -125,14 +125,14 @@ def are_plain(messages: Sequence[Message]) -> bool:
     return distinct and not any(map(_needs_lock, messages))
 
 
-def publish_plain(session: Unlocked, messages: Sequence[Message]) -> bool:
-    """Implement ``PlainPublish.publish_plain`` in two round trips, for engines that cannot do it in one statement."""
+def publish_plain(session: UnlockedStatements, messages: Sequence[Message]) -> bool:
+    """Implement ``UnlockedPublisher.publish_plain`` in two round trips, for engines that need several statements."""
     ids = [message.id for message in messages]
     names = {message.queue for message in messages}
     session.keep_queues(sorted(names))
     rows, existing_ids = session.read_queues_unlocked(sorted(names), ids)
     now = session.now()
-    if existing_ids or len(rows) < len(names) or not all(_is_plain(row, now) for row in rows):
+    if existing_ids or len(rows) < len(names) or not all(_accepts_without_lock(row, now) for row in rows):
         return False
     queues = {row.name: row for row in rows}
     for message in messages:
@@ -156,7 +156,9 @@ def handler_of(message: Message) -> tuple[str, str, bool]:
     return (message.handler, message.version or "", message.limit is not None)
 
 
-def add_unlocked(session: Unlocked, messages: Sequence[Message], queues: Mapping[str, QueueRow], now: int) -> None:
+def add_unlocked(
+    session: UnlockedStatements, messages: Sequence[Message], queues: Mapping[str, QueueRow], now: int
+) -> None:
     """Add tasks of registered handlers without locking their queues.
 
     A task that may start now becomes ready immediately if that changes only its own row, and at the next promotion
@@ -172,14 +174,14 @@ def unlocked_rows(
     messages: Sequence[Message], queues: Mapping[str, QueueRow], now: int
 ) -> tuple[list[NewTask], list[CountRow], list[CountRow]]:
     """Return the tasks that ``add_unlocked`` inserts, their count deltas, and their counts in locked queues."""
-    is_plain_queue = {name: _is_plain(row, now) for name, row in queues.items()}
+    accepts_without_lock = {name: _accepts_without_lock(row, now) for name, row in queues.items()}
     tasks, unlocked, locked = [], Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
     for message in messages:
         row = queues[message.queue]
         handler_id = known_handlers(row.handlers)[handler_of(message)]
         available_at = begins_at(message, now)
         is_independent = message.partition is None and message.limit is None
-        ready = available_at <= now and is_independent and is_plain_queue[message.queue]
+        ready = available_at <= now and is_independent and accepts_without_lock[message.queue]
         position = Position(-handler_id, READY, handler_id) if ready else Position(None, DUE, handler_id)
         tasks.append(new_task(row, message, 0, position, available_at, now))
         counts = unlocked if row.max_queued is None else locked

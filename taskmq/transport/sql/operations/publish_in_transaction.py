@@ -106,10 +106,12 @@ def _registered_state(caller: CallerTransaction, messages: Sequence[Message]) ->
 
 
 def _read_committed(session: Session, messages: Sequence[Message]) -> CommittedState:
-    assert session.unlocked is not None
+    assert session.unlocked_statements is not None
     names = {message.queue for message in messages}
     session.expect(Expected(messages=messages))
-    rows, existing_ids = session.unlocked.read_queues_unlocked(sorted(names), [message.id for message in messages])
+    rows, existing_ids = session.unlocked_statements.read_queues_unlocked(
+        sorted(names), [message.id for message in messages]
+    )
     queues = {row.name: row for row in rows}
     if any(message.limit is not None and message.limit.rate is not None for message in messages):
         session.load_rates([])  # raises before anything is stored if the rates table is missing
@@ -136,9 +138,9 @@ def _needs_registration(seen: CommittedState, messages: Sequence[Message]) -> bo
 
 def _register(session: Session, messages: Sequence[Message]) -> None:
     """Register new queues and handlers. Do not lock existing queues, whose lock the caller may hold."""
-    assert session.unlocked is not None
+    assert session.unlocked_statements is not None
     names = {message.queue for message in messages}
-    rows, _ = session.unlocked.read_queues_unlocked(sorted(names), ())
+    rows, _ = session.unlocked_statements.read_queues_unlocked(sorted(names), ())
     rows += session.lock_queues(sorted(names - {row.name for row in rows}))
     for row in rows:
         handlers = {handler_of(message) for message in messages if message.queue == row.name}

@@ -86,7 +86,7 @@ Handlers = dict[tuple[str, str, bool], int]
 @lru_cache(1024)
 def known_handlers(text: str) -> Handlers:
     """Decode the handlers in a queue's row."""
-    return {(name, version, bool(keyed)): number for number, name, version, keyed in msgspec.json.decode(text)}
+    return {(name, version, bool(keyed)): handler_id for handler_id, name, version, keyed in msgspec.json.decode(text)}
 
 
 class QueueState:
@@ -97,7 +97,7 @@ class QueueState:
         self.row = row
         self.limits = limits
         self._new_handlers: Handlers = {}
-        self._counts: dict[tuple[int, int, int], int] = {}
+        self._count_deltas: dict[tuple[int, int, int], int] = {}
         self._stopped: list[PartitionRow] = []
         """The partitions that have left the serving order, for ``release_missed_slots``."""
         self.by_code: dict[str, PartitionRow] = {}
@@ -116,11 +116,17 @@ class QueueState:
 
     def load_codes(self, codes: Sequence[str]) -> None:
         """Load the existing partitions with these codes, unless they are already loaded."""
-        self._keep(self.session.partitions_by_code(self.row.queue_id, [c for c in codes if c not in self.by_code]))
+        self._index_partitions(
+            self.session.partitions_by_code(self.row.queue_id, [code for code in codes if code not in self.by_code])
+        )
 
     def load_ids(self, flow_ids: Sequence[int]) -> None:
         """Load the partitions with these ids."""
-        self._keep(self.session.partitions_by_id([i for i in flow_ids if i > 0 and i not in self.by_id]))
+        self._index_partitions(
+            self.session.partitions_by_id(
+                [flow_id for flow_id in flow_ids if flow_id > 0 and flow_id not in self.by_id]
+            )
+        )
 
     def load_turns(self, tasks: Iterable[tuple[PartitionRow | None, int | None, Limit]]) -> None:
         """Prepare to park tasks, each given by its partition and handler id, which are None if they are new."""
@@ -136,10 +142,10 @@ class QueueState:
 
     def keep(self, partition: PartitionRow) -> PartitionRow:
         """Add a partition that a statement returned, unless it is already loaded, and return the loaded row."""
-        self._keep([partition] if partition.flow_id not in self.by_id else [])
+        self._index_partitions([partition] if partition.flow_id not in self.by_id else [])
         return self.by_id[partition.flow_id]
 
-    def _keep(self, partitions: Sequence[PartitionRow]) -> None:
+    def _index_partitions(self, partitions: Sequence[PartitionRow]) -> None:
         for partition in partitions:
             self.by_id[partition.flow_id] = self.by_code[partition.code] = partition
 
@@ -173,13 +179,13 @@ class QueueState:
 
     def count(self, handler_id: int, priority: int, *, out: int | None = None, into: int | None = None) -> None:
         """Move one task between count kinds (constants.py). Omit ``out`` for a new task, ``into`` for a removed one."""
-        counts = self._counts
+        counts = self._count_deltas
         if out is not None:
-            at = (handler_id, out, priority)
-            counts[at] = counts.get(at, 0) - 1
+            counter = (handler_id, out, priority)
+            counts[counter] = counts.get(counter, 0) - 1
         if into is not None:
-            at = (handler_id, into, priority)
-            counts[at] = counts.get(at, 0) + 1
+            counter = (handler_id, into, priority)
+            counts[counter] = counts.get(counter, 0) + 1
 
     def lane_of(self, partition: PartitionRow, handler_id: int) -> int:
         """Return the ready-list id for a task of this handler in this partition."""
@@ -207,7 +213,7 @@ class QueueState:
                 self.unpartitioned.dirty = True
             partition = PartitionRow(seq, code)
             partition.new = True
-            self._keep([partition])
+            self._index_partitions([partition])
             self.row.flows += 1
             self.row.dirty = True
         return partition
@@ -242,13 +248,8 @@ class QueueState:
                 self.park(partition, limit, key)
                 self.update_eligibility(partition)
                 return PARKED
-        if (
-            self.row.limited
-            and partition.ordered
-            and partition.live
-            and partition.head is not None
-            and key < partition.head
-        ):
+        head_may_have_slot = self.row.limited and partition.ordered and partition.live
+        if head_may_have_slot and partition.head is not None and key < partition.head:
             self._release_displaced(partition.head)
         self.make_ready(partition, key)
         self.update_eligibility(partition)
@@ -256,16 +257,15 @@ class QueueState:
 
     def see_limit(self, limit: Limit) -> None:
         """Make claims on this queue handle limits, and also their timers if this limit needs one."""
-        seen = RATED if limit._has_timers or self.limits.peek(limit).paused_until else LIMITED
-        if self.row.limited < seen:
-            self.row.limited, self.row.dirty = seen, True
+        required_level = RATED if limit._has_timers or self.limits.peek(limit).paused_until else LIMITED
+        if self.row.limited < required_level:
+            self.row.limited, self.row.dirty = required_level, True
 
     def _release_displaced(self, head: Key) -> None:
         """Give up the limit slot of an ordered partition's head that a more urgent task has displaced."""
-        # ``head[2]`` is the task's seq and ``head[3]`` its handler id.
-        if head[3] in self.limited_handler_ids():
-            for limit in self.session.limits_of([head[2]]).values():
-                self.limits.change(limit).replace_missed_return(head[3], limit)
+        if head[HANDLER_ID] in self.limited_handler_ids():
+            for limit in self.session.limits_of([head[SEQ]]).values():
+                self.limits.change(limit).replace_missed_return(head[HANDLER_ID], limit)
 
     def make_ready(self, partition: PartitionRow, key: Key) -> None:
         """Record a ready task without updating the partition's eligibility."""
@@ -318,10 +318,8 @@ class QueueState:
             partition.head, partition.dirty = keys[0] if keys else None, True
             self.update_eligibility(partition)
         if self.unpartitioned in partitions and self.partitioned:
-            self.unpartitioned.head, self.unpartitioned.dirty = (
-                _SOME_HEAD if self.has_ready_unpartitioned() else None,
-                True,
-            )
+            self.unpartitioned.head = _SOME_HEAD if self.has_ready_unpartitioned() else None
+            self.unpartitioned.dirty = True
             self.update_eligibility(self.unpartitioned)
 
     def release_missed_slots(self) -> None:
@@ -338,8 +336,8 @@ class QueueState:
         ]
         if not lanes:
             return
-        heads, keyed = self.session.heads(sorted(set(lanes)), 0, MAX_SCANNED), self.limited_handler_ids()
-        keys = [key for lane in lanes for key in heads.get(lane, ()) if key[HANDLER_ID] in keyed]
+        heads, limited_ids = self.session.heads(sorted(set(lanes)), 0, MAX_SCANNED), self.limited_handler_ids()
+        keys = [key for lane in lanes for key in heads.get(lane, ()) if key[HANDLER_ID] in limited_ids]
         limits = self.session.limits_of(sorted({key[SEQ] for key in keys}))
         self.limits.load(limits.values())
         for _, _, seq, handler_id in keys:
@@ -365,9 +363,11 @@ class QueueState:
         """Write all changes except the limits, which all queues in the transaction share."""
         self.release_missed_slots()
         self.flush_partitions()
-        if self._counts:
-            self.session.add_counts([CountRow(*at, delta) for at, delta in sorted(self._counts.items()) if delta])
-            self._counts = {}
+        if self._count_deltas:
+            self.session.add_counts(
+                [CountRow(*counter, delta) for counter, delta in sorted(self._count_deltas.items()) if delta]
+            )
+            self._count_deltas = {}
         if self.unpartitioned.dirty:
             self.row.utag, self.row.ulive, self.row.dirty = self.unpartitioned.tag, self.unpartitioned.live, True
             self.unpartitioned.dirty = False
@@ -392,15 +392,13 @@ class QueueState:
             session.write_partitions(self.row.queue_id, bool(aging_us), partitions)
 
     def _reorder_partition(self, partition: PartitionRow, head: Key | None) -> None:
-        if partition.ordered and partition.live and partition.head and head and partition.head[2] != head[2]:
+        if partition.ordered and partition.live and partition.head and head and partition.head[SEQ] != head[SEQ]:
             self._release_displaced(partition.head)
         partition.head = None if partition.ordered and partition.n_run else head
         if partition.parked is not None:
             partition.parked = _first_parked(self.session, partition.flow_id)
-        partition.tag, partition.live = (
-            0,
-            int(partition.live or partition.eligible()),
-        )  # all partitions restart with the same tag
+        partition.live = int(partition.live or partition.eligible())
+        partition.tag = 0  # all partitions restart with the same tag
         self.update_eligibility(partition)
 
     # ── promotion ──
@@ -408,18 +406,20 @@ class QueueState:
     def promote(self, now: int, limit: int) -> int:
         """Make due tasks ready and unblock due partitions, ordered by due time and then seq. Return the count."""
         row, session = self.row, self.session
-        tasks = session.due_tasks(row.queue_id, now, limit) if row.due_at is not None and row.due_at <= now else []
-        blocked = (
-            session.partitions_due(row.queue_id, now, limit)
-            if row.unblock_at is not None and row.unblock_at <= now
-            else []
-        )
+        has_due_tasks = row.due_at is not None and row.due_at <= now
+        has_ended_blocks = row.unblock_at is not None and row.unblock_at <= now
+        tasks = session.due_tasks(row.queue_id, now, limit) if has_due_tasks else []
+        blocked = session.partitions_due(row.queue_id, now, limit) if has_ended_blocks else []
         if not tasks and not blocked:
             return 0
-        if stale := [task.seq for task in tasks if task.aging_us != row.aging_us]:  # enqueued while the order changed
-            rekey(session, stale, row.aging_us)
-            keyed = {task.seq: task for task in session.tasks_by_seq(stale)}
-            tasks = [task._replace(s1=new.s1, s2=new.s2) if (new := keyed.get(task.seq)) else task for task in tasks]
+        if stale_seqs := [
+            task.seq for task in tasks if task.aging_us != row.aging_us
+        ]:  # enqueued while the order changed
+            rekey(session, stale_seqs, row.aging_us)
+            rekeyed = {task.seq: task for task in session.tasks_by_seq(stale_seqs)}
+            tasks = [
+                task._replace(s1=fresh.s1, s2=fresh.s2) if (fresh := rekeyed.get(task.seq)) else task for task in tasks
+            ]
         self.has_backlog = len(tasks) >= limit and tasks[-1].due_at == IMMEDIATELY
         partitions = [self.keep(partition) for partition in blocked]
         self.load_codes([task.code for task in tasks if task.code is not None])
@@ -437,12 +437,12 @@ class QueueState:
                 due_item.blocked_until, due_item.blocked_seq, due_item.dirty = None, None, True
                 self.update_eligibility(due_item)
             else:
-                ready.append(self._due_task(due_item, limits.get(seq)))
+                ready.append(self._promote_task(due_item, limits.get(seq)))
         session.make_ready(ready)
         row.due_at = row.unblock_at = None
         return min(len(events), limit)
 
-    def _due_task(self, task: DueTask, limit: Limit | None) -> Entry:
+    def _promote_task(self, task: DueTask, limit: Limit | None) -> Entry:
         partition = self.partition_for(task.code or UNPARTITIONED, task.seq)
         # A due task that already has a lane was waiting for a retry, and is counted in its partition's ``n_wait``.
         if task.lane is not None and partition is not self.unpartitioned:

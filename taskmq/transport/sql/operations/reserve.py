@@ -81,18 +81,18 @@ def reserve(
     for queue_state in queue_states:
         has_more |= return_parked(session, queue_state, MAX_PARKED) >= MAX_PARKED
     parking = Parking()
-    allowed = params.limit + claim.MAX_BATCH_FOLLOWERS if quota is None else _free(quota, queue_states, now)
+    allowed = params.limit + claim.MAX_BATCH_FOLLOWERS if quota is None else _allowed_by_quota(quota, queue_states, now)
     limit = min(params.limit, allowed)
     candidates = [
-        _candidate(session, queue_state, SqlGate(queue_state, params, parking), limit, now)
+        _queue_view(session, queue_state, SqlGate(queue_state, params, parking), limit, now)
         for queue_state in queue_states
         if limit > 0 and not queue_state.row.paused
     ]
     picks = claim.choose(candidates, limit, runs=params.runs, unopened=unopened)
     if params.batches:
-        _take_batches(picks, dict(params.batches), min(claim.MAX_BATCH_FOLLOWERS, allowed - len(picks)))
+        _fill_batches(picks, dict(params.batches), min(claim.MAX_BATCH_FOLLOWERS, allowed - len(picks)))
     _read_next_heads(candidates)
-    deliveries = _mark(session, picks, params, now, shares or [(params.worker, len(picks))])
+    deliveries = _mark_running(session, picks, params, now, shares or [(params.worker, len(picks))])
     for candidate in candidates:
         _park(session, candidate)
         _write_back(session, candidate, now)
@@ -104,10 +104,10 @@ def reserve(
         return lambda: Reserved(deliveries=deliveries(), more=has_more)
     for queue_state in queue_states:
         queue_state.flush()  # so that unblocked partitions no longer count as due
-    rated = [queue_state.row.name for queue_state in queue_states if queue_state.row.limited == RATED]
-    if rated:
+    rated_queue_names = [queue_state.row.name for queue_state in queue_states if queue_state.row.limited == RATED]
+    if rated_queue_names:
         queue_states[0].limits.flush()
-    token_rows = session.query_later(NEXT_TOKEN_AT, names=rated) if rated else None
+    token_rows = session.query_later(NEXT_TOKEN_AT, names=rated_queue_names) if rated_queue_names else None
     opens_at = None if quota is None else quota.opens_at(now)
     next_due = session.next_due([queue_state.row.name for queue_state in queue_states], now)
 
@@ -119,7 +119,7 @@ def reserve(
     return read_result
 
 
-def _free(quota: Quota, queue_states: Sequence[QueueState], now: int) -> int:
+def _allowed_by_quota(quota: Quota, queue_states: Sequence[QueueState], now: int) -> int:
     """Return how many tasks the application may start, allowing for those that this transaction finished."""
     for queue_state in queue_states:
         queue_state.flush()
@@ -131,27 +131,27 @@ def divide_claim(combined: Promise[Reserved], shares: Shares) -> list[Promise[Re
     ends = list(accumulate(limit for _, limit in shares))
 
     def part(start: int, end: int) -> Reserved:
-        reserved = once()
+        reserved = read_combined()
         return replace(reserved, deliveries=reserved.deliveries[start:end])
 
-    once = lru_cache(1)(combined)
+    read_combined = lru_cache(1)(combined)
     return [partial(part, end - limit, end) for end, (_, limit) in zip(ends, shares, strict=True)]
 
 
 # ── input to the policy ──
 
 
-def _candidate(session: Session, queue_state: QueueState, gate: SqlGate, limit: int, now: int) -> claim.Queue:
+def _queue_view(session: Session, queue_state: QueueState, gate: SqlGate, limit: int, now: int) -> claim.Queue:
     """Return the policy's view of a queue, for a claim of up to ``limit`` tasks."""
     row = queue_state.row
     room = _room(row, now)
-    page = limit if room is None else min(limit, room)
-    read = _partition_reader(session, queue_state, gate, page) if queue_state.partitioned else None
+    page_size = limit if room is None else min(limit, room)
+    read = _partition_reader(session, queue_state, gate, page_size) if queue_state.partitioned else None
     return claim.Queue(
         row.name,
-        flows=read(page) if read else [],
+        flows=read(page_size) if read else [],
         read=read,
-        plain=_unpartitioned_view(session, queue_state, gate, page),
+        plain=_unpartitioned_view(session, queue_state, gate, page_size),
         weight=row.weight,
         served=row.served,
         v=row.v,
@@ -165,47 +165,49 @@ def _candidate(session: Session, queue_state: QueueState, gate: SqlGate, limit: 
 
 def _room(row: QueueRow, now: int) -> int | None:
     """Return how many of the queue's tasks may start now, or None if there is no limit."""
-    rooms = []
+    remaining_by_limit = []
     if row.max_running is not None:
-        rooms.append(max(0, row.max_running - row.running))
-    limit = stored_rate(row.rate)
-    if limit is not None:
-        rooms.append(queue_rate.tokens(limit, row.level, row.level_at, now))
-    return min(rooms, default=None)
+        remaining_by_limit.append(max(0, row.max_running - row.running))
+    rate = stored_rate(row.rate)
+    if rate is not None:
+        remaining_by_limit.append(queue_rate.tokens(rate, row.level, row.level_at, now))
+    return min(remaining_by_limit, default=None)
 
 
 def _partition_reader(
-    session: Session, queue_state: QueueState, gate: SqlGate, page: int
+    session: Session, queue_state: QueueState, gate: SqlGate, page_size: int
 ) -> Callable[[int], list[claim.Flow]]:
     """Return a reader of eligible partitions in serving order.
 
     Partitions that this transaction has changed come from memory. A partition that is settled and then claimed is
     therefore written only once.
     """
-    queue_id, turn = queue_state.row.queue_id, _aging_turn if queue_state.row.aging_us else _turn
+    queue_id, turn_of = queue_state.row.queue_id, _aging_turn if queue_state.row.aging_us else _strict_turn
     changed = {flow_id: partition for flow_id, partition in queue_state.by_id.items() if partition.dirty}
     eligible = [
         partition
         for partition in changed.values()
-        if partition.live and partition.head and (gate.handlers is None or partition.head[3] in gate.handlers)
+        if partition.live and partition.head and (gate.handlers is None or partition.head[HANDLER_ID] in gate.handlers)
     ]
     handlers = [None] if gate.handlers is None else sorted(gate.handlers)  # skips partitions that it cannot run
-    page += len(changed)  # their stored rows are skipped
-    pages = [_pages(partial(_stored_partitions, session, queue_id, handler), page) for handler in handlers]
+    page_size += len(changed)  # their stored rows are skipped
+    pages = [_pages(partial(_stored_partitions, session, queue_id, handler), page_size) for handler in handlers]
     stored = [(row for row in rows if row.flow_id not in changed) for rows in pages]
-    rows = merge(sorted(eligible, key=turn), *stored, key=turn) if eligible or len(stored) != 1 else stored[0]
+    rows = merge(sorted(eligible, key=turn_of), *stored, key=turn_of) if eligible or len(stored) != 1 else stored[0]
 
-    def read(k: int) -> list[claim.Flow]:
-        return [_partition_view(gate, queue_state.keep(row)) for row in islice(rows, k)]
+    def read(count: int) -> list[claim.Flow]:
+        return [_partition_view(gate, queue_state.keep(row)) for row in islice(rows, count)]
 
     return read
 
 
-def _stored_partitions(session: Session, queue_id: int, handler: int | None, offset: int, k: int) -> list[PartitionRow]:
-    return session.partitions_in_turn(queue_id, offset, k, handler)
+def _stored_partitions(
+    session: Session, queue_id: int, handler: int | None, offset: int, count: int
+) -> list[PartitionRow]:
+    return session.partitions_in_turn(queue_id, offset, count, handler)
 
 
-def _turn(partition: PartitionRow) -> tuple[int, int, int, str]:
+def _strict_turn(partition: PartitionRow) -> tuple[int, int, int, str]:
     """Return a partition's position in the serving order of a strict queue: by its head's priority, then by tag."""
     assert partition.head is not None
     return (partition.head[0], partition.tag, 0, partition.code)
@@ -220,18 +222,18 @@ def _aging_turn(partition: PartitionRow) -> tuple[int, int, int, str]:
 E = TypeVar("E")
 
 
-def _pages(read: Callable[[int, int], list[E]], page: int, first: list[E] | None = None) -> Iterator[E]:
-    """Lazily yield everything that ``read(offset, k)`` returns, page by page."""
-    page = max(1, page)
-    entries = read(0, page) if first is None else first
+def _pages(read: Callable[[int, int], list[E]], page_size: int, first: list[E] | None = None) -> Iterator[E]:
+    """Lazily yield everything that ``read(offset, count)`` returns, page by page."""
+    page_size = max(1, page_size)
+    entries = read(0, page_size) if first is None else first
     offset = 0
     while entries:
         yield from entries
-        if len(entries) < page:
+        if len(entries) < page_size:
             return
         offset += len(entries)
-        page = max(page, offset)
-        entries = read(offset, page)
+        page_size = max(page_size, offset)
+        entries = read(offset, page_size)
 
 
 def _partition_view(gate: SqlGate, row: PartitionRow) -> claim.Flow:
@@ -242,8 +244,8 @@ def _partition_view(gate: SqlGate, row: PartitionRow) -> claim.Flow:
     gate.ready_lists.add(row)
     parked = row.parked
 
-    def read(k: int) -> list[Key]:
-        next_keys = gate.ready_lists.read(row, len(keys), k)
+    def read(count: int) -> list[Key]:
+        next_keys = gate.ready_lists.read(row, len(keys), count)
         # No task behind a parked task of an ordered partition may start.
         return next_keys if parked is None else [key for key in next_keys if key < parked]
 
@@ -259,36 +261,43 @@ def _partition_view(gate: SqlGate, row: PartitionRow) -> claim.Flow:
     )
 
 
-def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate, page: int) -> claim.Flow | None:
+def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate, page_size: int) -> claim.Flow | None:
     """Return the unpartitioned tasks, merging the ready lists of their handlers."""
     if queue_state.partitioned and not queue_state.unpartitioned.live and not queue_state.sync_unpartitioned():
         return None
-    lanes, page = gate.lanes(), max(1, page + queue_state.partitioned)  # with partitions, the next head is needed too
-    heads = {lanes[0]: session.ready_keys(lanes[0], 0, page)} if len(lanes) == 1 else session.heads(lanes, 0, page)
-    ready_lists = [_pages(partial(_line, session, lane), page, first) for lane, first in heads.items()]
+    lanes, page_size = (
+        gate.lanes(),
+        max(1, page_size + queue_state.partitioned),
+    )  # with partitions, the next head is needed too
+    heads = (
+        {lanes[0]: session.ready_keys(lanes[0], 0, page_size)}
+        if len(lanes) == 1
+        else session.heads(lanes, 0, page_size)
+    )
+    ready_lists = [_pages(partial(_read_ready_keys, session, lane), page_size, first) for lane, first in heads.items()]
     keys = ready_lists[0] if len(ready_lists) == 1 else merge(*ready_lists)
-    start = list(islice(keys, page))
-    gate.pages.append(start)
+    first_keys = list(islice(keys, page_size))
+    gate.pages.append(first_keys)
     return claim.Flow(
         claim.UNPARTITIONED,
-        keys=start,
-        read=lambda k: list(islice(keys, k)),
+        keys=first_keys,
+        read=lambda count: list(islice(keys, count)),
         tag=queue_state.unpartitioned.tag,
         ref=queue_state.unpartitioned,
     )
 
 
-def _line(session: Session, lane: int, offset: int, k: int) -> list[Key]:
-    return session.ready_keys(lane, offset, k)
+def _read_ready_keys(session: Session, lane: int, offset: int, count: int) -> list[Key]:
+    return session.ready_keys(lane, offset, count)
 
 
-def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int], maximum: int) -> None:
+def _fill_batches(picks: list[claim.Pick], sizes: Mapping[str, int], maximum: int) -> None:
     """Extend the picks of batch handlers by up to ``maximum`` tasks. ``sizes`` has the batch size by handler name."""
 
     def size_of(queue: claim.Queue, key: Key) -> int:
-        return next(
-            sizes.get(name, 1) for (name, _, _), number in queue.ref.handlers.items() if number == key[HANDLER_ID]
-        )
+        handlers = queue.ref.handlers.items()
+        handler_name = next(name for (name, _, _), handler_id in handlers if handler_id == key[HANDLER_ID])
+        return sizes.get(handler_name, 1)
 
     claim.take_batches(picks, size_of, lambda _, key: key[HANDLER_ID], maximum)
 
@@ -296,7 +305,7 @@ def _take_batches(picks: list[claim.Pick], sizes: Mapping[str, int], maximum: in
 # ── storing the result ──
 
 
-def _views(candidate: claim.Queue) -> list[claim.Flow]:
+def _changed_views(candidate: claim.Queue) -> list[claim.Flow]:
     """Return the partitions from which a task was claimed or parked."""
     partitions = candidate.flows if candidate.plain is None else [candidate.plain, *candidate.flows]
     return [partition for partition in partitions if partition.position]
@@ -305,7 +314,7 @@ def _views(candidate: claim.Queue) -> list[claim.Flow]:
 def _read_next_heads(candidates: Sequence[claim.Queue]) -> None:
     """Read each partition's next head before the ready lists change."""
     for candidate in candidates:
-        for view in _views(candidate) if candidate.ref.partitioned else ():
+        for view in _changed_views(candidate) if candidate.ref.partitioned else ():
             if not view.ordered:
                 view.head()
             elif not view.taken:  # a parked head blocks the partition, and the next task becomes the cached head
@@ -313,28 +322,29 @@ def _read_next_heads(candidates: Sequence[claim.Queue]) -> None:
                 view.ref.head = next(iter(candidate.gate.ready_lists.read(view.ref, view.position, 1)), None)
 
 
-def _mark(
+def _mark_running(
     session: Session, picks: Sequence[claim.Pick], params: Reserve, now: int, shares: Shares
 ) -> Promise[list[Delivery]]:
     """Mark the picks as running, with one statement for each worker and lease. Deliveries are in pick order."""
     # ``batch`` identifies the tasks of this claim, so that the reaper can tell which of them were first (leases.py).
     batch = reservation_of(now) if params.reservation else random.getrandbits(62)
-    marks: dict[tuple[str, int, int], list[tuple[int, int | None]]] = {}
+    picks_by_statement: dict[tuple[str, int, int], list[tuple[int, int | None]]] = {}
     workers = chain.from_iterable(repeat(worker, limit) for worker, limit in shares)
     for (queue, partition, key), worker in zip(picks, workers, strict=False):
         queue.ref.count(key[HANDLER_ID], priority_of(key), out=COUNT_READY, into=COUNT_RUNNING)
         run = partition.ref.flow_id if partition.ordered and partition.taken > 1 else None
         lease = params.lease if params.reservation else queue.ref.row.lease_us or params.lease
         group = batch + STARTS_TOGETHER if run is not None and params.batches else batch
-        marks.setdefault((worker, lease, group), []).append((key[SEQ], run))
+        picks_by_statement.setdefault((worker, lease, group), []).append((key[SEQ], run))
     queues: dict[int, QueueRow] = {queue.ref.row.queue_id: queue.ref.row for queue, _, _ in picks}
-    answers = [
-        (session.claim(seqs, worker, now + lease, group), lease) for (worker, lease, group), seqs in marks.items()
+    promises = [
+        (session.claim(seqs, worker, now + lease, group), lease)
+        for (worker, lease, group), seqs in picks_by_statement.items()
     ]
 
     def deliveries() -> list[Delivery]:
         deliveries_by_seq: dict[int, Delivery] = {}
-        for tasks, lease in answers:
+        for tasks, lease in promises:
             for task in tasks():
                 row = queues[task.queue_id]
                 deliveries_by_seq[task.seq] = delivery(task, row.name, bool(row.aging_us), now + lease, lease)
@@ -388,7 +398,7 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
         row.served, row.v, row.dirty = candidate.served, candidate.v, True
         row.running += candidate.taken
         _count_starts(row, candidate.taken, now)
-    for view in _views(candidate):
+    for view in _changed_views(candidate):
         partition: PartitionRow = view.ref
         if view is not candidate.plain:
             partition.tag, partition.dirty = view.tag, True
@@ -411,7 +421,7 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
 
 def _count_starts(row: QueueRow, started: int, now: int) -> None:
     """Take the tokens for these starts from the rate's bucket."""
-    limit = stored_rate(row.rate)
-    if limit is not None:
-        row.level, row.level_at = queue_rate.take(limit, row.level, row.level_at, now, started)
-        row.open_at = queue_rate.next_token_at(limit, row.level, row.level_at, now)
+    rate = stored_rate(row.rate)
+    if rate is not None:
+        row.level, row.level_at = queue_rate.take(rate, row.level, row.level_at, now, started)
+        row.open_at = queue_rate.next_token_at(rate, row.level, row.level_at, now)

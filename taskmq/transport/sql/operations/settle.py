@@ -70,9 +70,10 @@ def settle(
         return [False] * len(items)
     settle_batch = SettleBatch(session, now, queue_states.values(), opened)
     settle_batch.load(leased_tasks)
-    settle_batch.load_logs(
-        [t.seq for t, i in zip(tasks, items, strict=True) if t and isinstance(i.outcome, (Retry, Dead))]
-    )
+    failed_seqs = [
+        task.seq for task, item in zip(tasks, items, strict=True) if task and isinstance(item.outcome, (Retry, Dead))
+    ]
+    settle_batch.load_logs(failed_seqs)
     results = [
         task is not None and task.state == RUNNING and settle_batch.settle(task, item.outcome, item.started_ago, item)
         for task, item in zip(tasks, items, strict=True)
@@ -106,15 +107,15 @@ class SettleBatch:
         self.session = session
         self.now = now
         self.queue_states = {queue_state.row.queue_id: queue_state for queue_state in queue_states}
-        self._mates: dict[int, deque[TaskRow]] = {}
+        self._runs_by_lane: dict[int, deque[TaskRow]] = {}
         """The tasks of each run in order, by lane."""
-        self._logs: dict[int, list[Attempt]] = {}
+        self._attempt_logs: dict[int, list[Attempt]] = {}
         self._updated: list[TaskUpdate] = []
         self._succeeded: list[Success] = []
         self._finished: list[Ending] = []
         self._aborted: list[tuple[TaskRow, Ending]] = []
-        self._freed: list[tuple[int, str, str]] = []
-        self._ends: list[tuple[str, bool]] = []
+        self._freed_keys: list[tuple[int, str, str]] = []
+        self._ended_steps: list[tuple[str, bool]] = []
         """The workflow steps that have finished, and whether each succeeded."""
         self.opened = opened or ReleasedSteps()
         self.receipt: str | None = None
@@ -141,12 +142,12 @@ class SettleBatch:
             queue_state.limits.load(limits)
         lanes_in_runs = sorted({task.run_lane for task in tasks_by_seq.values() if task.run_lane is not None})
         for member in self.session.running_in_runs(lanes_in_runs):
-            self._mates.setdefault(member.lane, deque()).append(tasks_by_seq.get(member.seq, member))
+            self._runs_by_lane.setdefault(member.lane, deque()).append(tasks_by_seq.get(member.seq, member))
 
     def load_logs(self, seqs: Sequence[int]) -> None:
         """Load the histories of tasks that will get one more failed attempt."""
         for seq, log in self.session.attempt_logs(seqs).items():
-            self._logs[seq] = decode_log(log)
+            self._attempt_logs[seq] = decode_log(log)
 
     # ── decisions ──
 
@@ -155,7 +156,7 @@ class SettleBatch:
 
         ``item`` is the settlement with the attempt's cost, if there is one.
         """
-        if self._mates and not isinstance(outcome, Yield) and self._is_follower(task):
+        if self._runs_by_lane and not isinstance(outcome, Yield) and self._is_follower(task):
             return False  # settling a follower before its head is rejected like a stale epoch
         if task.started == COMPLETING and not isinstance(outcome, Ack):
             completion = completion_of(self.session, task)
@@ -193,7 +194,7 @@ class SettleBatch:
             outcome = Defer(UNKNOWN - self.now if waits else 0)
         elif type(outcome) is Suspend and forced is None:
             outcome = self._suspend(task, outcome)
-        end = transitions.settled(
+        transition = transitions.settled(
             outcome,
             self.now,
             ordered=partition.ordered,
@@ -201,7 +202,7 @@ class SettleBatch:
             hold=bool(queue_state.row.hold),
             forced=forced,
         )
-        for member in reversed(self._running_by_run(task)) if end.rest_goes_back else ():
+        for member in reversed(self._running_in_same_run(task)) if transition.rest_goes_back else ():
             if member.key > task.key:
                 self.hand_back(member)
         self.release(task)
@@ -209,17 +210,22 @@ class SettleBatch:
             self.succeed(task, outcome.result)
         else:
             if isinstance(outcome, Leave) and forced is None:
-                self._relabel(task, outcome)
-            elif isinstance(outcome, (Retry, Defer)) and end.to != "ended":
-                task.retry_at, task.expires_at = end.due, task.deadline_at  # it was started in time
-                if not partition.ordered:
-                    before, task.available_at = task.available_at, end.due or self.now
-                    # In an aging queue, the first part of the sort key moves with ``available_at``.
-                    if is_aging(task.s1):  # by the task's own row and not its queue's
-                        task.s1 += task.available_at - before
-            self.apply_transition(task, end)
+                self._change_version(task, outcome)
+            elif isinstance(outcome, (Retry, Defer)) and transition.to != "ended":
+                self._set_retry_times(task, transition.due, keeps_position=partition.ordered)
+            self.apply_transition(task, transition)
         queue_state.update_eligibility(partition)
         return True
+
+    def _set_retry_times(self, task: TaskRow, retry_at: int | None, *, keeps_position: bool) -> None:
+        """Set the times of a task that will run again."""
+        task.retry_at, task.expires_at = retry_at, task.deadline_at  # it was started in time
+        if keeps_position:
+            return
+        previous_available_at, task.available_at = task.available_at, retry_at or self.now
+        # In an aging queue, the first part of the sort key moves with ``available_at``.
+        if is_aging(task.s1):  # by the task's own row and not its queue's
+            task.s1 += task.available_at - previous_available_at
 
     def _suspend(self, task: TaskRow, outcome: Suspend) -> Defer:
         """Record what a task waits for, and return its delay. The queue's lock keeps messages out meanwhile."""
@@ -228,10 +234,14 @@ class SettleBatch:
         write_values(self.session, task.id, {SUSPENDED: suspension(task.epoch, outcome.key)})
         return Defer(0 if arrived else outcome.delay)
 
-    def _relabel(self, task: TaskRow, outcome: Leave) -> None:
+    def _change_version(self, task: TaskRow, outcome: Leave) -> None:
         """Move a released task to another version of its handler."""
         queue_state = self.queue_states[task.queue_id]
-        ((name, keyed),) = [(at[0], at[2]) for at, number in queue_state.handlers.items() if number == task.handler_id]
+        ((name, keyed),) = [
+            (name, keyed)
+            for (name, _, keyed), handler_id in queue_state.handlers.items()
+            if handler_id == task.handler_id
+        ]
         task.handler_id = queue_state.handler(name, outcome.version, keyed)
         task.lane = queue_state.lane_of(queue_state.lane(task.lane), task.handler_id)
         self.session.execute(
@@ -243,23 +253,29 @@ class SettleBatch:
             body=outcome.body.decode(),
         )
 
-    def apply_transition(self, task: TaskRow, end: transitions.End) -> None:
+    def apply_transition(self, task: TaskRow, transition: transitions.End) -> None:
         """Move a released task to its next state."""
         queue_state = self.queue_states[task.queue_id]
         partition = queue_state.lane(task.lane)
-        if end.holds:
+        if transition.holds:
             partition.held_by = task.id
-        if end.state is not None:
-            self.finish(task, CODE_OF[end.state], reason=end.reason, error=end.error, traceback=end.traceback)
-        elif end.to == "line":  # back to its position in the ready list
+        if transition.state is not None:
+            self.finish(
+                task,
+                CODE_OF[transition.state],
+                reason=transition.reason,
+                error=transition.error,
+                traceback=transition.traceback,
+            )
+        elif transition.to == "line":  # back to its position in the ready list
             self.make_ready(task)
-            if end.due is not None:
-                queue_state.block(partition, end.due, task.seq)
-        elif end.due is not None:  # out of the ready list until the delay ends
+            if transition.due is not None:
+                queue_state.block(partition, transition.due, task.seq)
+        elif transition.due is not None:  # out of the ready list until the delay ends
             task.state = DUE
             partition.n_wait += 1
             queue_state.count(task.handler_id, task.priority, into=COUNT_RETRYING)
-            self._update(task, end.due)
+            self._update(task, transition.due)
         else:
             queue_state.count(task.handler_id, task.priority, into=COUNT_READY)
             task.state = queue_state.enter(partition, task.key, task.pweight, task.pmax, task.limit)
@@ -279,7 +295,7 @@ class SettleBatch:
     ) -> None:
         """Add a failed attempt to the task's history."""
         append_attempt(
-            self._logs.setdefault(task.seq, []),
+            self._attempt_logs.setdefault(task.seq, []),
             Attempt(
                 attempt=task.attempts,
                 epoch=task.epoch,
@@ -295,17 +311,17 @@ class SettleBatch:
         )
 
     def _is_follower(self, task: TaskRow) -> bool:
-        mates = self._mates.get(task.lane)
-        while mates and mates[0].state != RUNNING:
-            mates.popleft()
-        return mates[0].key < task.key if mates else False
+        run = self._runs_by_lane.get(task.lane)
+        while run and run[0].state != RUNNING:
+            run.popleft()
+        return run[0].key < task.key if run else False
 
-    def _running_by_run(self, task: TaskRow) -> list[TaskRow]:
-        return [member for member in self._mates.get(task.lane, ()) if member.state == RUNNING]
+    def _running_in_same_run(self, task: TaskRow) -> list[TaskRow]:
+        return [member for member in self._runs_by_lane.get(task.lane, ()) if member.state == RUNNING]
 
     def run_members(self, task: TaskRow) -> list[TaskRow]:
         """Return the running tasks of this task's run in order, including the task itself."""
-        return self._running_by_run(task) or [task]
+        return self._running_in_same_run(task) or [task]
 
     # ── state changes ──
 
@@ -341,7 +357,7 @@ class SettleBatch:
         if task.expires_at is not None:  # the task waits again and may already have expired
             row = self.queue_states[task.queue_id].row
             row.expire_at = task.expires_at if row.expire_at is None else min(row.expire_at, task.expires_at)
-        log = self._logs.get(task.seq)
+        log = self._attempt_logs.get(task.seq)
         text = msgspec.json.encode(log).decode() if log else None
         counters = (task.attempts, task.blamed, task.expiries)
         self._updated.append(
@@ -351,7 +367,7 @@ class SettleBatch:
     def succeed(self, task: TaskRow, result: bytes | None) -> None:
         """Record a task's success."""
         if is_step(task.id):
-            self._ends.append((task.id, True))
+            self._ended_steps.append((task.id, True))
         task.state = SUCCEEDED
         self._succeeded.append(Success(task.seq, task.started_at, None if result is None else result.decode()))
         if task.idem_key is not None:
@@ -368,24 +384,24 @@ class SettleBatch:
     ) -> None:
         """Finish a task without success. It goes to the history, or is deleted if its retention is 0."""
         if is_step(task.id):
-            self._ends.append((task.id, False))
+            self._ended_steps.append((task.id, False))
         task.state = state
-        keep = DEFAULT_RETENTION_BAD if task.retention is None else task.retention
-        log = self._logs.get(task.seq)
+        retention = DEFAULT_RETENTION_BAD if task.retention is None else task.retention
+        log = self._attempt_logs.get(task.seq)
         text = msgspec.json.encode(log).decode() if log else None
-        delete_at = self.now + keep if keep > 0 else None
-        if state == FAILED and keep > 0:
+        delete_at = self.now + retention if retention > 0 else None
+        if state == FAILED and retention > 0:
             self.queue_states[task.queue_id].count(task.handler_id, task.priority, into=COUNT_DEAD)
         details = (reason, error, traceback)
         self._finished.append(Ending(task.seq, state, task.attempts, text, delete_at, *details, task.started_at))
         if aborted.is_aborted(_STATE_OF[state], error):
             self._aborted.append((task, self._finished[-1]))
         if task.idem_key is not None:
-            self._free_key(task, task.idem_key, keep)
+            self._free_key(task, task.idem_key, retention)
 
-    def _free_key(self, task: TaskRow, key: str, keep: int) -> None:
-        if task.key_mode == KEY_UNTIL_END or (task.key_mode == KEY_WITH_RECORD and keep <= 0):
-            self._freed.append((task.queue_id, key, task.id))
+    def _free_key(self, task: TaskRow, key: str, retention: int) -> None:
+        if task.key_mode == KEY_UNTIL_END or (task.key_mode == KEY_WITH_RECORD and retention <= 0):
+            self._freed_keys.append((task.queue_id, key, task.id))
             self.queue_states[task.queue_id].freed_keys = True
 
     def _hold_unreported(self) -> None:
@@ -403,10 +419,10 @@ class SettleBatch:
         """Write the task changes. ``locked_queues`` writes the queues."""
         if self._aborted:
             self._hold_unreported()
-        if self._ends:
-            count_ends(self.session, self.queue_states, self._ends, self.now, self.opened)
-            self._ends = []
+        if self._ended_steps:
+            count_ends(self.session, self.queue_states, self._ended_steps, self.now, self.opened)
+            self._ended_steps = []
         self.session.update_tasks(self._updated)
         self.session.succeed(self._succeeded, self.now, DEFAULT_RETENTION_OK)
         self.session.finish(self._finished, self.now)
-        self.session.free_keys(self._freed)
+        self.session.free_keys(self._freed_keys)

@@ -73,7 +73,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
     """A PostgreSQL database, with an additional connection for LISTEN."""
 
     name = "postgresql"
-    fast: ClassVar[bool] = True
+    has_fast_statements: ClassVar[bool] = True
     dialect: ClassVar[Dialect] = DIALECT
     next_due: ClassVar[str] = NEXT_DUE
     clock_text: ClassVar[str] = statements.NOW

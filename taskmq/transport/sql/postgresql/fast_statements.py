@@ -1,6 +1,6 @@
 """PostgreSQL's fast-path statements. The server itself checks the conditions in operations/fast_path.py.
 
-A *plain* task has no partition or limit, and a plain queue has no partitions, limits or rate. In the statements, ``r``
+A *plain* task has no partition or limit, and a simple queue has no partitions, limits or rate. In the statements, ``r``
 is the given rows, ``g`` is the stored task of each, and ``r.place`` is its ``ctid`` (``given_tasks`` in statements.py).
 ``state+0`` and ``id||''`` keep the planner from using the indexes on these columns instead of the primary key.
 """
@@ -43,11 +43,11 @@ from taskmq.transport.sql.postgresql.turn_statements import LOCK_FOR_TURN
 from taskmq.transport.sql.rows import ClaimedTask, LeaseRequest, PlainClaim, PlainSuccess, StageCount
 from taskmq.transport.sql.statements.fragments import EXPIRY, LEASE, TASK, count_expression, first
 
-_RUNS = f"state+0={RUNNING}"
+_IS_RUNNING = f"state+0={RUNNING}"
 # The task is plain, is running in the given epoch and is in one of the named queues, and its success frees no
 # idempotency key.
 _LEASE_HOLDS = (
-    f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_RUNS} AND g.code IS NULL AND g.limit_key IS NULL"
+    f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_IS_RUNNING} AND g.code IS NULL AND g.limit_key IS NULL"
     f" AND (g.idem_key IS NULL OR g.key_mode={KEY_WITH_TTL}"
     f" OR g.key_mode={KEY_WITH_RECORD} AND coalesce(g.retention, 1)>0)"
     " AND g.queue_id = ANY(ARRAY("
@@ -56,22 +56,22 @@ _LEASE_HOLDS = (
 
 
 def _succeed(condition: str = "", extra_ctes: str = "") -> str:
-    """Return the statement that records successes. ``extra_ctes`` adds CTEs that use the deleted tasks in ``gone``."""
+    """Return the statement that records successes. ``extra_ctes`` adds CTEs that use the tasks in ``deleted``."""
     return f"""
 {given_tasks(records(PlainSuccess, "%(rows)s"), _LEASE_HOLDS + condition)},
-  gone AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place AND t.epoch=r.epoch AND t.{_RUNS}
+  deleted AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place AND t.epoch=r.epoch AND t.{_IS_RUNNING}
     RETURNING {columns(*DELETED_COLUMNS, prefix="t.")}, r.started_ago, r.result AS r_result),
   counted AS (INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
-    SELECT handler_id, {COUNT_RUNNING}, priority, -count(*), %(slot)s FROM gone GROUP BY handler_id, priority
+    SELECT handler_id, {COUNT_RUNNING}, priority, -count(*), %(slot)s FROM deleted GROUP BY handler_id, priority
     ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n),
-  kept AS (INSERT INTO taskmq_history({columns(*HISTORY_COLUMNS)},
+  archived AS (INSERT INTO taskmq_history({columns(*HISTORY_COLUMNS)},
       finished_at, started_at, state, attempts, attempt_log, delete_at, result)
     SELECT {columns(*HISTORY_COLUMNS)},
       now, coalesce(now-started_ago, started_at), {SUCCEEDED}, attempts+1, attempt_log,
       now+coalesce(retention, %(keep)s), r_result
-    FROM gone, (SELECT {FAST_PATH_NOW} AS now) c WHERE coalesce(retention, 1)>0)
+    FROM deleted, (SELECT {FAST_PATH_NOW} AS now) c WHERE coalesce(retention, 1)>0)
   {extra_ctes}
-SELECT seq FROM gone
+SELECT seq FROM deleted
 """
 
 
@@ -84,41 +84,42 @@ LOCK_STAGES = f"SELECT 1 FROM taskmq_stages s JOIN {_COUNTS} ON {_STAGE} ORDER B
 SUCCEED_STEPS = _succeed(
     f" AND NOT EXISTS (SELECT 1 FROM {_COUNTS} LEFT JOIN taskmq_stages s ON {_STAGE}"
     " WHERE coalesce(s.waits, 0)<=w.each*w.steps)",
-    f""", told AS (UPDATE taskmq_stages s SET waits=s.waits-w.each*ended.n
-    FROM {_COUNTS} JOIN (SELECT left(id, 26) AS workflow, count(*) AS n FROM gone GROUP BY 1) ended USING (workflow)
+    f""", updated_stages AS (UPDATE taskmq_stages s SET waits=s.waits-w.each*ended.n
+    FROM {_COUNTS} JOIN (SELECT left(id, 26) AS workflow, count(*) AS n FROM deleted GROUP BY 1) ended USING (workflow)
     WHERE {_STAGE})""",
 )
 """Runs after LOCK_STAGES, and only if every stage still waits for other steps, so that no step becomes due."""
 CLAIM_PLAIN = f"""
 WITH
-  -- the queue, if it is plain; room: how many tasks max_running leaves
+  -- the queue, if it is simple; room: how many tasks max_running leaves
   queue AS MATERIALIZED (SELECT queue_id, aging_us, lease_us, {first(TASK)} AS due_at, {first(LEASE)} AS lease_end,
     {first(EXPIRY)} AS expire_at, {FAST_PATH_NOW} AS now, CASE WHEN max_running IS NULL THEN %(limit)s
       ELSE least(%(limit)s, greatest(0, max_running-{count_expression(COUNT_RUNNING, tables=COUNTS)})) END AS room
   FROM taskmq_queues q WHERE namespace=%(namespace)s AND name=%(name)s
     AND paused=0 AND flows=0 AND limited=0 AND rate IS NULL),
-  -- the same if nothing is due in it
-  idle AS MATERIALIZED (SELECT * FROM queue WHERE coalesce(least(due_at, lease_end, expire_at)>now, true)),
+  -- the same queue, if nothing is due in it
+  claimable AS MATERIALIZED (SELECT * FROM queue WHERE coalesce(least(due_at, lease_end, expire_at)>now, true)),
   -- the first tasks of all handlers' lines
-  picked AS MATERIALIZED (SELECT first.*, row_number() OVER ()-1 AS place FROM (SELECT line.* FROM idle
+  picked AS MATERIALIZED (SELECT first.*, row_number() OVER ()-1 AS place FROM (SELECT line.* FROM claimable
       JOIN taskmq_handlers h USING (queue_id) CROSS JOIN LATERAL (SELECT t.ctid AS tid, s1, s2, seq FROM taskmq_tasks t
         WHERE t.lane=-h.handler_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT %(limit)s) line
-    ORDER BY s1, s2, seq LIMIT (SELECT room FROM idle)) first),
-  claimed AS (UPDATE taskmq_tasks t SET state={RUNNING}, due_at=(SELECT now+coalesce(lease_us, %(lease)s) FROM idle),
+    ORDER BY s1, s2, seq LIMIT (SELECT room FROM claimable)) first),
+  claimed AS (UPDATE taskmq_tasks t SET state={RUNNING},
+    due_at=(SELECT now+coalesce(lease_us, %(lease)s) FROM claimable),
     epoch=epoch+1, worker=%(worker)s, batch=%(batch)s, position=picked.place, started=0, run_lane=NULL, progress=NULL
     FROM picked WHERE t.ctid=picked.tid RETURNING picked.place, {columns(*CLAIMED, prefix="t.")}),
   counted AS (INSERT INTO taskmq_counts AS k(handler_id, kind, priority, n)
-    SELECT handler_id, v.kind, priority, sum(v.more) FROM claimed
-    CROSS JOIN (VALUES ({COUNT_READY}, -1), ({COUNT_RUNNING}, 1)) v(kind, more) GROUP BY handler_id, v.kind, priority
+    SELECT handler_id, v.kind, priority, sum(v.delta) FROM claimed
+    CROSS JOIN (VALUES ({COUNT_READY}, -1), ({COUNT_RUNNING}, 1)) v(kind, delta) GROUP BY handler_id, v.kind, priority
     ON CONFLICT (handler_id, kind, priority) DO UPDATE SET n=k.n+excluded.n),
   served AS (UPDATE taskmq_queues SET served=served+(SELECT count(*) FROM claimed)
-    WHERE queue_id=(SELECT queue_id FROM idle) AND EXISTS (SELECT 1 FROM claimed))
-SELECT idle.now, idle.aging_us, idle.lease_us, idle.due_at, idle.lease_end, claimed.*
-FROM idle LEFT JOIN claimed ON true
+    WHERE queue_id=(SELECT queue_id FROM claimable) AND EXISTS (SELECT 1 FROM claimed))
+SELECT claimable.now, claimable.aging_us, claimable.lease_us, claimable.due_at, claimable.lease_end, claimed.*
+FROM claimable LEFT JOIN claimed ON true
 """
 LOCK_TASKS = "SELECT 1 FROM taskmq_tasks WHERE seq = ANY(%s::bigint[]) FOR UPDATE"
 _LEASED = (
-    f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_RUNS}"
+    f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_IS_RUNNING}"
     " AND (SELECT namespace FROM taskmq_queues q WHERE q.queue_id=g.queue_id)=%(namespace)s"
 )
 EXTEND = f"""

@@ -6,8 +6,8 @@ for each task, a scalar if all tasks share the value, and a constant if no task 
 unused parts. Each shape is prepared once on a connection.
 
 A *plain* task has no partition or limit. The shape has five parts: whether there are ``several`` tasks, whether their
-options differ (``mixed``), whether any has an idempotency key (``keyed``) or an ``optional`` column, and the ``turn``.
-That is extra SQL for a single task that changes the queue's serving order (turn_statements.py).
+options differ (``mixed``), whether any has an idempotency key (``keyed``) or an ``optional`` column, and the
+``turn_ctes``. Those are extra SQL for a single task that changes the queue's serving order (turn_statements.py).
 """
 
 from __future__ import annotations
@@ -53,8 +53,10 @@ def plain_enqueue(messages: Sequence[Message], *, locked: bool = False) -> tuple
         del options[1:]
     keyed = any(message.key is not None for message in messages)
     optional = any(row[len(_REQUIRED) :] != _NO_OPTIONS for row in options)
-    turn = "" if not locked else UNPARTITIONED_TURN if messages[0].partition is None else PARTITION_TURN
-    statement, names, arrays = _statement(len(messages) > 1, mixed, keyed, optional, turn)
+    turn_ctes = ""
+    if locked:
+        turn_ctes = UNPARTITIONED_TURN if messages[0].partition is None else PARTITION_TURN
+    statement, names, arrays = _statement(len(messages) > 1, mixed, keyed, optional, turn_ctes)
     columns: list[Sequence[Any]] = [
         [message.id for message in messages],
         [message.body.decode() for message in messages],
@@ -82,26 +84,28 @@ def _key_values(message: Message) -> tuple[str | int | None, ...]:
 def _optional_values(message: Message) -> tuple[str | int | None, ...]:
     partition = message.partition
     return (
-        *map(_time, (message.run_after, message.expires, message.deadline)),
+        *map(_encode_time, (message.run_after, message.expires, message.deadline)),
         message.retention,
         msgspec.json.encode(message.tags).decode() if message.tags else None,
         *((partition.code, partition.weight, partition.max_running) if partition else (None, None, None)),
     )
 
 
-def _time(time_option: Moment | None) -> int | None:
+def _encode_time(time_option: Moment | None) -> int | None:
     """Encode an absolute time as a positive number, and a relative one as its negated offset."""
-    return None if time_option is None else -time_option.us if time_option.relative else max(1, time_option.us)
+    if time_option is None:
+        return None
+    return -time_option.us if time_option.relative else max(1, time_option.us)
 
 
 @cache
 def _statement(
-    several: bool, mixed: bool, keyed: bool, optional: bool, turn: str
+    several: bool, mixed: bool, keyed: bool, optional: bool, turn_ctes: str
 ) -> tuple[str, Sequence[str], Sequence[str]]:
     """Return the statement for one shape, the names of its columns, and the names of those that are arrays.
 
     ``target`` has the ids of the queue and the handler if the tasks can be stored. It has one row for each task if the
-    tasks have ``mixed`` options, and otherwise one row for all. ``turn`` has the CTEs of a ``locked`` statement.
+    tasks have ``mixed`` options, and otherwise one row for all. ``turn_ctes`` has the CTEs of a ``locked`` statement.
     """
     task_columns = _TASK + _KEY * keyed
     names = task_columns + _REQUIRED + _OPTIONAL * optional
@@ -111,22 +115,22 @@ def _statement(
     value |= {name: f"task_{name}" for name in arrays}
     unnested = ", ".join(f"unnest(%({name})s::{_TYPES[name]}[]) AS task_{name}" for name in arrays)
     per_target, per_task = (unnested, "") if mixed else ("", unnested)
-    complete = "(SELECT count(*) FROM target)=%(count)s" if mixed else "true"
+    all_accepted = "(SELECT count(*) FROM target)=%(count)s" if mixed else "true"
     ids = "ANY(%(id)s)" if several else value["id"]
 
-    def time(name: str) -> str:
-        """Return the SQL that converts a value encoded by ``_time`` to an absolute time."""
+    def absolute_time(name: str) -> str:
+        """Return the SQL that converts a value encoded by ``_encode_time`` to an absolute time."""
         return f"CASE WHEN {value[name]}<=0 THEN now-{value[name]} ELSE {value[name]} END"
 
-    ready = f"coalesce({time('run_after')}<=now, true)"
+    is_ready = f"coalesce({absolute_time('run_after')}<=now, true)"
     key_taken = exists(f"""(SELECT {per_task}) r CROSS JOIN LATERAL (SELECT FROM taskmq_keys k
       WHERE k.queue_id=t.queue_id AND k.idem_key={value["idem_key"]} LIMIT 1) k""")
     sort_key = queue_state = ""
     # The queue has no partitions, or its unpartitioned tasks are already in the serving order. A partitioned task
     # qualifies only if it is delayed.
     queue_fits = "(flows=0 OR ulive=1)"
-    task_fits = f"({value['code']} IS NULL OR NOT {ready})"
-    if turn:
+    task_fits = f"({value['code']} IS NULL OR NOT {is_ready})"
+    if turn_ctes:
         sort_key, queue_state = SORT_KEY.format(priority=value["priority"]), "v, j, flows, ulive, "
         queue_fits, task_fits = f"limited=0 AND {IS_LOCKED}", "true"
     target = f"""SELECT *{sort_key} FROM (SELECT {per_target}) r CROSS JOIN LATERAL (
@@ -145,27 +149,27 @@ def _statement(
         "version": f"nullif({value['version']}, '')",
         "key_mode": f"coalesce({value['key_mode']}, 0)",
         "created_at": "now",
-        "available_at": f"greatest(now, {time('run_after')})",
-        "expires_at": f"least({time('expires')}, {time('deadline')})",
-        "deadline_at": time("deadline"),
-        "state": f"CASE WHEN {ready} THEN {READY} ELSE {DUE} END",
-        "lane": f"CASE WHEN {ready} THEN -handler_id END",
-        "due_at": f"CASE WHEN NOT {ready} THEN {time('run_after')} END",
+        "available_at": f"greatest(now, {absolute_time('run_after')})",
+        "expires_at": f"least({absolute_time('expires')}, {absolute_time('deadline')})",
+        "deadline_at": absolute_time("deadline"),
+        "state": f"CASE WHEN {is_ready} THEN {READY} ELSE {DUE} END",
+        "lane": f"CASE WHEN {is_ready} THEN -handler_id END",
+        "due_at": f"CASE WHEN NOT {is_ready} THEN {absolute_time('run_after')} END",
     }
-    if turn:
+    if turn_ctes:
         row |= {
             "seq": "seq",
-            "lane": "(SELECT flow_id FROM stored_partition)" if turn == PARTITION_TURN else "-handler_id",
+            "lane": "(SELECT flow_id FROM stored_partition)" if turn_ctes == PARTITION_TURN else "-handler_id",
         }
-    source = f"FROM target, (SELECT {per_task}) r WHERE {complete}"
+    source = f"FROM target, (SELECT {per_task}) r WHERE {all_accepted}"
     tasks = f"INSERT INTO taskmq_tasks({', '.join(row)}) SELECT {', '.join(row.values())} {source}"
     keys = f"""INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
   SELECT queue_id, {value["idem_key"]} COLLATE "C", {value["id"]}, {value["key_digest"]}, now+{value["key_ttl"]}
   {source} AND {value["idem_key"]} IS NOT NULL {"ORDER BY 1, 2" if several else ""}"""
     counts = f"""INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, slot, n)
-  SELECT handler_id, CASE WHEN {ready} THEN {COUNT_READY} ELSE {COUNT_SCHEDULED} END, {value["priority"]}, %(slot)s,
-    {"count(*)" if mixed else "%(count)s"} FROM target WHERE {complete} {"GROUP BY 1, 2, 3" if mixed else ""}
+  SELECT handler_id, CASE WHEN {is_ready} THEN {COUNT_READY} ELSE {COUNT_SCHEDULED} END, {value["priority"]}, %(slot)s,
+    {"count(*)" if mixed else "%(count)s"} FROM target WHERE {all_accepted} {"GROUP BY 1, 2, 3" if mixed else ""}
   ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n"""
     # The main statement runs before the others, so no count is locked during a wait for another transaction's key.
     main = f", stored AS ({tasks})\n{keys}" if keyed else f"\n{tasks}"
-    return f"WITH target AS MATERIALIZED ({target}),{turn}\n  counted AS ({counts}){main}", names, arrays
+    return f"WITH target AS MATERIALIZED ({target}),{turn_ctes}\n  counted AS ({counts}){main}", names, arrays

@@ -41,7 +41,7 @@ from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part, with_terms
 from taskmq.transport.sql.constants import DUE, READY
-from taskmq.transport.sql.fast_session import FastSession, Notice, PlainPublish, Promise, Unlocked
+from taskmq.transport.sql.fast_session import FastStatements, Notice, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Statements
 from taskmq.transport.sql.postgresql import prefetch_statements, statements
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
@@ -121,9 +121,9 @@ class PgSession(PlainStatements, NetworkedSession):
         self._limit_rows: dict[str, tuple[int, list[ParkedRow]]] = {}
         self._rate_rows: dict[str, list[RateRow]] = {}
         """The prefetched state of limit keys. Each is used once, before this transaction changes it."""
-        self.unlocked: Unlocked | None = self
-        self.plain: PlainPublish | None = self
-        self.fast: FastSession | None = self
+        self.unlocked_statements: UnlockedStatements | None = self
+        self.unlocked_publisher: UnlockedPublisher | None = self
+        self.fast_statements: FastStatements | None = self
 
     # ── round trips ──
 

@@ -92,7 +92,7 @@ class SqliteEngine:
 
     name = "sqlite"
     batch = BATCH
-    plain = fast = False
+    publishes_unlocked = has_fast_statements = False
     restart = 0.0
     capabilities = with_all_features(durable=True, shared=True)
 

@@ -55,7 +55,7 @@ LEFT JOIN taskmq_queues q ON q.queue_id=c.queue_id AND namespace=:namespace WHER
 SCHEMA = "PRAGMA schema_version"
 """The schema version changes when tables are recreated or restored, which invalidates the triggers and ticks."""
 _READY_LISTS = "(SELECT handler_id AS n, x FROM rare CROSS JOIN taskmq_handlers h WHERE h.queue_id=x) g"
-STANDING = DIALECT.text(ranking_query(DIALECT, _READY_LISTS, first_only=False))
+RANKING = DIALECT.text(ranking_query(DIALECT, _READY_LISTS, first_only=False))
 
 
 class _Ranking:
@@ -68,9 +68,9 @@ class _Ranking:
         self._name_set = frozenset(names)
         self._tick = 0
         self._names: dict[int, str] = {}
-        self._lines: dict[str, dict[int, float]] = {}
+        self._service_by_band: dict[str, dict[int, float]] = {}
         """Each queue's service count, for each priority level at which it has ready tasks."""
-        self._bands: dict[int, list[tuple[float, str]]] = {}
+        self._queues_by_band: dict[int, list[tuple[float, str]]] = {}
         """The sorted (service, name) of the queues at each priority level."""
         self._timer_rows: dict[str, list[RankingRow]] = {}
 
@@ -88,7 +88,7 @@ class _Ranking:
             self._drop(name)
         if stale := {row[0] for row in changed if row[0] in self._names}.union(self.unwatched):
             names = {self._names[queue] for queue in stale}
-            for row in map(RankingRow._make, query(STANDING, {"queues": as_json_list(stale), "sure": 1})):
+            for row in map(RankingRow._make, query(RANKING, {"queues": as_json_list(stale), "sure": 1})):
                 if row.name in names:  # otherwise its id has just been reused by another queue
                     self._add(row)
         if changed:
@@ -96,28 +96,30 @@ class _Ranking:
 
     def _drop(self, name: str) -> None:
         self._timer_rows.pop(name, None)
-        for band, service in self._lines.pop(name, {}).items():
-            del self._bands[band][bisect_left(self._bands[band], (service, name))]
+        for band, service in self._service_by_band.pop(name, {}).items():
+            del self._queues_by_band[band][bisect_left(self._queues_by_band[band], (service, name))]
 
     def _add(self, row: RankingRow) -> None:
-        if not row.is_line:
+        if not row.has_ready_task:
             self._timer_rows.setdefault(row.name, []).append(row)
-        elif row.band not in self._lines.setdefault(row.name, {}):
-            self._lines[row.name][row.band] = row.service
-            insort(self._bands.setdefault(row.band, []), (row.service, row.name))
+        elif row.band not in self._service_by_band.setdefault(row.name, {}):
+            self._service_by_band[row.name][row.band] = row.service
+            insort(self._queues_by_band.setdefault(row.band, []), (row.service, row.name))
 
     def queue_ranking(self, maximum: int) -> QueueRanking:
         """Return the ranking with the first ``maximum`` queues in serving order."""
         return build_ranking(
-            in_turn(self._ends(maximum)), [row for rows in self._timer_rows.values() for row in rows], maximum
+            in_turn(self._contenders(maximum)), [row for rows in self._timer_rows.values() for row in rows], maximum
         )
 
-    def _ends(self, maximum: int) -> Iterator[tuple[int, float, str]]:
+    def _contenders(self, maximum: int) -> Iterator[tuple[int, float, str]]:
         """Yield each level's possible first queues and its leader. Queues far behind the leader sort by name."""
-        for band, queues in self._bands.items():
+        for band, queues in self._queues_by_band.items():
             if queues:
-                behind = bisect_right(queues, queues[-1][0] - CATCH_UP, key=itemgetter(0))
-                first = nsmallest(maximum, queues[:behind], key=itemgetter(1)) + queues[behind:maximum]
+                far_behind_count = bisect_right(queues, queues[-1][0] - CATCH_UP, key=itemgetter(0))
+                first = (
+                    nsmallest(maximum, queues[:far_behind_count], key=itemgetter(1)) + queues[far_behind_count:maximum]
+                )
                 yield from ((band, service, name) for service, name in (*first, queues[-1]))
 
 

@@ -25,7 +25,7 @@ from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.base_session import BaseSession
 from taskmq.transport.sql.constants import BATCH
-from taskmq.transport.sql.fast_session import FastSession, PlainPublish, Promise, Unlocked
+from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
@@ -62,9 +62,9 @@ class SqliteSession(BaseSession):
     dialect: ClassVar[Dialect] = DIALECT
     batch = BATCH
     shared = False
-    unlocked: Unlocked | None = None
-    plain: PlainPublish | None = None
-    fast: FastSession | None = None
+    unlocked_statements: UnlockedStatements | None = None
+    unlocked_publisher: UnlockedPublisher | None = None
+    fast_statements: FastStatements | None = None
     caller: CallerTransaction | None = None
 
     def __init__(self, connection: sqlite3.Connection, namespace: str, clock: Clock) -> None:

@@ -46,8 +46,8 @@ _LANES = f"""
 SELECT handler_id FROM taskmq_handlers h WHERE queue_id=:queue_id
   AND EXISTS (SELECT 1 FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY})"""
 _ENTRY = "seq, handler, code, retry_at"
-_IN_LINE = f"SELECT s1, s2, {_ENTRY} FROM taskmq_tasks WHERE lane=:lane AND state={READY}"
-_IN_LINE_TO_RETRY = f"""SELECT retry_at, {_ENTRY} FROM taskmq_tasks
+_READY = f"SELECT s1, s2, {_ENTRY} FROM taskmq_tasks WHERE lane=:lane AND state={READY}"
+_READY_TO_RETRY = f"""SELECT retry_at, {_ENTRY} FROM taskmq_tasks
 WHERE queue_id=:queue_id AND retry_at IS NOT NULL AND state={READY} AND retry_at>:low AND retry_at<:high"""
 _DUE = f"""SELECT due_at, {_ENTRY} FROM taskmq_tasks
 WHERE queue_id=:queue_id AND state={DUE} AND due_at>:low AND due_at<:high"""
@@ -57,7 +57,7 @@ _RUNNING = f"SELECT due_at, {_ENTRY} FROM taskmq_tasks WHERE queue_id=:queue_id 
 _DEAD = f"SELECT finished_at, id, handler, code FROM taskmq_history WHERE queue_id=:queue_id AND state={FAILED}"
 _TURNS = "SELECT h1, k2, k3, code, h2, hseq FROM taskmq_flows WHERE queue_id=:queue_id AND elig=1"
 # The heads of partitions whose block has ended, but which no claim has unblocked yet.
-_FREED = """SELECT f.blocked_until, f.blocked_seq, t.seq, t.handler, t.code, t.retry_at
+_UNBLOCKED_HEADS = """SELECT f.blocked_until, f.blocked_seq, t.seq, t.handler, t.code, t.retry_at
 FROM taskmq_flows f JOIN taskmq_tasks t ON t.seq=f.hseq
 WHERE f.queue_id=:queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<:high
   AND f.held_by IS NULL AND f.paused=0"""
@@ -67,10 +67,10 @@ _PARTITIONS = """SELECT code, flow_id, weight, n_run, n_wait, max_running, block
   hseq, pseq, p1, p2, h2 FROM taskmq_flows WHERE queue_id=:queue_id"""
 _STOPPED = f" AND elig=0 AND ({STOPPED})"
 # The running tasks of these partitions, in descending order so that each partition's first task is read last.
-_HOLDERS = f"""SELECT lane, seq, worker, id, available_at FROM taskmq_tasks
+_RUNNING_OF_PARTITIONS = f"""SELECT lane, seq, worker, id, available_at FROM taskmq_tasks
 WHERE queue_id=:queue_id AND state={RUNNING} AND lane IN #lanes ORDER BY s1 DESC, s2 DESC, seq DESC"""
 _HEADS = "SELECT seq, id, available_at FROM taskmq_tasks WHERE seq IN #seqs"
-_DIED = "SELECT id, finished_at FROM taskmq_history WHERE id IN @ids"
+_FINISH_TIMES = "SELECT id, finished_at FROM taskmq_history WHERE id IN @ids"
 # Counts up to ``:most`` ready tasks in each of ``COUNTS`` ready lists.
 _COUNT = " UNION ALL ".join(
     f"SELECT :lane{i} AS lane, (SELECT count(*) FROM (SELECT 1 AS one FROM taskmq_tasks "
@@ -89,9 +89,9 @@ class Listings:
         rows = query(_QUEUE, queue=queue)
         self.queue_exists = bool(rows)
         row: Sequence[int] = rows[0] if rows else (0, 0, 0, 0, 0)
-        self._queue_id, self._aging_us, self._v, self._tag, self._partitions = row
+        self._queue_id, self._aging_us, self._virtual_time, self._unpartitioned_tag, self._partition_count = row
 
-    def _walk(
+    def _scan(
         self,
         statement: str,
         order: Sequence[str],
@@ -146,16 +146,16 @@ class Listings:
             yield from self._partition_line(params.partition, start)
         elif start.due is None:
             yield from self._in_turn(start)
-        behind = None if start.due is None else (start.due.at, start.due.tie)
-        due = self._walk(_DUE, ("due_at", "seq"), behind, low=-1, high=now + 1)
-        freed = self._walk(_FREED, ("blocked_until", "blocked_seq"), behind, high=now + 1)
-        for at, tie, *entry in merge(due, freed, key=itemgetter(0, 1)):
-            # In a row of ``_DUE``, ``tie`` is the task's seq. A row of ``_FREED`` has the seq as an additional column.
+        scan_after = None if start.due is None else (start.due.at, start.due.tie)
+        due = self._scan(_DUE, ("due_at", "seq"), scan_after, low=-1, high=now + 1)
+        unblocked = self._scan(_UNBLOCKED_HEADS, ("blocked_until", "blocked_seq"), scan_after, high=now + 1)
+        for at, tie, *entry in merge(due, unblocked, key=itemgetter(0, 1)):
+            # In a row of ``_DUE``, ``tie`` is the task's seq. The other rows have the seq as an additional column.
             yield Place(due=Moment(at, tie)), Entry(*entry) if len(entry) > 3 else Entry(tie, *entry)
 
     def _partition_line(self, code: str, start: Place) -> Iterator[tuple[Place, Entry]]:
         for _, lane, *_ in self._partition(code):
-            for s1, s2, *entry in self._walk(_IN_LINE, ("s1", "s2", "seq"), start.plain, lane=lane):
+            for s1, s2, *entry in self._scan(_READY, ("s1", "s2", "seq"), start.plain, lane=lane):
                 yield Place((s1, s2, entry[0])), Entry(*entry)
 
     def _in_turn(self, start: Place) -> Iterator[tuple[Place, Entry]]:
@@ -163,17 +163,17 @@ class Listings:
         aging = self._aging_us > 0
 
         def lane(handler_id: int) -> Iterator[tuple[int, int, int]]:
-            for s1, s2, *entry in self._walk(_IN_LINE, ("s1", "s2", "seq"), start.plain, lane=-handler_id):
+            for s1, s2, *entry in self._scan(_READY, ("s1", "s2", "seq"), start.plain, lane=-handler_id):
                 entries[entry[0]] = Entry(*entry)
                 yield s1, s2, entry[0]
 
         line = merge(*(lane(row[0]) for row in self._query(_LANES, queue_id=self._queue_id)))
-        behind = (
+        scan_after = (
             None if start.turn is None else (start.turn.first, start.turn.second, start.turn.third, start.turn.code)
         )
 
         def heads() -> Iterator[claim.Flow]:
-            turns = self._walk(_TURNS, ("h1", "k2", "k3", "code"), behind) if self._partitions else iter(())
+            turns = self._scan(_TURNS, ("h1", "k2", "k3", "code"), scan_after) if self._partition_count else iter(())
             chunk = FIRST_CHUNK
             while turn_rows := list(islice(turns, chunk)):
                 entries.update(
@@ -184,9 +184,15 @@ class Listings:
                         yield head_of(Turn(h1, k2, k3, code), (h1, h2, seq), aging)
                 chunk = min(2 * chunk, MAX_CHUNK)
 
-        partitioned = self._partitions > 0
+        partitioned = self._partition_count > 0
         for position, key in in_turn(
-            start, heads(), line, v=self._v, tag=self._tag, aging=aging, partitioned=partitioned
+            start,
+            heads(),
+            line,
+            v=self._virtual_time,
+            tag=self._unpartitioned_tag,
+            aging=aging,
+            partitioned=partitioned,
         ):
             yield position, entries[key[2]]
 
@@ -195,25 +201,27 @@ class Listings:
         start = decode_cursor(params.after, Moment)
         if start is not None and isinstance(start.tie, str) != (params.state is TaskState.FAILED):
             raise invalid_cursor(params.after or "")
-        behind = None if start is None else (start.at, start.tie)
+        scan_after = None if start is None else (start.at, start.tie)
         backwards = params.backwards
         if params.state is TaskState.FAILED:
-            for at, task_id, handler, code in self._walk(_DEAD, ("finished_at", "id"), behind, backwards=not backwards):
+            for at, task_id, handler, code in self._scan(
+                _DEAD, ("finished_at", "id"), scan_after, backwards=not backwards
+            ):
                 yield Moment(at, task_id), Entry(task_id, handler, code)
             return
         if params.state is TaskState.RUNNING:
-            walks = [self._walk(_RUNNING, ("due_at", "seq"), behind, backwards=backwards)]
+            walks = [self._scan(_RUNNING, ("due_at", "seq"), scan_after, backwards=backwards)]
         else:
             # Tasks that wait for workflow steps have a placeholder time of ``UNKNOWN`` or later.
             low, high = (UNKNOWN - 1, 1 << 62) if params.state is TaskState.WAITING else (now, UNKNOWN)
             times: dict[str, Any] = {"low": low, "high": high, "backwards": backwards}
             walks = []
             if params.state is not TaskState.RETRYING:
-                walks.append(self._walk(_DUE, ("due_at", "seq"), behind, **times))
+                walks.append(self._scan(_DUE, ("due_at", "seq"), scan_after, **times))
             else:
-                walks.append(self._walk(_RETRYING_ENTRIES, ("retry_at", "seq"), behind, **times))
+                walks.append(self._scan(_RETRYING_ENTRIES, ("retry_at", "seq"), scan_after, **times))
             if params.state is not TaskState.SCHEDULED:
-                walks.append(self._walk(_IN_LINE_TO_RETRY, ("retry_at", "seq"), behind, **times))
+                walks.append(self._scan(_READY_TO_RETRY, ("retry_at", "seq"), scan_after, **times))
         for at, *entry in merge(*walks, key=itemgetter(0, 1), reverse=backwards):
             yield Moment(at, entry[0]), Entry(*entry)
 
@@ -234,16 +242,16 @@ class Listings:
             rows = (row for code in sorted(set(codes)) for row in self._partition(code, stopped))
         elif by == "turn":
             start = decode_cursor(after, Turn)
-            behind = None if start is None else (start.first, start.second, start.third, start.code)
+            scan_after = None if start is None else (start.first, start.second, start.third, start.code)
             turn = _PARTITIONS.replace("SELECT code,", "SELECT h1, k2, k3, code,", 1) + " AND elig=1"
-            rows = (row[3:] for row in self._walk(turn, ("h1", "k2", "k3", "code"), behind))
+            rows = (row[3:] for row in self._scan(turn, ("h1", "k2", "k3", "code"), scan_after))
         elif stopped:
             text = _PARTITIONS.replace(" WHERE", " ALONG ix_taskmq_flows_turn WHERE") + _STOPPED
             # Only the index of stopped partitions has this order. Ordered by code alone, a planner without statistics
             # might choose the index of all partitions.
-            rows = self._walk(text, ("code", "flow_id"), None if after is None else (after, 1 << 62))
+            rows = self._scan(text, ("code", "flow_id"), None if after is None else (after, 1 << 62))
         else:
-            rows = self._walk(_PARTITIONS, ("code",), None if after is None else (after,))
+            rows = self._scan(_PARTITIONS, ("code",), None if after is None else (after,))
         if limit is not None:
             rows = islice(rows, limit)
         while chunk := list(islice(rows, MAX_CHUNK)):
@@ -253,26 +261,37 @@ class Listings:
         """Yield the details for rows of ``_PARTITIONS``, counting at most ``maximum`` waiting tasks in each."""
         lanes = [row[1] for row in rows]
         waiting: dict[int, int] = {}
-        for at in range(0, len(lanes), COUNTS):
-            chunk = lanes[at : at + COUNTS]
+        for start in range(0, len(lanes), COUNTS):
+            chunk = lanes[start : start + COUNTS]
             chunk += [0] * (COUNTS - len(chunk))  # pad with an unused id so that the statement text is constant
             lane_parameters = {f"lane{i}": lane for i, lane in enumerate(chunk)}
             waiting.update((int(lane), n) for lane, n in self._query(_COUNT, most=maximum, **lane_parameters))
         # The ids of ordered partitions (their codes start with "!") that have a running task (``n_run``).
-        busy = [row[1] for row in rows if row[0].startswith("!") and row[3]]
-        holder_rows = self._query(_HOLDERS, queue_id=self._queue_id, lanes=busy) if busy else ()
-        holders = {lane: (worker, task_id, since) for lane, _, worker, task_id, since in holder_rows}
-        heads = [seq for row in rows if (seq := _first(row)) is not None]
-        tasks = {seq: (task_id, since) for seq, task_id, since in (self._query(_HEADS, seqs=heads) if heads else ())}
-        dead = [row[7] for row in rows if row[7] is not None]  # held_by
-        died = {row[0]: row[1] for row in self._query(_DIED, ids=dead)} if dead else {}
+        running_lanes = [row[1] for row in rows if row[0].startswith("!") and row[3]]
+        running_rows = (
+            self._query(_RUNNING_OF_PARTITIONS, queue_id=self._queue_id, lanes=running_lanes) if running_lanes else ()
+        )
+        running_by_lane = {lane: (worker, task_id, since) for lane, _, worker, task_id, since in running_rows}
+        head_seqs = [seq for row in rows if (seq := _first_waiting_seq(row)) is not None]
+        waiting_by_seq = {
+            seq: (task_id, since) for seq, task_id, since in (self._query(_HEADS, seqs=head_seqs) if head_seqs else ())
+        }
+        blocking_ids = [row[7] for row in rows if row[7] is not None]  # held_by
+        finished_at_by_id = (
+            {row[0]: row[1] for row in self._query(_FINISH_TIMES, ids=blocking_ids)} if blocking_ids else {}
+        )
         for row in rows:
             code, lane, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3, *_ = row
-            # The head is (task id, time) of the dead task that holds the partition, or else of its first running task,
-            # or else of its first waiting task.
-            worker, *head = holders.get(lane) or (None, *tasks.get(_first(row) or 0, (None, None)))
-            if held_by is not None:
-                head = [held_by, died[held_by]] if held_by in died else [None, None]
+            # The head is the dead task that holds the partition, or else its first running or first waiting task.
+            worker = None
+            if lane in running_by_lane:
+                worker, head_id, head_since = running_by_lane[lane]
+            else:
+                head_id, head_since = waiting_by_seq.get(_first_waiting_seq(row) or 0, (None, None))
+            if held_by in finished_at_by_id:
+                head_id, head_since = held_by, finished_at_by_id[held_by]
+            elif held_by is not None:
+                head_id = head_since = None
             yield PartitionInfo(
                 queue=self._name,
                 code=code,
@@ -285,13 +304,13 @@ class Listings:
                 paused=bool(paused),
                 held_by=held_by,
                 worker=worker,
-                head=head[0],
-                since=head[1],
+                head=head_id,
+                since=head_since,
                 turn=cursor(Turn(h1, k2, k3, code)) if by == "turn" else None,
             )
 
 
-def _first(row: Sequence[Any]) -> int | None:
+def _first_waiting_seq(row: Sequence[Any]) -> int | None:
     """Return the seq of a partition's first ready or parked task."""
     h1, hseq, pseq, p1, p2, h2 = row[9], *row[12:17]
     if pseq is not None and (hseq is None or (p1, p2, pseq) < (h1, h2, hseq)):

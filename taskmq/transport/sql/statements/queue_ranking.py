@@ -75,9 +75,9 @@ class RankingRow(NamedTuple):
     top: float
 
     @property
-    def is_line(self) -> bool:
+    def has_ready_task(self) -> bool:
         """Whether the row shows that a task may start."""
-        return self.band >= 0 < self.moment
+        return self.band >= 0 and self.moment > 0
 
 
 class _Newest(NamedTuple):
@@ -95,12 +95,12 @@ class SubscriptionIds:
     * ``id_of``: queue ids by name.
     * ``handlers``: the queue id of each handler id.
     * ``queues``: the handler ids of each queue id.
-    * ``lines``: the largest number of ready lists in one queue.
+    * ``max_ready_lists``: the largest number of ready lists in one queue.
     * ``newest``: the newest handler when the ids were read.
-    * ``given``: all ids, packed as parameters.
+    * ``packed_ids``: all ids, packed as parameters.
     * ``bounds``: the bounds of the skip scans.
-    * ``end``: the monotonic time at which the ids must be read again.
-    * ``rest``: how many more rankings omit the scan that last found too much.
+    * ``refresh_at``: the monotonic time at which the ids must be read again.
+    * ``rankings_without_scan``: how many more rankings omit the scan that last found too much.
     * ``examined_many``: whether the last ranking had to examine many queues.
     """
 
@@ -109,16 +109,16 @@ class SubscriptionIds:
     id_of: dict[str, int]
     handlers: dict[int, int]
     queues: dict[int, list[int]]
-    lines: int
+    max_ready_lists: int
     newest: _Newest
-    given: dict[str, str]
+    packed_ids: dict[str, str]
     bounds: dict[str, int]
-    end: float
-    rest: int = 0
+    refresh_at: float
+    rankings_without_scan: int = 0
     examined_many: bool = False
 
     @property
-    def few(self) -> int:
+    def max_for_skip_scan(self) -> int:
         """The number of busy queues up to which a skip scan is cheaper than checking every queue."""
         return 8 + len(self.queues) // 8
 
@@ -132,15 +132,17 @@ class SubscriptionIds:
 # ``s1`` of the first task of handler ``n``, and of the first partition of queue ``q``. In a strict queue, ``s1`` is 9
 # minus the priority.
 _HEAD = f"(SELECT t.s1 FROM taskmq_tasks t WHERE t.lane=-n AND t.state={READY} ORDER BY t.s1, t.s2, t.seq LIMIT 1)"
-_TURN = "(SELECT f.h1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT 1)"
-_PARKED = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
+_FIRST_PARTITION_HEAD = (
+    "(SELECT f.h1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT 1)"
+)
+_HAS_PARKED_TASKS = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
 IS_UNLIMITED = "limited=0 AND rate IS NULL AND max_running IS NULL"
 """The condition that a queue has no limits, so that the head of any ready list may start."""
-_ITS_QUEUE = "CROSS JOIN taskmq_queues q LOOKUP q.queue_id=x"
+_JOIN_QUEUE = "CROSS JOIN taskmq_queues q LOOKUP q.queue_id=x"
 _FLOOR = f"top-{CATCH_UP}"
 _ORDER = f"band DESC, CASE WHEN service>{_FLOOR} THEN service ELSE {_FLOOR} END, name"
-_ONCE = f"LIMIT {NEVER}"
+_COMPUTE_ONCE = f"LIMIT {NEVER}"
 """Appended to a subquery so that its columns are computed once, however often they are used."""
 
 NEWEST = """SELECT * FROM (SELECT 'newest' AS kind, handler_id, queue_id,
@@ -150,28 +152,31 @@ NEWEST = """SELECT * FROM (SELECT 'newest' AS kind, handler_id, queue_id,
 _PAGE = f"""SELECT 'any', queue_id, count(*), NULL FROM (SELECT queue_id FROM taskmq_tasks ALONG ix_taskmq_tasks_due
   WHERE queue_id>:queue_id_above AND queue_id<=:queue_id_last ORDER BY queue_id LIMIT {PAGE}) t GROUP BY queue_id"""
 # One row (scan name, id found, step number) for each step of each skip scan, and then the newest handler.
-_STEPS = f"""WITH RECURSIVE {", ".join(skip_scan(name, bounded=True) for name in SKIP_SCANS)}
+_SKIP_SCAN_STEPS = f"""WITH RECURSIVE {", ".join(skip_scan(name, bounded=True) for name in SKIP_SCANS)}
 {"".join(f"SELECT '{name}', x, n, NULL FROM {name} WHERE x IS NOT NULL UNION ALL " for name in SKIP_SCANS)}{NEWEST}"""
-_BITS = 32
+_HANDLER_ID_BITS = 32
 """A ready list is passed as one number: its queue id shifted left by this many bits, plus its handler id."""
 
 
-def given_lines(dialect: Dialect) -> str:
+def lines_table(dialect: Dialect) -> str:
     """Return the parameter ``:lines`` as a table for ``ranking_query``."""
-    return f"(SELECT n-(n>>{_BITS}<<{_BITS}) AS n, n>>{_BITS} AS x FROM {dialect.number_table('lines')}) g"
+    queue_id = f"n>>{_HANDLER_ID_BITS}"
+    handler_id = f"n-({queue_id}<<{_HANDLER_ID_BITS})"
+    return f"(SELECT {handler_id} AS n, {queue_id} AS x FROM {dialect.number_table('lines')}) g"
 
 
 def _competitor_query(heads: str) -> str:
     """Return a query that ranks the queues with a ``head``. ``sure`` means that the head is certain to start."""
     return f"""SELECT q.name, CASE WHEN aging_us>0 OR head>{MAX_PRIORITY} THEN 0 ELSE {MAX_PRIORITY}-head END AS band,
     served/weight AS service, CASE WHEN {IS_UNLIMITED} THEN 1 ELSE 0 END AS sure
-  FROM ({heads} {_ONCE}) l {_ITS_QUEUE} WHERE head IS NOT NULL AND paused=0"""
+  FROM ({heads} {_COMPUTE_ONCE}) l {_JOIN_QUEUE} WHERE head IS NOT NULL AND paused=0"""
 
 
 _FIRST = f"""SELECT name, 0, {NEVER}, band, service, 0.0 FROM competing WHERE sure=0 OR :sure=0
 UNION ALL SELECT * FROM (SELECT name, {NEVER} AS moment, {NEVER} AS expiry, band, service, top
-  FROM competing CROSS JOIN (SELECT band AS its, max(service) AS top FROM competing WHERE sure=1 GROUP BY band) b
-  WHERE its=band AND sure=1 ORDER BY {_ORDER} LIMIT :most) f"""
+  FROM competing CROSS JOIN (SELECT band AS top_band, max(service) AS top FROM competing
+    WHERE sure=1 GROUP BY band) tops
+  WHERE top_band=band AND sure=1 ORDER BY {_ORDER} LIMIT :most) f"""
 """Select the queues that must be opened and ``:most`` others. Mirrors ``in_turn`` in policy/queue_ranking.py."""
 _ALL = f"SELECT name, CASE WHEN sure=0 OR :sure=0 THEN 0 ELSE {NEVER} END, {NEVER}, band, service, 0.0 FROM competing"
 """Select all competing queues. MariaDB would recompute them for each subquery, and its window functions are slower."""
@@ -181,19 +186,19 @@ _STATE = "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.qu
 
 def _occupancy_query(dialect: Dialect) -> str:
     """Return a query for the ``:queues`` that have tasks, and whether each has rare state."""
-    least = f"SELECT n, {_STATE.format('ASC')} AS least_state FROM {dialect.number_table('queues')} {_ONCE}"
+    least = f"SELECT n, {_STATE.format('ASC')} AS least_state FROM {dialect.number_table('queues')} {_COMPUTE_ONCE}"
     return f"""SELECT n, least_state<{READY} OR {_STATE.format("DESC")}>{READY} OR flows>0 OR {ANY_EXPIRY}
   FROM ({least}) l CROSS JOIN taskmq_queues q WHERE least_state IS NOT NULL AND q.queue_id=n"""
 
 
 def _with_heads(dialect: Dialect, lines: str) -> str:
     """Return the CTEs ``rare``, with the ids in ``:queues``, and ``competing``, with the ranked ready lists."""
-    turns = f"SELECT x, {_TURN} AS head FROM rare {_ITS_QUEUE} WHERE flows>0"
+    turns = f"SELECT x, {_FIRST_PARTITION_HEAD} AS head FROM rare {_JOIN_QUEUE} WHERE flows>0"
     return f"""WITH rare(x) AS (SELECT n FROM {dialect.number_table("queues")}),
 competing AS ({_competitor_query(f"SELECT x, {_HEAD} AS head FROM {lines}")} UNION ALL {_competitor_query(turns)})"""
 
 
-def only_heads(dialect: Dialect, lines: str) -> str:
+def heads_query(dialect: Dialect, lines: str) -> str:
     """Like ``ranking_query``, for queues that have nothing due or parked."""
     return f"{_with_heads(dialect, lines)} {_ALL}"
 
@@ -204,10 +209,10 @@ def ranking_query(dialect: Dialect, lines: str, *, first_only: bool) -> str:
         f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
     )
     return f"""{_with_heads(dialect, lines)}
-SELECT * FROM (SELECT name, CASE WHEN {_PARKED} THEN 0 ELSE {earliest_timer} END AS moment,
+SELECT * FROM (SELECT name, CASE WHEN {_HAS_PARKED_TASKS} THEN 0 ELSE {earliest_timer} END AS moment,
     coalesce({first_expiry(partial=dialect.supports_skip_scan)}, {NEVER}) AS expiry,
     -1 AS band, 0.0 AS service, 0.0 AS top
-  FROM rare {_ITS_QUEUE} {_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
+  FROM rare {_JOIN_QUEUE} {_COMPUTE_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
 UNION ALL {_FIRST if first_only else _ALL}
 """
 
@@ -229,10 +234,12 @@ def newest_of(rows: Sequence[Sequence[Any]]) -> _Newest:
     return next((_Newest(*row[1:]) for row in rows if row[0] == "newest"), _Newest(0, 0, None))
 
 
-_NUMBERS = """
+_SELECT_IDS = """
 SELECT q.name, q.queue_id, h.handler_id FROM {} WHERE q.namespace=:namespace AND {}"""
-OF_NAMES = _NUMBERS.format(f"taskmq_queues q {JOIN_HANDLERS}", "q.name IN @names")
-NEWER = _NUMBERS.format("taskmq_handlers h JOIN taskmq_queues q LOOKUP q.queue_id=h.queue_id", "h.handler_id>:newest")
+IDS_OF_NAMES = _SELECT_IDS.format(f"taskmq_queues q {JOIN_HANDLERS}", "q.name IN @names")
+IDS_OF_NEWER_HANDLERS = _SELECT_IDS.format(
+    "taskmq_handlers h JOIN taskmq_queues q LOOKUP q.queue_id=h.queue_id", "h.handler_id>:newest"
+)
 
 
 class QueueRanker:
@@ -244,7 +251,7 @@ class QueueRanker:
         self._dialect = dialect
         self._namespace = namespace
         self._subscriptions: dict[tuple[str, ...], SubscriptionIds] = {}
-        self._standing = ranking_query(dialect, given_lines(dialect), first_only=dialect.supports_skip_scan)
+        self._ranking_statement = ranking_query(dialect, lines_table(dialect), first_only=dialect.supports_skip_scan)
 
     def names(self, query: Query, names: Sequence[str], *, accepts_all_tasks: bool) -> Sequence[str]:
         """Return the queues that determine whether and when there is work, or all of them if there are few."""
@@ -255,46 +262,43 @@ class QueueRanker:
 
     def rank(self, query: Query, names: Sequence[str], maximum: int, *, accepts_all_tasks: bool) -> QueueRanking:
         """Rank these queues and return the first ``maximum``. ``accepts_all_tasks`` describes the claim."""
-        subscription = self._numbers(query, names)
+        subscription = self._ids_of(query, names)
         while True:
             newest, candidates = (
-                self._step(query, subscription)
+                self._skip_scan(query, subscription)
                 if self._dialect.supports_skip_scan
                 else self._scan_pages(query, subscription)
             )
-            if (newer := self._caught_up(query, subscription, newest)) is subscription:
+            if (newer := self._with_new_handlers(query, subscription, newest)) is subscription:
                 break
             subscription = newer
         to_examine = max(len(candidates.get(kind, subscription.queues)) for kind in ("queues", "lines"))
-        subscription.examined_many = subscription.rest > 0 or to_examine >= subscription.few
+        subscription.examined_many = (
+            subscription.rankings_without_scan > 0 or to_examine >= subscription.max_for_skip_scan
+        )
         if candidates == {"queues": set(), "lines": set()}:
             return QueueRanking([], {}, [])
-        parameters = subscription.given | self._pack(subscription.handlers, candidates)
-        rows = [
-            *map(
-                RankingRow._make,
-                self._query(
-                    query,
-                    self._standing,
-                    **parameters,
-                    # A queue may have a row for each of its ready lists. The limit is 0 for a restricted claim.
-                    most=accepts_all_tasks * maximum * subscription.lines,
-                    sure=int(accepts_all_tasks),
-                ),
-            )
-        ]
-        first = [QueueRank(row.band, row.service, row.name, row.top) for row in rows if row.is_line]
+        parameters = subscription.packed_ids | self._pack(subscription.handlers, candidates)
+        # A queue may have a row for each of its ready lists.
+        max_rows = maximum * subscription.max_ready_lists if accepts_all_tasks else 0
+        raw_rows = self._query(query, self._ranking_statement, **parameters, most=max_rows, sure=int(accepts_all_tasks))
+        rows = [*map(RankingRow._make, raw_rows)]
+        first = [QueueRank(row.band, row.service, row.name, row.top) for row in rows if row.has_ready_task]
         if not self._dialect.supports_skip_scan:
             first = in_turn(line[:3] for line in first)
-        return build_ranking(first, [row for row in rows if not row.is_line], maximum)
+        return build_ranking(first, [row for row in rows if not row.has_ready_task], maximum)
 
-    def _numbers(self, query: Query, names: Sequence[str]) -> SubscriptionIds:
+    def _ids_of(self, query: Query, names: Sequence[str]) -> SubscriptionIds:
         """Return the cached ids of these queues, reading them if they are missing or old."""
         key = tuple(names)
         subscription = self._subscriptions.get(key)
-        return self._load_ids(query, key) if subscription is None or subscription.end < monotonic() else subscription
+        return (
+            self._load_ids(query, key)
+            if subscription is None or subscription.refresh_at < monotonic()
+            else subscription
+        )
 
-    def _caught_up(self, query: Query, subscription: SubscriptionIds, newest: _Newest) -> SubscriptionIds:
+    def _with_new_handlers(self, query: Query, subscription: SubscriptionIds, newest: _Newest) -> SubscriptionIds:
         """Return the ids, updated for this newest handler. The same object is returned if it is still valid."""
         if newest == subscription.newest:
             return subscription
@@ -302,47 +306,59 @@ class QueueRanker:
             query, subscription.subscribed, subscription if newest.handler > subscription.newest.handler else None
         )
 
-    def _step(self, query: Query, subscription: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
+    def _skip_scan(self, query: Query, subscription: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
         """Skip-scan for ``lines`` with tasks and ``queues`` with rare state. Omit either if there are too many."""
-        maximum = subscription.few
+        maximum = subscription.max_for_skip_scan
         # An empty range of lanes turns off the scan of ready lists, which is named "lined" (skip_scan.py).
-        resting = {"lane_above": subscription.bounds["lane_last"]} if subscription.rest else {}
-        rows = self._query(query, _STEPS, **subscription.bounds | resting, steps=maximum)
-        seen = [row[:3] for row in rows if row[0] != "newest"]
-        truncated = {kind for kind, _, step in seen if step >= maximum}
+        without_line_scan = (
+            {"lane_above": subscription.bounds["lane_last"]} if subscription.rankings_without_scan else {}
+        )
+        rows = self._query(query, _SKIP_SCAN_STEPS, **subscription.bounds | without_line_scan, steps=maximum)
+        steps = [row[:3] for row in rows if row[0] != "newest"]
+        truncated = {kind for kind, _, step in steps if step >= maximum}
         candidates = {}
         if truncated <= {"lined"}:
-            rare = {
-                subscription.handlers.get(x, 0) if kind == "parked" else x for kind, x, _ in seen if kind != "lined"
+            rare_ids = {
+                subscription.handlers.get(scanned_id, 0) if kind == "parked" else scanned_id
+                for kind, scanned_id, _ in steps
+                if kind != "lined"
             }
-            candidates["queues"] = subscription.queues.keys() & rare
-        if not resting and "lined" not in truncated:
-            candidates["lines"] = subscription.handlers.keys() & {-x for kind, x, _ in seen if kind == "lined"}
-        subscription.rest = RANKINGS_WITHOUT_SCAN if "lined" in truncated else max(0, subscription.rest - 1)
+            candidates["queues"] = subscription.queues.keys() & rare_ids
+        if not without_line_scan and "lined" not in truncated:
+            candidates["lines"] = subscription.handlers.keys() & {
+                -scanned_id for kind, scanned_id, _ in steps if kind == "lined"
+            }
+        subscription.rankings_without_scan = (
+            RANKINGS_WITHOUT_SCAN if "lined" in truncated else max(0, subscription.rankings_without_scan - 1)
+        )
         return newest_of(rows), candidates
 
     def _scan_pages(self, query: Query, subscription: SubscriptionIds) -> tuple[_Newest, dict[str, set[int]]]:
-        """Like ``_step``, by pages, which show only that a queue has tasks. With too many pages, check each queue."""
-        bounds, seen = dict(subscription.bounds), set[int]()
-        for _ in range(1 if subscription.rest else 1 + len(subscription.queues) // (2 * PAGE)):
+        """Like ``_skip_scan``, by pages, which show only that a queue has tasks. With too many pages, check all."""
+        bounds, busy_ids = dict(subscription.bounds), set[int]()
+        for _ in range(1 if subscription.rankings_without_scan else 1 + len(subscription.queues) // (2 * PAGE)):
             rows = self._query(query, f"{_PAGE} UNION ALL {NEWEST}", **bounds)
             page = {row[1]: row[2] for row in rows if row[0] != "newest"}
-            seen |= subscription.queues.keys() & page
+            busy_ids |= subscription.queues.keys() & page
             if sum(page.values()) < PAGE:
-                rare = seen
+                rare_ids = busy_ids
                 break
             bounds["queue_id_above"] = max(page)
         else:
-            subscription.rest = max(0, subscription.rest - 1) if subscription.rest else RANKINGS_WITHOUT_SCAN
-            occupied = self._query(query, _occupancy_query(self._dialect), queues=subscription.given["queues"])
-            seen, rare = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
-        return newest_of(rows), {"queues": rare, "lines": subscription.lines_of(seen)}
+            subscription.rankings_without_scan = (
+                max(0, subscription.rankings_without_scan - 1)
+                if subscription.rankings_without_scan
+                else RANKINGS_WITHOUT_SCAN
+            )
+            occupied = self._query(query, _occupancy_query(self._dialect), queues=subscription.packed_ids["queues"])
+            busy_ids, rare_ids = {row[0] for row in occupied}, {row[0] for row in occupied if row[1]}
+        return newest_of(rows), {"queues": rare_ids, "lines": subscription.lines_of(busy_ids)}
 
     def _pack(self, handlers: dict[int, int], candidates: dict[str, set[int]]) -> dict[str, str]:
         """Pack the ids of ``queues`` and ``lines`` as parameters."""
         return {
             kind: self._dialect.pack_number_table(
-                (handlers[n] << _BITS) + n if kind == "lines" else n for n in sorted(numbers)
+                (handlers[n] << _HANDLER_ID_BITS) + n if kind == "lines" else n for n in sorted(numbers)
             )
             for kind, numbers in candidates.items()
         }
@@ -353,11 +369,15 @@ class QueueRanker:
         """Read and cache the ids of these queues. Given a ``subscription``, read only the newer handlers."""
         newest = newest_of(self._query(query, NEWEST))
         if subscription is None:
-            names, handlers, end = frozenset(key), dict[int, int](), monotonic() + REFRESH_INTERVAL
-            rows = self._query(query, OF_NAMES, names=key)
+            names, handlers, refresh_at = frozenset(key), dict[int, int](), monotonic() + REFRESH_INTERVAL
+            rows = self._query(query, IDS_OF_NAMES, names=key)
         else:
-            names, handlers, end = subscription.names, subscription.handlers, subscription.end
-            rows = [row for row in self._query(query, NEWER, newest=subscription.newest.handler) if row[0] in names]
+            names, handlers, refresh_at = subscription.names, subscription.handlers, subscription.refresh_at
+            rows = [
+                row
+                for row in self._query(query, IDS_OF_NEWER_HANDLERS, newest=subscription.newest.handler)
+                if row[0] in names
+            ]
             if not rows:
                 subscription.newest = newest
                 return subscription
@@ -371,13 +391,13 @@ class QueueRanker:
             (subscription.id_of if subscription else {}) | {name: queue for name, queue, _ in rows},
             handlers,
             queues,
-            lines=1 + max(map(len, queues.values()), default=0),  # plus one for the queue's partitions
+            max_ready_lists=1 + max(map(len, queues.values()), default=0),  # plus one for the queue's partitions
             newest=newest,
-            given=self._pack(handlers, {"queues": set(queues), "lines": set(handlers)}),
+            packed_ids=self._pack(handlers, {"queues": set(queues), "lines": set(handlers)}),
             bounds=between(queue_id=queues, handler_id=handlers, lane=[-handler for handler in handlers]),
-            end=end,
+            refresh_at=refresh_at,
         )
-        other_subscriptions = [(other, numbers) for other, numbers in self._subscriptions.items() if other != key]
+        other_subscriptions = [(other, ids) for other, ids in self._subscriptions.items() if other != key]
         self._subscriptions = dict([*other_subscriptions[1 - MAX_SUBSCRIPTIONS :], (key, subscription)])
         return subscription
 

@@ -42,7 +42,7 @@ class ChildState:
     * ``leaving``: Whether it has been asked to exit.
     * ``running``: The number of the last job that it was seen to start, or 0.
     * ``count``: How many jobs it has been sent and has not returned unstarted.
-    * ``signalled``: Whether it has been asked to send its buffered outcomes since its last message.
+    * ``flush_requested``: Whether it has been asked to send its buffered outcomes since its last message.
     * ``revoking``: Whether it has been asked to return its unstarted jobs and has not replied.
     * ``recently_revoked``: Whether that was asked since its last outcome.
     * ``marking``: The last attempt for which it is reserved while the store marks that job as started.
@@ -56,13 +56,13 @@ class ChildState:
         """The jobs that were sent and have not come back, by number and in order."""
         self.running = 0
         self.deadline: float | None = None
-        """When to kill the process if it is still running the current job. ``verdict`` has the reason."""
-        self.verdict: KillReason | None = None
+        """When to kill the process if it is still running the current job."""
+        self.kill_reason: KillReason | None = None
         self.killed = False
-        """Whether the process was killed because of ``verdict``."""
+        """Whether the process was killed because of ``kill_reason``."""
         self.count = 0
         self.last_message_at = monotonic()
-        self.signalled = False
+        self.flush_requested = False
         self.revoking = False
         self.recently_revoked = False
         self.marking: Job | None = None

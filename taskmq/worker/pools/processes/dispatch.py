@@ -63,7 +63,7 @@ class Dispatch:
         self._supervisor = supervisor
         self._mail = mail
         self._max_tasks = max_tasks
-        self._number = 0
+        self._last_job_number = 0
         self._run_time: float | None = None
 
     def learn(self, mean: float, count: int) -> None:
@@ -103,31 +103,31 @@ class Dispatch:
     def _fill(self, slot: Slot, child: ChildState, maximum: int, now: float) -> bool:
         """Send up to ``maximum`` jobs. Return False if none was sent because the next one needs an idle child."""
         items: list[protocol.Work] = []
-        size = 0
+        batch_bytes = 0
         queue = self._queue
-        ahead = True
-        while len(items) < maximum and size < BATCH_BYTES and (job := queue.take_nowait()) is not None:
+        can_continue = True
+        while len(items) < maximum and batch_bytes < BATCH_BYTES and (job := queue.take_nowait()) is not None:
             if not job.startable(now):
                 queue.done(job, YIELD)
             elif not job.cleared:
                 if items or not child.idle:
                     queue.put_back([job])
-                    ahead = False
+                    can_continue = False
                 else:
-                    self._mark(slot, child, job)
+                    self._request_mark(slot, child, job)
                 break
             else:
-                items.append(self._work(child, job, now))
-                size += len(job.delivery.body)
+                items.append(self._assign(child, job, now))
+                batch_bytes += len(job.delivery.body)
         if items:
             self._send(slot, child, items)
-        return ahead or bool(items)
+        return can_continue or bool(items)
 
-    def _work(self, child: ChildState, job: Job, now: float) -> protocol.Work:
-        self._number += 1
-        child.in_flight[self._number] = Flight(job, now)
+    def _assign(self, child: ChildState, job: Job, now: float) -> protocol.Work:
+        self._last_job_number += 1
+        child.in_flight[self._last_job_number] = Flight(job, now)
         child.count += 1
-        return protocol.work(self._number, job.usable_until, job.delivery)
+        return protocol.work(self._last_job_number, job.usable_until, job.delivery)
 
     def _send(self, slot: Slot, child: ChildState, items: list[protocol.Work]) -> None:
         child.process.send(protocol.frame(protocol.Batch(items)))
@@ -136,7 +136,7 @@ class Dispatch:
 
     # ── last attempts ──
 
-    def _mark(self, slot: Slot, child: ChildState, job: Job) -> None:
+    def _request_mark(self, slot: Slot, child: ChildState, job: Job) -> None:
         """Have the store mark a last attempt as started. The child is reserved for it, since a marked job must run."""
         child.marking = job
         self._queue.send_mark(job, self._mail.gate(lambda: self._start_marked(slot, child, job)))
@@ -149,4 +149,4 @@ class Dispatch:
         elif slot.child is not child:  # the child has died in the meantime
             self._queue.put_back([job])
         else:
-            self._send(slot, child, [self._work(child, job, now)])
+            self._send(slot, child, [self._assign(child, job, now)])

@@ -117,18 +117,18 @@ class ProcessesPool(Pool):
         self._progress = progress
         self._selector = selectors.DefaultSelector()
         self._supervisor = Supervisor(queue, executor, hello, self._selector, max_tasks, max_memory)
-        self._supervisor.on_line, self._supervisor.on_death = self._on_line, self._on_death
+        self._supervisor.on_socket_event, self._supervisor.on_death = self._on_socket_event, self._on_death
         self._waker: system.Waker | None = None
         self._mail: Mailbox[Callable[[], None]] = Mailbox(self._wake)
         self._dispatch = Dispatch(queue, self._supervisor, self._mail, max_tasks)
         self._enforcement = Enforcement(executor)
         self._withdrawing = False
-        self._awaited: set[ChildState] = set()  # at shutdown, the children that have yet to return their jobs
-        self._await_until = 0.0
-        self._returned: dict[int, Job] = {}  # the jobs that they have returned so far, by number
+        self._withdrawing_from: set[ChildState] = set()  # at shutdown, the children that have yet to return their jobs
+        self._withdraw_deadline = 0.0
+        self._withdrawn_jobs: dict[int, Job] = {}  # the jobs that they have returned so far, by number
         self._is_finished = False
         self._thread: Thread | None = None
-        self._end_at = 0.0
+        self._exit_deadline = 0.0
 
     def preload(self, app: RunnableApp, before_fork: Callable[[], None]) -> None:
         """Fork the process from which the children are forked. Call this before any thread is started."""
@@ -175,20 +175,20 @@ class ProcessesPool(Pool):
             child = slot.child
             if child is None:
                 continue
-            number, at = child.process.box.started()
+            number, started_at = child.process.box.started()
             flight = child.in_flight.get(number)
             if flight is None:
                 continue
             job = flight.job
             if not job.started:
-                job.started = at
-            self._note(child, number, job, child.process.box.latest_progress())
+                job.started = started_at
+            self._record_progress(child, number, job, child.process.box.latest_progress())
 
-    def _note(self, child: ChildState, number: int, job: Job, noted: ProgressReport | None) -> None:
+    def _record_progress(self, child: ChildState, number: int, job: Job, report: ProgressReport | None) -> None:
         """Record a progress report if it is new and belongs to the job with this number."""
-        if noted is not None and noted.number == number and noted != child.latest_progress:
-            child.latest_progress = noted
-            self._progress.report(job.delivery, noted.progress)
+        if report is not None and report.number == number and report != child.latest_progress:
+            child.latest_progress = report
+            self._progress.report(job.delivery, report.progress)
 
     def problem(self) -> Problem | None:
         """Return the reason why the pool has no child process, if it has none."""
@@ -211,7 +211,7 @@ class ProcessesPool(Pool):
 
     def stop(self) -> None:
         """Ask the children to exit, and kill those that do not exit in time."""
-        self._end_at = monotonic() + EXIT_TIMEOUT
+        self._exit_deadline = monotonic() + EXIT_TIMEOUT
         self._is_finished = True
         self._mail.signal()
         if self._thread is not None:
@@ -226,7 +226,7 @@ class ProcessesPool(Pool):
     def _serve(self) -> None:
         try:
             while not self._is_finished:
-                self._turn(monotonic())
+                self._run_cycle(monotonic())
                 self._select(self._select_timeout())
             self._stop_children()
         finally:  # if this thread dies, no child may outlive it and no job may be left unsettled
@@ -245,7 +245,7 @@ class ProcessesPool(Pool):
         while messages:
             messages.popleft()()
 
-    def _turn(self, now: float) -> None:
+    def _run_cycle(self, now: float) -> None:
         """Poll the children, replace them as needed, and dispatch jobs."""
         for slot in self._supervisor.slots:
             child = slot.child
@@ -257,8 +257,8 @@ class ProcessesPool(Pool):
                 self._supervisor.supervise(slot, now)
         if self._supervisor.exiting:
             self._supervisor.kill_lingering(now)
-        if self._awaited and now >= self._await_until:
-            self._awaited.clear()
+        if self._withdrawing_from and now >= self._withdraw_deadline:
+            self._withdrawing_from.clear()
             self._give_back()
         if not self._queue.closed:
             self._dispatch.dispatch(now)
@@ -266,7 +266,7 @@ class ProcessesPool(Pool):
     def _select_timeout(self) -> float | None:
         """Return the seconds until the next poll is needed, or None to wait for an event."""
         now = monotonic()
-        times = [self._await_until] if self._awaited else []
+        times = [self._withdraw_deadline] if self._withdrawing_from else []
         times += self._supervisor.exiting.values()
         for slot in self._supervisor.slots:
             child = slot.child
@@ -288,26 +288,26 @@ class ProcessesPool(Pool):
         """Read a busy child's shared status, enforce its deadline, and take back jobs that have waited too long."""
         if not child.in_flight:
             return
-        number, at = child.process.box.started()
+        number, started_at = child.process.box.started()
         if number != child.running and number in child.in_flight:
-            self._has_started(slot, child, number, at)
+            self._record_start(slot, child, number, started_at)
         if child.deadline is not None and now >= child.deadline:
             self._handle_messages(slot, child, self._enforcement.end(child))
             return
-        if now - child.last_message_at > BATCH_WINDOW and not child.signalled and len(child.in_flight) > 1:
-            child.signalled = True
+        if now - child.last_message_at > BATCH_WINDOW and not child.flush_requested and len(child.in_flight) > 1:
+            child.flush_requested = True
             child.process.send(protocol.frame(protocol.Flush()))
         if not child.revoking and len(child.in_flight) > 1:
-            waiting = next((flight.sent for key, flight in child.in_flight.items() if key != child.running), now)
-            if now - waiting > MAX_HOLD:
+            oldest_sent_at = next((flight.sent for key, flight in child.in_flight.items() if key != child.running), now)
+            if now - oldest_sent_at > MAX_HOLD:
                 self._take_back(child)
 
-    def _has_started(self, slot: Slot, child: ChildState, number: int, at: float) -> None:
+    def _record_start(self, slot: Slot, child: ChildState, number: int, started_at: float) -> None:
         job = child.in_flight[number].job
         child.running = number
-        job.started = at
+        job.started = started_at
         self._queue.running[slot.index] = job
-        self._enforcement.begun(child, job, at)
+        self._enforcement.begun(child, job, started_at)
         if job.usable_until == NEVER:  # cancelled, or its lease was lost, while it was in flight
             self._enforcement.cancel(child)
 
@@ -316,17 +316,17 @@ class ProcessesPool(Pool):
             child = slot.child
             if child is None:
                 continue
-            number, at = child.process.box.started()
+            number, started_at = child.process.box.started()
             flight = child.in_flight.get(number)
             if flight is None or flight.job is not job:
                 continue
             if child.running != number:
-                self._has_started(slot, child, number, at)
+                self._record_start(slot, child, number, started_at)
             self._enforcement.cancel(child, stop)
 
     # ── messages from children ──
 
-    def _on_line(self, slot: Slot, child: ChildState, events: int) -> None:
+    def _on_socket_event(self, slot: Slot, child: ChildState, events: int) -> None:
         """Write to a child's socket or read from it, as the selector's ``events`` allow."""
         if child.dead:
             return
@@ -337,24 +337,24 @@ class ProcessesPool(Pool):
             messages, is_open = child.process.receive()
             self._handle_messages(slot, child, messages)
             if not is_open:
-                self._dead(slot, child)
+                self._clean_up_after_exit(slot, child)
 
     def _on_death(self, slot: Slot, child: ChildState, events: int) -> None:
         if not child.dead:
             self._handle_messages(slot, child, child.process.receive()[0])
-            self._dead(slot, child)
+            self._clean_up_after_exit(slot, child)
 
     def _handle_messages(self, slot: Slot, child: ChildState, messages: Iterable[Any]) -> None:
         """Process a child's messages in order."""
         child.last_message_at = monotonic()
-        child.signalled = False
-        count, time = 0, 0.0
+        child.flush_requested = False
+        run_count, total_run_time = 0, 0.0
         for message in messages:
             if type(message) is protocol.Ended:
-                ran = self._record_outcome(slot, child, message)
-                if ran is not None:
-                    count += 1
-                    time += ran
+                run_time = self._record_outcome(slot, child, message)
+                if run_time is not None:
+                    run_count += 1
+                    total_run_time += run_time
             elif type(message) is protocol.Returned:
                 self._on_returned(child, message.numbers)
             elif type(message) is protocol.Ready:
@@ -362,8 +362,8 @@ class ProcessesPool(Pool):
             elif type(message) is protocol.Failed:
                 log.error("a child process cannot %s: %s\n%s", message.action, message.error, message.traceback)
                 self._supervisor.startup_error = message.error
-        if count:
-            self._dispatch.learn(time / count, count)
+        if run_count:
+            self._dispatch.learn(total_run_time / run_count, run_count)
 
     def _record_outcome(self, slot: Slot, child: ChildState, message: protocol.Ended) -> float | None:
         """Record a job's outcome. Return its run time, or None if it never started or was already recorded."""
@@ -373,19 +373,19 @@ class ProcessesPool(Pool):
         job = flight.job
         child.recently_revoked = False
         if message.number == child.running:
-            child.deadline = child.verdict = None
+            child.deadline = child.kill_reason = None
             self._queue.running[slot.index] = None
         job.ended, job.delivery.reported_cost = message.ended, message.reported_cost
-        ran = None
+        run_time = None
         if message.started:
             job.started = message.started
-            ran = message.ended - message.started
+            run_time = message.ended - message.started
         if message.progress is not None:
-            self._note(child, message.number, job, ProgressReport(message.number, message.progress))
+            self._record_progress(child, message.number, job, ProgressReport(message.number, message.progress))
         self._queue.done(job, message.outcome)
         if blocked_by(message.outcome, job.delivery.partition):
             child.process.send(protocol.frame(protocol.BlockAcknowledged(job.delivery.queue, job.delivery.partition)))
-        return ran
+        return run_time
 
     # ── taking back ──
 
@@ -395,63 +395,65 @@ class ProcessesPool(Pool):
 
     def _on_returned(self, child: ChildState, numbers: list[int]) -> None:
         child.revoking = False
-        back = {number: child.in_flight.pop(number).job for number in numbers if number in child.in_flight}
-        child.count -= len(back)
+        returned_jobs = {number: child.in_flight.pop(number).job for number in numbers if number in child.in_flight}
+        child.count -= len(returned_jobs)
         if not self._withdrawing:
-            self._queue.put_back(list(back.values()))
+            self._queue.put_back(list(returned_jobs.values()))
             return
-        self._returned |= back
-        self._awaited.discard(child)
-        if not self._awaited:
+        self._withdrawn_jobs |= returned_jobs
+        self._withdrawing_from.discard(child)
+        if not self._withdrawing_from:
             self._give_back()
 
     def _withdraw(self) -> None:
-        self._awaited = {
+        self._withdrawing_from = {
             slot.child for slot in self._supervisor.slots if slot.child is not None and slot.child.in_flight
         }
-        self._await_until = monotonic() + WITHDRAW_TIMEOUT
-        for child in self._awaited:
+        self._withdraw_deadline = monotonic() + WITHDRAW_TIMEOUT
+        for child in self._withdrawing_from:
             child.process.send(protocol.frame(protocol.Drain()))
             self._take_back(child)
 
     def _give_back(self) -> None:
         """Hand back the jobs that the children have returned, in reverse order of sending."""
-        for number in sorted(self._returned, reverse=True):
-            self._queue.done(self._returned[number], YIELD)
-        self._returned = {}
+        for number in sorted(self._withdrawn_jobs, reverse=True):
+            self._queue.done(self._withdrawn_jobs[number], YIELD)
+        self._withdrawn_jobs = {}
         self._queue.wake()
 
     # ── child exits ──
 
-    def _dead(self, slot: Slot, child: ChildState) -> None:
+    def _clean_up_after_exit(self, slot: Slot, child: ChildState) -> None:
         """Clean up after a child's socket has closed or its process has exited, and read its last outcomes."""
         child.dead = True
         self._supervisor.forget(child)
         exit_description = child.process.reap()
         self._handle_messages(slot, child, child.process.unsent())
-        number, at = child.process.box.started()
+        number, started_at = child.process.box.started()
         # A child that was killed at the end of the grace period may exit only after it was asked to leave.
         if self._supervisor.lost(slot, child, exit_description) and (child.in_flight or not child.leaving):
-            self._settle_dead_child(slot, child, number, at, exit_description)
+            self._settle_dead_child(slot, child, number, started_at, exit_description)
 
-    def _settle_dead_child(self, slot: Slot, child: ChildState, number: int, at: float, exit_description: str) -> None:
+    def _settle_dead_child(
+        self, slot: Slot, child: ChildState, number: int, started_at: float, exit_description: str
+    ) -> None:
         """Fail the job that a dead child was running, and return its other jobs without consuming an attempt."""
         crashed = child.in_flight.pop(number, None)
         self._queue.running[slot.index] = None
         remaining_jobs = {key: flight.job for key, flight in child.in_flight.items()}
         child.in_flight.clear()
-        self._awaited.discard(child)
+        self._withdrawing_from.discard(child)
         if crashed is None:
             log.warning("child %d %s between two tasks; starting a replacement", child.process.pid, exit_description)
         else:
             child.process.kill()  # after a crash, the handler's subprocesses are still running
             job = crashed.job
-            job.started, job.ended = at, monotonic()
-            self._note(child, number, job, child.process.box.latest_progress())
+            job.started, job.ended = started_at, monotonic()
+            self._record_progress(child, number, job, child.process.box.latest_progress())
             self._queue.done(job, self._enforcement.outcome(child, number, job, exit_description))
         if self._withdrawing:
-            self._returned |= remaining_jobs
-            if not self._awaited:
+            self._withdrawn_jobs |= remaining_jobs
+            if not self._withdrawing_from:
                 self._give_back()
         else:
             self._queue.put_back(list(remaining_jobs.values()))
@@ -464,7 +466,7 @@ class ProcessesPool(Pool):
             child.leaving = True
             child.process.send(protocol.frame(protocol.Leave()))
         self._withdrawing = True
-        while (remaining_seconds := self._end_at - monotonic()) > 0 and self._supervisor.all():
+        while (remaining_seconds := self._exit_deadline - monotonic()) > 0 and self._supervisor.all():
             self._select(remaining_seconds)
 
     def _kill_children(self) -> None:
@@ -474,4 +476,4 @@ class ProcessesPool(Pool):
             child.leaving = False
             self._enforcement.abandoned = self._withdrawing = True
             with suppress(Exception):
-                self._dead(slot, child)
+                self._clean_up_after_exit(slot, child)

@@ -50,11 +50,11 @@ Listener = Callable[[Slot, ChildState, int], None]
 class Supervisor:
     """The worker slots and their children. Only the children thread modifies them, but other threads read them.
 
-    ``on_line`` is called when a child's socket is ready, and ``on_death`` when a child has exited. ``startup_error`` is
-    the error of the last child that could not import the app.
+    ``on_socket_event`` is called when a child's socket is ready, and ``on_death`` when a child has exited.
+    ``startup_error`` is the error of the last child that could not import the app.
     """
 
-    on_line: Listener
+    on_socket_event: Listener
     on_death: Listener
 
     def __init__(
@@ -123,7 +123,7 @@ class Supervisor:
     def watch(self, slot: Slot, child: ChildState) -> None:
         """Watch a child's socket for messages and, if data is waiting to be sent, for writability."""
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if child.process.stuck else 0)
-        data = lambda events: self.on_line(slot, child, events)  # noqa: E731
+        data = lambda events: self.on_socket_event(slot, child, events)  # noqa: E731
         try:
             self._selector.modify(child.process.line, events, data)
         except KeyError:

@@ -3,7 +3,7 @@
 ``pool.py`` explains why a process is frozen before it is killed. Everything here runs on the children thread, except
 that the fetch thread sets ``abandoned``.
 
-A child's ``deadline`` is when to kill it, and its ``verdict`` says for which job and why (child_state.py). Jobs are
+A child's ``deadline`` is when to kill it, and its ``kill_reason`` says for which job and why (child_state.py). Jobs are
 identified by their numbers, and ``child.running`` is that of the current one.
 """
 
@@ -51,14 +51,14 @@ class Enforcement:
             seconds, coroutine = bound
             child.deadline = at + seconds + (COROUTINE_GRACE if coroutine else 0.0)
             error = timed_out(seconds, "the process that ran it was killed")
-            child.verdict = KillReason(child.running, error, Stop.TIMEOUT)
+            child.kill_reason = KillReason(child.running, error, Stop.TIMEOUT)
 
     def cancel(self, child: ChildState, stop: Stop = Stop.CANCEL) -> None:
         """Ask the child's running job to stop, once, and schedule the kill of its process."""
-        if child.verdict is None or child.verdict.stop is Stop.TIMEOUT:
+        if child.kill_reason is None or child.kill_reason.stop is Stop.TIMEOUT:
             child.process.send(protocol.frame(protocol.Cancel(child.running, stop)))
             child.deadline = monotonic() + STOP_DELAY
-            child.verdict = KillReason(child.running, interruption_error("its process was ended"), stop)
+            child.kill_reason = KillReason(child.running, interruption_error("its process was ended"), stop)
 
     def end(self, child: ChildState) -> list[Any]:
         """Kill the process if it is still running the job whose deadline has passed. Return the messages received."""
@@ -79,7 +79,7 @@ class Enforcement:
     def _still_runs(self, child: ChildState, messages: list[Any]) -> bool:
         """Return whether a frozen child is still running the job that it is to be killed for."""
         number = child.running
-        if child.verdict is None or child.verdict.number != number or number not in child.in_flight:
+        if child.kill_reason is None or child.kill_reason.number != number or number not in child.in_flight:
             return False
         return not any(
             type(message) is protocol.Ended and message.number == number
@@ -88,13 +88,15 @@ class Enforcement:
 
     def outcome(self, child: ChildState, number: int, job: Job, exit_description: str) -> Outcome:
         """Return the outcome of the job that was running when its process died."""
-        verdict = child.verdict if child.verdict is not None and child.verdict.number == number else None
+        kill_reason = (
+            child.kill_reason if child.kill_reason is not None and child.kill_reason.number == number else None
+        )
         if self.abandoned:
-            if verdict is None or verdict.stop is not Stop.CANCEL:
-                verdict = KillReason(number, interruption_error("its process was ended"), Stop.SHUTDOWN)
-        elif verdict is None or not child.killed or not child.process.was_killed:
-            verdict = KillReason(number, ProcessDied(f"the process that ran it {exit_description}"), None)
-        if verdict.stop is not Stop.SHUTDOWN:
+            if kill_reason is None or kill_reason.stop is not Stop.CANCEL:
+                kill_reason = KillReason(number, interruption_error("its process was ended"), Stop.SHUTDOWN)
+        elif kill_reason is None or not child.killed or not child.process.was_killed:
+            kill_reason = KillReason(number, ProcessDied(f"the process that ran it {exit_description}"), None)
+        if kill_reason.stop is not Stop.SHUTDOWN:
             log.error(
                 "child %d %s in task %s (%s)",
                 child.process.pid,
@@ -102,4 +104,4 @@ class Enforcement:
                 job.delivery.id,
                 job.delivery.handler,
             )
-        return self._executor.on_child_died(job.delivery, verdict.error, verdict.stop, job.started)
+        return self._executor.on_child_died(job.delivery, kill_reason.error, kill_reason.stop, job.started)
