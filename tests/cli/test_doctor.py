@@ -62,8 +62,8 @@ async def fetch(url: str) -> None: ...
 """
 
 
-class Place:
-    """Where a fault is made: a folder, with a patient that lives until the end of the test."""
+class FaultSetup:
+    """The folder, patches and resources with which a test causes a fault. They last until the end of the test."""
 
     def __init__(self, patch: pytest.MonkeyPatch, stack: ExitStack) -> None:
         self.patch = patch
@@ -108,66 +108,66 @@ class Place:
 
 
 @pytest.fixture
-def place(project: Path) -> Iterator[Place]:
+def fault_setup(project: Path) -> Iterator[FaultSetup]:
     with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
-        yield Place(patch, stack)
+        yield FaultSetup(patch, stack)
 
 
 # ── the faults ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def newer_schema(place: Place) -> None:
-    place.store().close()
-    place.sql("UPDATE taskmq_schema SET version=99")
+def newer_schema(fault_setup: FaultSetup) -> None:
+    fault_setup.store().close()
+    fault_setup.sql("UPDATE taskmq_schema SET version=99")
 
 
-def no_database(place: Place) -> None:
+def no_database(fault_setup: FaultSetup) -> None:
     Path("shop.db").write_text("Dear diary, " * 100)
 
 
-def no_directory(place: Place) -> None:
+def no_directory(fault_setup: FaultSetup) -> None:
     pass
 
 
-def old_library(place: Place) -> None:
-    place.patch.setattr(sqlite3, "sqlite_version_info", (3, 34, 1))
+def old_library(fault_setup: FaultSetup) -> None:
+    fault_setup.patch.setattr(sqlite3, "sqlite_version_info", (3, 34, 1))
 
 
-def locked(place: Place) -> None:
-    place.store().close()
-    other = place.stack.enter_context(closing(sqlite3.connect("shop.db", isolation_level=None)))
+def locked(fault_setup: FaultSetup) -> None:
+    fault_setup.store().close()
+    other = fault_setup.stack.enter_context(closing(sqlite3.connect("shop.db", isolation_level=None)))
     other.execute("BEGIN IMMEDIATE")
 
 
-def nothing(place: Place) -> None:
+def nothing(fault_setup: FaultSetup) -> None:
     pass
 
 
-def no_permission(place: Place) -> None:
-    place.patch.setattr(diagnostics.os, "access", lambda path, mode: not str(path).endswith(".db"))
+def no_permission(fault_setup: FaultSetup) -> None:
+    fault_setup.patch.setattr(diagnostics.os, "access", lambda path, mode: not str(path).endswith(".db"))
 
 
-def network_disk(place: Place) -> None:
+def network_disk(fault_setup: FaultSetup) -> None:
     Path("mounts").write_text(f"/dev/x / ext4 rw 0 0\nsrv:/x {str(Path.cwd()).replace(' ', chr(92) + '040')} nfs4 rw\n")
-    place.patch.setattr(diagnostics, "MOUNTS", Path("mounts").resolve())
+    fault_setup.patch.setattr(diagnostics, "MOUNTS", Path("mounts").resolve())
 
 
-def little_room(place: Place) -> None:
-    place.patch.setattr(diagnostics, "disk_usage", lambda _: type("Usage", (), {"free": 100 * diagnostics.MIB}))
+def little_room(fault_setup: FaultSetup) -> None:
+    fault_setup.patch.setattr(diagnostics, "disk_usage", lambda _: type("Usage", (), {"free": 100 * diagnostics.MIB}))
 
 
-def no_room(place: Place) -> None:
-    place.patch.setattr(diagnostics, "disk_usage", lambda _: type("Usage", (), {"free": 1 * diagnostics.MIB}))
+def no_room(fault_setup: FaultSetup) -> None:
+    fault_setup.patch.setattr(diagnostics, "disk_usage", lambda _: type("Usage", (), {"free": 1 * diagnostics.MIB}))
 
 
-def big_log(place: Place) -> None:
-    place.publish(place.store())  # it stays open, so the log stays, too
-    place.patch.setattr(diagnostics, "BIG_WAL", 1000)
+def big_log(fault_setup: FaultSetup) -> None:
+    fault_setup.publish(fault_setup.store())  # it stays open, so the log stays, too
+    fault_setup.patch.setattr(diagnostics, "BIG_WAL", 1000)
 
 
-def damaged_pages(place: Place) -> None:
-    store = place.store()
-    place.publish(store, count=50)
+def damaged_pages(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.publish(store, count=50)
     store.close()
     with closing(sqlite3.connect("shop.db")) as connection:
         (page,) = connection.execute("SELECT rootpage FROM sqlite_master WHERE name='taskmq_history'").fetchone()
@@ -177,143 +177,145 @@ def damaged_pages(place: Place) -> None:
         file.write(b"\xff" * size)
 
 
-def wrong_clock_here(place: Place) -> None:
+def wrong_clock_here(fault_setup: FaultSetup) -> None:
     right = facts._clock
-    place.patch.setattr(facts, "_clock", lambda: right() + 60 * SECOND)
+    fault_setup.patch.setattr(facts, "_clock", lambda: right() + 60 * SECOND)
 
 
-def wrong_clock_of_a_worker(place: Place) -> None:
-    store = place.store()
-    place.work(store, clock=store.now() - 60 * SECOND)
+def wrong_clock_of_a_worker(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store, clock=store.now() - 60 * SECOND)
 
 
-def wrong_clock_of_a_publisher(place: Place) -> None:
-    store = place.store()
-    place.work(store)
+def wrong_clock_of_a_publisher(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
     ahead = f"{store.now() // 1000 + 60_000:012x}7" + "0" * 19
     store.publish(Publish(messages=[Message(id=ahead, queue="mail", handler="shop.send", body=b"{}")]))
 
 
-def store_clock_set_back(place: Place) -> None:
-    ahead = place.store(ago=-HOUR)
-    place.publish(ahead)
-    place.work(place.store())
+def store_clock_set_back(fault_setup: FaultSetup) -> None:
+    ahead = fault_setup.store(ago=-HOUR)
+    fault_setup.publish(ahead)
+    fault_setup.work(fault_setup.store())
 
 
-def unknown_handler(place: Place) -> None:
-    store = place.store()
-    place.publish(store, count=2)
-    place.work(store, handlers=("other",))
+def unknown_handler(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.publish(store, count=2)
+    fault_setup.work(store, handlers=("other",))
 
 
-def another_version(place: Place) -> None:
-    place.work(place.store(), misfits={"shop.send": "shop.send(to) cannot be called this way: too many arguments"})
+def another_version(fault_setup: FaultSetup) -> None:
+    fault_setup.work(
+        fault_setup.store(), misfits={"shop.send": "shop.send(to) cannot be called this way: too many arguments"}
+    )
 
 
-def handler_of_another_app(place: Place) -> None:
-    store = place.store()
+def handler_of_another_app(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
     store.publish(Publish(messages=[Message(id=f"{1:032x}", queue="mail", handler="shop.gone", body=b"{}")]))
 
 
-def no_worker(place: Place) -> None:
-    place.publish(place.store(), count=3)
+def no_worker(fault_setup: FaultSetup) -> None:
+    fault_setup.publish(fault_setup.store(), count=3)
 
 
-def no_worker_later(place: Place) -> None:
-    place.publish(place.store(), run_after=3600)
+def no_worker_later(fault_setup: FaultSetup) -> None:
+    fault_setup.publish(fault_setup.store(), run_after=3600)
 
 
-def paused_queue(place: Place) -> None:
-    store = place.store()
-    place.work(store)
-    place.publish(store, count=3)
+def paused_queue(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
+    fault_setup.publish(store, count=3)
     store.pause_queue("mail", True)
 
 
-def held_partitions(place: Place) -> None:
-    store = place.store()
-    place.work(store)
+def held_partitions(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
     with App(URL) as app:
         app.queue("mail").configure(on_dead="hold")
     for code in "abcdefg":
-        place.publish(store, count=2, partition=f"!{code}")
+        fault_setup.publish(store, count=2, partition=f"!{code}")
     for _ in "abcdefg":
         claimed = store.reserve(Reserve(queues=["mail"], limit=1, worker="w1")).deliveries
         store.settle(Settle(items=[Settlement(delivery, Dead("failed")) for delivery in claimed]))
 
 
-def paused_partition(place: Place) -> None:
-    store = place.store()
-    place.work(store)
-    place.publish(store, count=2, partition="p")
+def paused_partition(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
+    fault_setup.publish(store, count=2, partition="p")
     store.pause_partition("mail", "p", True)
 
 
-def spent_rate(place: Place) -> None:
-    store = place.store()
-    place.work(store)
-    place.publish(store, count=3, limit=Limit("stripe", rate="1/h"))
+def spent_rate(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
+    fault_setup.publish(store, count=3, limit=Limit("stripe", rate="1/h"))
     store.reserve(Reserve(queues=["mail"], limit=3, worker="w1"))
 
 
-def blocked_partition(place: Place) -> None:
-    store = place.store()
-    place.work(store)
-    place.publish(store, count=2, partition="!x")
+def blocked_partition(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
+    fault_setup.publish(store, count=2, partition="!x")
     (first,) = store.reserve(Reserve(queues=["mail"], limit=1, worker="w1")).deliveries
     store.settle(Settle(items=[Settlement(first, Defer(HOUR))]))
 
 
-def block_that_is_over(place: Place) -> None:
-    past = place.store(ago=HOUR)
-    place.publish(past, count=2, partition="!x")
+def block_that_is_over(fault_setup: FaultSetup) -> None:
+    past = fault_setup.store(ago=HOUR)
+    fault_setup.publish(past, count=2, partition="!x")
     (first,) = past.reserve(Reserve(queues=["mail"], limit=1, worker="w1")).deliveries
     past.settle(Settle(items=[Settlement(first, Defer(SECOND))]))
-    place.work(place.store())
+    fault_setup.work(fault_setup.store())
 
 
-def lease_that_is_over(place: Place) -> None:
-    past = place.store(ago=HOUR)
-    place.publish(past)
+def lease_that_is_over(fault_setup: FaultSetup) -> None:
+    past = fault_setup.store(ago=HOUR)
+    fault_setup.publish(past)
     past.reserve(Reserve(queues=["mail"], limit=1, worker="gone"))
 
 
-def due_and_not_in_line(place: Place) -> None:
-    past = place.store(ago=HOUR)
-    place.publish(past, run_after=60)
-    place.work(place.store())
+def due_and_not_in_line(fault_setup: FaultSetup) -> None:
+    past = fault_setup.store(ago=HOUR)
+    fault_setup.publish(past, run_after=60)
+    fault_setup.work(fault_setup.store())
 
 
-def long_wait(place: Place) -> None:
-    place.publish(place.store(ago=HOUR))
-    place.work(place.store())
+def long_wait(fault_setup: FaultSetup) -> None:
+    fault_setup.publish(fault_setup.store(ago=HOUR))
+    fault_setup.work(fault_setup.store())
 
 
-def dead_letters(place: Place) -> None:
-    store = place.store()
-    place.work(store)
-    place.publish(store, count=100)
+def dead_letters(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
+    fault_setup.publish(store, count=100)
     claimed = store.reserve(Reserve(queues=["mail"], limit=100, worker="w1")).deliveries
     store.settle(Settle(items=[Settlement(delivery, Dead("failed")) for delivery in claimed]))
 
 
-def resting_schedule(place: Place) -> None:
+def resting_schedule(fault_setup: FaultSetup) -> None:
     """Of code that no worker runs any more."""
-    store = place.store()
-    place.work(store)
+    store = fault_setup.store()
+    fault_setup.work(store)
     declare(store, {"nightly": _hourly()})
     decide_due(store)
 
 
-def overdue_schedule(place: Place) -> None:
+def overdue_schedule(fault_setup: FaultSetup) -> None:
     """Made an hour ago; a worker lives and does not look."""
-    put(place.store(ago=HOUR), "hourly", _hourly())
-    place.work(place.store())
+    put(fault_setup.store(ago=HOUR), "hourly", _hourly())
+    fault_setup.work(fault_setup.store())
 
 
-def broken_start(place: Place) -> None:
+def broken_start(fault_setup: FaultSetup) -> None:
     """Of more steps than one call stores; the caller died after the first one, an hour ago."""
-    store: Any = place.store(ago=HOUR)
+    store: Any = fault_setup.store(ago=HOUR)
     app = App("memory://")
     step = app.ref("shop.send", queue="mail").step
     plan = Plan([step(number) for number in range(PUBLISH_BATCH + 1)])
@@ -326,7 +328,7 @@ def broken_start(place: Place) -> None:
     store.start_steps = start_once
     with pytest.raises(TypeError):
         plan.start(store, {"key": "k"}, Hooks())
-    place.work(place.store(), handlers=("shop.send", ROOT))
+    fault_setup.work(fault_setup.store(), handlers=("shop.send", ROOT))
 
 
 def _hourly() -> Definition:
@@ -334,43 +336,43 @@ def _hourly() -> Definition:
     return Definition(task=task, trigger=Interval(HOUR // 60))
 
 
-def settings_drift(place: Place) -> None:
+def settings_drift(fault_setup: FaultSetup) -> None:
     App("sqlite:///shop.db").queue("mail").configure(weight=7)
 
 
-def timeout_in_threads(place: Place) -> None:
-    place.work(place.store(), pool="threads")
+def timeout_in_threads(fault_setup: FaultSetup) -> None:
+    fault_setup.work(fault_setup.store(), pool="threads")
 
 
-def two_versions(place: Place) -> None:
-    store = place.store()
-    place.work(store)
-    place.work(store, id="w2", version="2")
+def two_versions(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
+    fault_setup.work(store, id="w2", version="2")
 
 
-def silent_worker(place: Place) -> None:
-    past = place.store(ago=21 * SECOND)
-    place.work(past)
+def silent_worker(fault_setup: FaultSetup) -> None:
+    past = fault_setup.store(ago=21 * SECOND)
+    fault_setup.work(past)
 
 
-def tampered(column: str, value: str) -> Callable[[Place], None]:
-    def tamper(place: Place) -> None:
-        store = place.store()
-        place.work(store)
+def tampered(column: str, value: str) -> Callable[[FaultSetup], None]:
+    def tamper(fault_setup: FaultSetup) -> None:
+        store = fault_setup.store()
+        fault_setup.work(store)
         for number in range(3):
-            place.publish(store, priority=number)
-        place.sql(f"UPDATE taskmq_tasks SET {column}={value} WHERE priority=0")
+            fault_setup.publish(store, priority=number)
+        fault_setup.sql(f"UPDATE taskmq_tasks SET {column}={value} WHERE priority=0")
 
     tamper.__name__ = f"tampered_{column}"
     return tamper
 
 
-def short_lease_of_a_queue(place: Place) -> None:
+def short_lease_of_a_queue(fault_setup: FaultSetup) -> None:
     App("sqlite:///shop.db").queue("mail").configure(lease=1.0)
 
 
 class Fault(NamedTuple):
-    make: Callable[[Place], None]
+    make: Callable[[FaultSetup], None]
     level: str
     check: str
     text: str
@@ -490,10 +492,10 @@ FAULTS = [
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: f"{fault.make.__name__}-{fault.check}")
-def test_injected_fault_is_detected(taskmq: Taskmq, place: Place, fault: Fault) -> None:
+def test_injected_fault_is_detected(taskmq: Taskmq, fault_setup: FaultSetup, fault: Fault) -> None:
     """Each made fault is found by ``app.doctor()`` and by ``taskmq doctor``, which fails exactly for errors."""
     Path("shop.py").write_text(SHOP)
-    fault.make(place)
+    fault.make(fault_setup)
     app = "shop" if fault.url is None else fault.url.removeprefix("app ")
     arguments = ("--url", fault.url) if fault.url is not None and app == fault.url else (app,)
     forget_modules(Path.cwd())
@@ -525,25 +527,25 @@ def in_library(arguments: tuple[str, ...]) -> list[Finding]:
         return app.doctor()
 
 
-def test_healthy_store_has_no_findings(taskmq: Taskmq, place: Place) -> None:
+def test_healthy_store_has_no_findings(taskmq: Taskmq, fault_setup: FaultSetup) -> None:
     Path("shop.py").write_text(SHOP)
-    store = place.store()
-    place.work(store)
-    place.publish(store, count=2, partition="p")
+    store = fault_setup.store()
+    fault_setup.work(store)
+    fault_setup.publish(store, count=2, partition="p")
     ran = taskmq("doctor", "shop")
     assert (ran.code, ran.out, ran.err) == (0, "no problems found\n", "")
     assert taskmq("doctor", "shop", "--json").out == ""
 
 
-def test_errors_come_first(place: Place, taskmq: Taskmq) -> None:
-    place.publish(place.store(), count=1)
+def test_errors_come_first(fault_setup: FaultSetup, taskmq: Taskmq) -> None:
+    fault_setup.publish(fault_setup.store(), count=1)
     ran = taskmq("doctor", "--url", f"{URL}?synchronous=normal")
     assert [row[:2] for row in ran.table] == [["error", "workers"], ["warning", "durability"]]
     assert ran.code == 1
 
 
-def test_doctor_does_not_modify_store(place: Place, taskmq: Taskmq) -> None:
-    place.store()
+def test_doctor_does_not_modify_store(fault_setup: FaultSetup, taskmq: Taskmq) -> None:
+    fault_setup.store()
     taskmq("doctor", "--url", URL)
     with closing(sqlite3.connect("shop.db")) as connection:
         for table in ("locks", "queues", "tasks", "workers"):
@@ -568,9 +570,9 @@ def test_a_short_lease_of_the_app_is_found() -> None:
         assert [(finding.check, finding.level) for finding in examine(app)][1:] == [("lease", "warning")]
 
 
-def test_delayed_task_is_not_clock_skew(place: Place) -> None:
-    store = place.store()
-    place.work(store)
+def test_delayed_task_is_not_clock_skew(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
     message = Message(
         id=f"{store.now() // 1000:012x}7" + "0" * 19,
         queue="mail",
@@ -583,12 +585,12 @@ def test_delayed_task_is_not_clock_skew(place: Place) -> None:
         assert app.doctor() == []
 
 
-def test_incomplete_workflow_start_is_found_past_first_page(place: Place) -> None:
+def test_incomplete_workflow_start_is_found_past_first_page(fault_setup: FaultSetup) -> None:
     """Doctor finds a start that broke off behind more waiting steps than a page has; the quick look stops before."""
     step = App("memory://").ref("shop.send", queue="mail").step
     first = step()
-    Plan([step(first) for _ in range(MAX_SCANNED)]).start(place.store(ago=2 * HOUR), {}, Hooks())
-    broken_start(place)
+    Plan([step(first) for _ in range(MAX_SCANNED)]).start(fault_setup.store(ago=2 * HOUR), {}, Hooks())
+    broken_start(fault_setup)
     with App(URL) as app:
         finding_counts = [
             [finding.check for finding in examine(app, quick=quick)].count("workflows") for quick in (False, True)

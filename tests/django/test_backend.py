@@ -121,7 +121,7 @@ def mariadb(_: Path) -> dict[str, Any]:
     return {"ENGINE": "django.db.backends.mysql", **connection_settings}
 
 
-def place(alias: str, database: dict[str, Any]) -> Any:
+def add_database(alias: str, database: dict[str, Any]) -> Any:
     """Make it one of Django's DATABASES; its connection."""
     from django.db import connections
 
@@ -140,7 +140,7 @@ def test_a_task_is_a_part_of_the_transaction(
     from taskmq.django.framework import TaskResultDoesNotExist
 
     alias = database.__name__
-    connection = place(alias, database(tmp_path))
+    connection = add_database(alias, database(tmp_path))
     with backend(database=alias) as app:
         call_command("migrate", database=alias, verbosity=0)
         with suppress(ZeroDivisionError), transaction.atomic(using=alias):
@@ -168,7 +168,7 @@ def test_complete_uses_the_current_transaction(
     from django.db import transaction
 
     alias = f"complete_{database.__name__}"
-    connection = place(alias, database(tmp_path))
+    connection = add_database(alias, database(tmp_path))
     with backend(database=alias) as app:
         call_command("migrate", database=alias, verbosity=0)
 
@@ -199,7 +199,7 @@ def bank(request: pytest.FixtureRequest, backend: Settings, tmp_path: Path) -> I
     from django.db import transaction
 
     is_shared, alias = request.param != "elsewhere", f"bank_{uuid.uuid4().hex}"
-    connection = place(alias, (request.param if is_shared else sqlite)(tmp_path))
+    connection = add_database(alias, (request.param if is_shared else sqlite)(tmp_path))
     with backend(database=alias, **({} if is_shared else {"url": "memory://"})) as app:
         call_command("migrate", database=alias, verbosity=0)
         yield SimpleNamespace(app=app, atomic=partial(transaction.atomic, using=alias), users=User.objects.using(alias))
@@ -274,7 +274,7 @@ def test_child_exists_only_if_the_transaction_commits(bank: Any) -> None:
 def test_thread_of_an_async_checkpoint_keeps_no_connection(backend: Settings, tmp_path: Path) -> None:
     from django.db import connections
 
-    place("steps", sqlite(tmp_path))
+    add_database("steps", sqlite(tmp_path))
     with backend(url="memory://", database="steps") as app:
         wrappers = []
 
@@ -298,8 +298,8 @@ def test_unsupported_database_is_rejected(site: Any, monkeypatch: pytest.MonkeyP
 
     need_mysqldb()
     options = {"read_default_file": "my.cnf"}
-    place("filed", {"ENGINE": "django.db.backends.mysql", "OPTIONS": options})
-    place("old", {"ENGINE": "django.db.backends.postgresql", "NAME": "shop"})
+    add_database("filed", {"ENGINE": "django.db.backends.mysql", "OPTIONS": options})
+    add_database("old", {"ENGINE": "django.db.backends.postgresql", "NAME": "shop"})
     monkeypatch.setitem(sys.modules, "psycopg.pq", None)
     for alias, expected_error in (
         ("filed", "'filed': its address is in a MySQL option file"),
@@ -514,7 +514,7 @@ def test_every_way_to_enqueue_joins_the_transaction(
     from django.db import transaction
 
     alias = f"joined_{getattr(database, '__name__', 'other')}"
-    connection = place(alias, (database or sqlite)(tmp_path))
+    connection = add_database(alias, (database or sqlite)(tmp_path))
     with backend(database=alias, **{} if database else {"url": "memory://"}) as app:
         call_command("migrate", "contenttypes", database=alias, verbosity=0)
         double = app.task(name="double")(lambda number: 2 * number)
@@ -574,7 +574,7 @@ def test_sqlite_transactions_take_the_write_lock_first(tasks: Any, backend: Sett
     from django.core.checks import run_checks
     from django.db import transaction
 
-    connection = place("locking", sqlite(tmp_path))
+    connection = add_database("locking", sqlite(tmp_path))
     with backend(database="locking", queues={"default": QueueConfig(weight=2)}) as app:
         with transaction.atomic(using="locking"):
             handle = app.handle(tasks.add.enqueue(1).id)  # the first use of the store, which has no tables yet
@@ -599,7 +599,7 @@ def test_sqlite_commit_renews_the_lease_or_is_rejected(
     from taskmq.worker.execution.executor import Executor
 
     alias = f"slow{lost}"
-    connection = place(alias, sqlite(tmp_path))
+    connection = add_database(alias, sqlite(tmp_path))
     connection.cursor().execute("CREATE TABLE payments (n)")
     with backend(database=alias) as app:
 
@@ -735,7 +735,7 @@ def test_database_options_are_passed_on_or_rejected(
 
     need_mysqldb()
     alias = uuid.uuid4().hex
-    place(alias, {"ENGINE": f"django.db.backends.{engine}", "NAME": "shop", "OPTIONS": options})
+    add_database(alias, {"ENGINE": f"django.db.backends.{engine}", "NAME": "shop", "OPTIONS": options})
     try:
         url_or_error = unquote_plus(store_url(alias))
     except ImproperlyConfigured as error:

@@ -29,9 +29,9 @@ def nginx(path: Path, *servers: str) -> Iterator[str]:
     (documented,) = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/server-operation.md").read_text(), re.DOTALL)
     lines = [line for line in documented.splitlines() if "ssl_" not in line]
     text = "\n".join(lines).replace("listen 8443 ssl", f"listen 127.0.0.1:{port}")
-    for place, address in zip(("10.0.0.1:8080", "10.0.0.2:8080"), servers, strict=True):
-        assert place in text
-        text = text.replace(place, address)
+    for create_database, address in zip(("10.0.0.1:8080", "10.0.0.2:8080"), servers, strict=True):
+        assert create_database in text
+        text = text.replace(create_database, address)
     folders = "".join(
         f"{kind}_temp_path {path}/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     )
@@ -95,7 +95,7 @@ class Load:
         assert {(task.state, task.attempt) for task in self.api.list_tasks()} == {("SUCCEEDED", 1)}
 
 
-def place(path: Path, *database: str) -> str:
+def create_database(path: Path, *database: str) -> str:
     """Make a database for servers; the file with credentials for it."""
     credentials = str(path / "c.json")
     assert run(path, "migrate", "up", *database)[0] == 0
@@ -105,7 +105,7 @@ def place(path: Path, *database: str) -> str:
 
 def test_restarting_one_server_after_the_other_refuses_no_submit(tmp_path: Path) -> None:
     """Each submit is taken at its first try while both servers are restarted, and each task runs."""
-    credentials, ports = place(tmp_path), [free_port(), free_port()]
+    credentials, ports = create_database(tmp_path), [free_port(), free_port()]
     with ExitStack() as stack:
         nodes = [stack.enter_context(ExitStack()) for _ in ports]
         for node, port in zip(nodes, ports, strict=True):
@@ -124,7 +124,7 @@ def test_restarting_one_server_after_the_other_refuses_no_submit(tmp_path: Path)
 def test_killed_server_loses_no_tasks(kind: str, tmp_path: Path) -> None:
     """Every accepted task runs once, because the worker resumes on the other server without losing a lease."""
     database_option = "--database", database(kind, tmp_path)
-    credentials, ports = place(tmp_path, *database_option), [free_port(), free_port()]
+    credentials, ports = create_database(tmp_path, *database_option), [free_port(), free_port()]
     with ExitStack() as stack:
         first, second = (
             server(tmp_path, *database_option, "--http-addr", f"127.0.0.1:{port}", killed=not number)

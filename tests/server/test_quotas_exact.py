@@ -28,7 +28,7 @@ HOUR = 3_600_000
 """A rate of so few an hour gives no token back while a test runs."""
 
 
-class Place:
+class Deployment:
     """A database with an application of two environments; ``stores``: these, as each of two servers has them."""
 
     def __init__(self, url: str) -> None:
@@ -58,8 +58,8 @@ class Place:
 
 
 @pytest.fixture(scope="module", params=KINDS)
-def place(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
-    with closing(Place(database(request.param, tmp_path_factory.mktemp("quotas")))) as location:
+def deployment(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
+    with closing(Deployment(database(request.param, tmp_path_factory.mktemp("quotas")))) as location:
         yield location
 
 
@@ -72,21 +72,21 @@ def messages(count: int) -> list[Message]:
     ]
 
 
-def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
+def test_concurrent_requests_never_exceed_quota(deployment: Deployment) -> None:
     """Of fifty submits as many are taken as may wait; no more run at a time, nor start, than may."""
     rates = {"submit_rate": StartRate(45, HOUR), "start_rate": StartRate(30, HOUR)}
-    place.bound(max_queued=40, max_running=5, **rates)
+    deployment.bound(max_queued=40, max_running=5, **rates)
     changed = threading.Condition()
     running_count = started = peak = 0
 
     def submit(number: int) -> int:
         with suppress(QuotaReached):
-            return len(place.stores[number % 4].publish(Publish(messages=messages(1))))
+            return len(deployment.stores[number % 4].publish(Publish(messages=messages(1))))
         return 0
 
     def work(number: int) -> None:
         nonlocal running_count, started, peak
-        store, session = place.stores[number % 4], f"s{number}"
+        store, session = deployment.stores[number % 4], f"s{number}"
         claim = Reserve(queues=["q"], limit=3, worker=session, handlers=[("h", "v1")], reservation=True)
         while started < 30:
             (reserved,) = store.exchange([], [claim])[1]
@@ -112,25 +112,25 @@ def test_concurrent_requests_never_exceed_quota(place: Place) -> None:
     assert 1 <= peak <= 5
 
 
-def test_concurrent_connections_fill_quota_exactly(place: Place) -> None:
+def test_concurrent_connections_fill_quota_exactly(deployment: Deployment) -> None:
     """Of fifty that come at the same moment as many are let in; each that leaves, or dies, makes room for one."""
-    place.bound(connections=7)
-    now = place.stores[0].now()
+    deployment.bound(connections=7)
+    now = deployment.stores[0].now()
     ids = [new_id() for _ in range(CLIENTS)]
 
     def come(connection_id: str, at: int = now) -> connections.Full | None:
-        with place.database.write() as connection:
-            return connections.take(connection, place.application_id, connection_id, at)
+        with deployment.database.write() as connection:
+            return connections.take(connection, deployment.application_id, connection_id, at)
 
     with ThreadPoolExecutor(CLIENTS) as executor:
         answers = dict(zip(ids, executor.map(come, ids), strict=True))
     inside = [slot_id for slot_id, full in answers.items() if full is None]
     assert (len(inside), set(answers.values())) == (7, {None, connections.Full(7, 7)})
-    with place.database.write() as connection:
+    with deployment.database.write() as connection:
         connections.leave(connection, inside[0])
     assert [come(new_id()), come(new_id())] == [None, (7, 7)]
     stale_at = now + connections.STALE_AFTER
-    with place.database.write() as connection:
+    with deployment.database.write() as connection:
         connections.seen(connection, inside[1:4], stale_at)
-        assert connections.count(connection, place.application_id, stale_at) == 3
+        assert connections.count(connection, deployment.application_id, stale_at) == 3
     assert come(new_id(), stale_at) is None

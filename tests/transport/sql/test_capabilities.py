@@ -24,12 +24,12 @@ def server(request: pytest.FixtureRequest) -> Server:
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["unpartitioned", "partitioned"])
-def place(server: Server, request: pytest.FixtureRequest) -> str:
+def schema_name(server: Server, request: pytest.FixtureRequest) -> str:
     """200,000 tasks, every other one for ``x`` or ``y``; or as many partitions with one task each."""
-    place = new_place(server)
+    schema_name = new_place(server)
     count = EACH // 5 if request.param else 2 * EACH  # a partition costs two rows and more indexes
-    fill_tasks(server, place, "q", count, ("x", "y"), partitioned=request.param)
-    return place
+    fill_tasks(server, schema_name, "q", count, ("x", "y"), partitioned=request.param)
+    return schema_name
 
 
 def claims(store: Store, handler: str, n: int = BATCH) -> list[Delivery]:
@@ -40,10 +40,13 @@ def claims(store: Store, handler: str, n: int = BATCH) -> list[Delivery]:
     return deliveries
 
 
-def test_workers_claim_only_their_handlers_in_order(server: Server, place: str) -> None:
+def test_workers_claim_only_their_handlers_in_order(server: Server, schema_name: str) -> None:
     """Two workers with different handlers on one queue take turns; none of them meets what is the other's."""
     by_handler: dict[str, list[Delivery]] = {"x": [], "y": []}
-    with closing(open_store(server.url(place))) as first_store, closing(open_store(server.url(place))) as other:
+    with (
+        closing(open_store(server.url(schema_name))) as first_store,
+        closing(open_store(server.url(schema_name))) as other,
+    ):
         for _ in range(10):
             by_handler["x"] += claims(first_store, "x")
             by_handler["y"] += claims(other, "y")
@@ -55,14 +58,14 @@ def test_workers_claim_only_their_handlers_in_order(server: Server, place: str) 
         )
 
 
-def test_foreign_tasks_ahead_are_not_read(server: Server, place: str) -> None:
-    fill_tasks(server, place, "q", 200, ("z",), partitioned=_partitioned(server, place))
+def test_foreign_tasks_ahead_are_not_read(server: Server, schema_name: str) -> None:
+    fill_tasks(server, schema_name, "q", 200, ("z",), partitioned=_partitioned(server, schema_name))
     rounds = 5
-    read = rows_read(server, place, lambda store: [claims(store, "z") for _ in range(rounds)])
+    read = rows_read(server, schema_name, lambda store: [claims(store, "z") for _ in range(rounds)])
     greedy = {name: rows / (rounds * BATCH) for name, rows in read.items() if rows > 25 * rounds * BATCH}
     assert greedy == {}, "rows read for each task that was claimed"
     assert sum(read.values()) > rounds * BATCH, "nothing was counted"
 
 
-def _partitioned(server: Server, place: str) -> bool:
-    return bool(server.execute("SELECT 1 FROM taskmq_flows LIMIT 1", place))
+def _partitioned(server: Server, schema_name: str) -> bool:
+    return bool(server.execute("SELECT 1 FROM taskmq_flows LIMIT 1", schema_name))

@@ -36,22 +36,22 @@ def side(request: pytest.FixtureRequest) -> FaultableServer:
 
 
 @pytest.fixture
-def place(side: FaultableServer) -> str:
+def schema_name(side: FaultableServer) -> str:
     return side.new_location()
 
 
 @pytest.fixture
-def store(side: FaultableServer, place: str) -> Iterator[Store]:
-    with closing(open_store(side.url(place))) as store:
+def store(side: FaultableServer, schema_name: str) -> Iterator[Store]:
+    with closing(open_store(side.url(schema_name))) as store:
         yield store
 
 
 @pytest.fixture(params=[HOUR, -HOUR], ids=["ahead", "behind"])
 def wrong(
-    request: pytest.FixtureRequest, side: FaultableServer, place: str, monkeypatch: pytest.MonkeyPatch
+    request: pytest.FixtureRequest, side: FaultableServer, schema_name: str, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Store]:
     """The same store through a process whose idea of the store's time is an hour wrong."""
-    with closing(open_store(side.url(place))) as store:
+    with closing(open_store(side.url(schema_name))) as store:
         clock = store._engine.clock  # type: ignore[attr-defined]
         real_now = clock.now
         monkeypatch.setattr(clock, "now", lambda: real_now() + request.param)
@@ -89,10 +89,10 @@ def test_timestamps_use_store_clock(store: Store, wrong: Store, partition: str |
     assert all(before - SECOND < timestamp < after + SECOND for timestamp in times)
 
 
-def test_a_lease_begins_after_the_wait_for_its_queue(side: FaultableServer, place: str, store: Store) -> None:
+def test_a_lease_begins_after_the_wait_for_its_queue(side: FaultableServer, schema_name: str, store: Store) -> None:
     publish(store)
     lease_ends: list[int] = []
-    with side.connect(place) as other:
+    with side.connect(schema_name) as other:
         other.execute("SELECT 1 FROM taskmq_queues FOR UPDATE")
         lease = Reserve(queues=["q"], limit=1, worker="w", lease=5 * SECOND)
         thread = threading.Thread(target=lambda: lease_ends.append(store.reserve(lease).deliveries[0].lease_until))
@@ -104,11 +104,11 @@ def test_a_lease_begins_after_the_wait_for_its_queue(side: FaultableServer, plac
     assert lease_ends[0] >= released + 5 * SECOND
 
 
-def test_a_lease_is_renewed_while_its_queue_is_locked(side: FaultableServer, place: str, store: Store) -> None:
+def test_a_lease_is_renewed_while_its_queue_is_locked(side: FaultableServer, schema_name: str, store: Store) -> None:
     """A process that freezes while holding the queue's lock causes no task to be lost."""
     publish(store)
     items = [Renewal(delivery, started=True) for delivery in claim(store)]
-    with side.connect(place) as other:
+    with side.connect(schema_name) as other:
         other.execute("SELECT 1 FROM taskmq_queues FOR UPDATE")
         answers: list[int | None] = []
         renewing = threading.Thread(

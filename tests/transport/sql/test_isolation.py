@@ -49,15 +49,15 @@ LEVELS |= {
 }
 
 
-class Place:
+class SharedDatabase:
     """A store, and users' connections to its database at one level."""
 
     def __init__(self, level: str) -> None:
         self.level, self.settings = level, LEVELS[level]
         self.kind = level.partition(",")[0]
         self.side: FaultableServer = shared_server(self.kind)
-        self.place = self.side.new_location()
-        self.app = App(Config(url=self.side.url(self.place)))
+        self.schema_name = self.side.new_location()
+        self.app = App(Config(url=self.side.url(self.schema_name)))
         self.store = self.app.store
         self.send = self.ref("q")
         self.send.enqueue()
@@ -68,11 +68,11 @@ class Place:
 
     def _connect(self) -> Any:
         if self.kind == "mariadb":
-            return pymysql.connect(unix_socket=mariadb_server().socket, user="root", database=self.place)
+            return pymysql.connect(unix_socket=mariadb_server().socket, user="root", database=self.schema_name)
         if "asyncpg" in self.level:
-            return BlockingAsyncpg(postgres_server(), self.place)
+            return BlockingAsyncpg(postgres_server(), self.schema_name)
         driver = psycopg2 if "psycopg2" in self.level else psycopg
-        return driver.connect(postgres_server().dsn(), options=f"-csearch_path={self.place}")
+        return driver.connect(postgres_server().dsn(), options=f"-csearch_path={self.schema_name}")
 
     @contextmanager
     def user(self) -> Iterator[Any]:
@@ -102,69 +102,69 @@ class Place:
 
 
 @pytest.fixture(params=LEVELS)
-def place(request: pytest.FixtureRequest) -> Iterator[Place]:
-    place = Place(request.param)
-    yield place
-    place.app.close()
+def shared_db(request: pytest.FixtureRequest) -> Iterator[SharedDatabase]:
+    shared_db = SharedDatabase(request.param)
+    yield shared_db
+    shared_db.app.close()
 
 
-def test_key_taken_after_snapshot_is_duplicate(place: Place) -> None:
-    with place.user() as connection:
-        first = place.send.using(key="k").enqueue()
-        repeated = place.send.using(key="k", connection=connection).enqueue()
+def test_key_taken_after_snapshot_is_duplicate(shared_db: SharedDatabase) -> None:
+    with shared_db.user() as connection:
+        first = shared_db.send.using(key="k").enqueue()
+        repeated = shared_db.send.using(key="k", connection=connection).enqueue()
         connection.commit()
     assert (repeated.id, repeated.duplicate) == (first.id, True)
-    assert list(work_off(place.store)) == [first.id]
+    assert list(work_off(shared_db.store)) == [first.id]
 
 
-def test_key_race_never_creates_second_task(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    engine: Any = place.store._engine  # type: ignore[attr-defined]
+def test_key_race_never_creates_second_task(shared_db: SharedDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
+    engine: Any = shared_db.store._engine  # type: ignore[attr-defined]
     read_committed, competitors = type(engine).read_committed, list[Any]()
 
     def read_then_compete(self: Any, work: Any) -> Any:
         seen = read_committed(self, work)
         if hasattr(seen, "keys") and not competitors:
             competitors.append(None)
-            competitors[0] = place.send.using(key="k").enqueue()
+            competitors[0] = shared_db.send.using(key="k").enqueue()
         return seen
 
     monkeypatch.setattr(type(engine), "read_committed", read_then_compete)
-    repeated = place.transact(lambda connection: place.send.using(key="k", connection=connection).enqueue())
+    repeated = shared_db.transact(lambda connection: shared_db.send.using(key="k", connection=connection).enqueue())
     assert (repeated.id, repeated.duplicate) == (competitors[0].id, True)
-    assert list(work_off(place.store)) == [repeated.id]
+    assert list(work_off(shared_db.store)) == [repeated.id]
 
 
-def test_repeated_key_in_transaction_is_duplicate(place: Place) -> None:
-    with place.user() as connection:
-        send = place.send.using(key="k", connection=connection)
+def test_repeated_key_in_transaction_is_duplicate(shared_db: SharedDatabase) -> None:
+    with shared_db.user() as connection:
+        send = shared_db.send.using(key="k", connection=connection)
         first_handle, two = send.enqueue(), send.enqueue()
         connection.commit()
     assert (first_handle.duplicate, two.duplicate, two.id) == (False, True, first_handle.id)
-    assert list(work_off(place.store)) == [first_handle.id]
+    assert list(work_off(shared_db.store)) == [first_handle.id]
 
 
-def test_workflow_starts_on_commit(place: Place) -> None:
+def test_workflow_starts_on_commit(shared_db: SharedDatabase) -> None:
 
     def start(connection: Any) -> Handle[Any]:
-        before = place.ref("new", "another").step()
-        return place.app.start(place.send.step(before), key="k", connection=connection)
+        before = shared_db.ref("new", "another").step()
+        return shared_db.app.start(shared_db.send.step(before), key="k", connection=connection)
 
-    with place.user() as connection:
+    with shared_db.user() as connection:
         start(connection)
         assert start(connection).duplicate
         connection.rollback()
-    assert [*place.app.tasks(state=["WAITING", "QUEUED"])] == []
-    run = place.transact(start)
-    with place.user() as connection:
+    assert [*shared_db.app.tasks(state=["WAITING", "QUEUED"])] == []
+    run = shared_db.transact(start)
+    with shared_db.user() as connection:
         repeated = start(connection)
         connection.commit()
     assert (repeated.id, repeated.duplicate) == (run.id, True)
-    numbers = [[int(task[-6:], 16) for task in work_off(place.store, queue)] for queue in ("new", "q")]
+    numbers = [[int(task[-6:], 16) for task in work_off(shared_db.store, queue)] for queue in ("new", "q")]
     assert numbers == [[1], [2, 0]]
 
 
-def test_expired_key_is_reusable(place: Place) -> None:
-    send = place.send.using(key="k", key_ttl=0.001)
+def test_expired_key_is_reusable(shared_db: SharedDatabase) -> None:
+    send = shared_db.send.using(key="k", key_ttl=0.001)
     ids = [send.enqueue().id]
 
     def publish(connection: Any) -> Handle[Any]:
@@ -172,59 +172,64 @@ def test_expired_key_is_reusable(place: Place) -> None:
         time.sleep(0.01)
         return send.using(connection=connection).enqueue()
 
-    ids.append(place.transact(publish).id)
-    assert list(work_off(place.store)) == ids
+    ids.append(shared_db.transact(publish).id)
+    assert list(work_off(shared_db.store)) == ids
     assert len(set(ids)) == 3
 
 
 @pytest.mark.parametrize("commits", [True, False])
-def test_publish_waits_for_key_in_open_transaction(place: Place, commits: bool) -> None:
+def test_publish_waits_for_key_in_open_transaction(shared_db: SharedDatabase, commits: bool) -> None:
     """Who publishes the same key waits for the end, and has the task then, the user's or its own."""
-    with place.user() as connection, ThreadPoolExecutor(2) as pool:
-        own_task = place.send.using(key="k", connection=connection).enqueue()
+    with shared_db.user() as connection, ThreadPoolExecutor(2) as pool:
+        own_task = shared_db.send.using(key="k", connection=connection).enqueue()
         concurrent = [
-            pool.submit(place.send.using(key="k").enqueue),
-            pool.submit(place.transact, lambda other: place.send.using(key="k", connection=other).enqueue()),
+            pool.submit(shared_db.send.using(key="k").enqueue),
+            pool.submit(shared_db.transact, lambda other: shared_db.send.using(key="k", connection=other).enqueue()),
         ]
-        until(place.side.has_lock_waiter, "no session waits for the key")
+        until(shared_db.side.has_lock_waiter, "no session waits for the key")
         (connection.commit if commits else connection.rollback)()
         ids = {other.result(20).id for other in concurrent}
     assert len(ids) == 1
     assert (ids == {own_task.id}) is commits
-    assert set(work_off(place.store)) == ids
+    assert set(work_off(shared_db.store)) == ids
 
 
-def test_partitions_created_after_snapshot_keep_order(place: Place) -> None:
+def test_partitions_created_after_snapshot_keep_order(shared_db: SharedDatabase) -> None:
     """Every task is claimed, in order, and nothing is left of the partitions."""
-    with place.user() as connection:
-        order = [place.send.using(partition="!a").enqueue().id]
-        order += [place.send.using(partition="!a", connection=connection).enqueue().id]
-        other = place.send.using(partition="b", connection=connection).enqueue().id
+    with shared_db.user() as connection:
+        order = [shared_db.send.using(partition="!a").enqueue().id]
+        order += [shared_db.send.using(partition="!a", connection=connection).enqueue().id]
+        other = shared_db.send.using(partition="b", connection=connection).enqueue().id
         connection.commit()
-    order += [place.send.using(partition="!a").enqueue().id]
-    done = list(work_off(place.store))
+    order += [shared_db.send.using(partition="!a").enqueue().id]
+    done = list(work_off(shared_db.store))
     assert [task for task in done if task != other] == order
     assert other in done
-    assert place.store.partitions("q") == []
+    assert shared_db.store.partitions("q") == []
 
 
-def test_publish_sees_metadata_created_after_snapshot(place: Place) -> None:
+def test_publish_sees_metadata_created_after_snapshot(shared_db: SharedDatabase) -> None:
     limit = Limit("user", 1)
-    with place.user() as connection:
-        place.ref("others").enqueue()
-        place.ref("q", "younger").using(limit=limit).enqueue()
-        sends = [place.ref("others"), place.ref("own"), place.ref("q", "younger"), place.ref("q", "own")]
+    with shared_db.user() as connection:
+        shared_db.ref("others").enqueue()
+        shared_db.ref("q", "younger").using(limit=limit).enqueue()
+        sends = [
+            shared_db.ref("others"),
+            shared_db.ref("own"),
+            shared_db.ref("q", "younger"),
+            shared_db.ref("q", "own"),
+        ]
         for send in sends:
             for _ in range(2):
                 send.using(connection=connection, limit=limit).enqueue()
         connection.commit()
-    assert [len(work_off(place.store, queue)) for queue in ("others", "own", "q")] == [3, 2, 5]
-    assert place.store.limits() == []
+    assert [len(work_off(shared_db.store, queue)) for queue in ("others", "own", "q")] == [3, 2, 5]
+    assert shared_db.store.limits() == []
 
 
-def test_max_queued_counts_tasks_added_after_snapshot(place: Place) -> None:
-    place.store.configure_queues({"small": QueueConfig(max_queued=3)}, overwrite=True)
-    send = place.ref("small")
+def test_max_queued_counts_tasks_added_after_snapshot(shared_db: SharedDatabase) -> None:
+    shared_db.store.configure_queues({"small": QueueConfig(max_queued=3)}, overwrite=True)
+    send = shared_db.ref("small")
 
     def fill(connection: Any) -> Handle[Any]:
         send.using(connection=connection).enqueue()
@@ -233,109 +238,109 @@ def test_max_queued_counts_tasks_added_after_snapshot(place: Place) -> None:
             send.using(connection=connection).enqueue()
         return send.using(connection=connection, key="k").enqueue()
 
-    with place.user() as connection:
+    with shared_db.user() as connection:
         send.using(key="k").enqueue()
         with suppress(TransportUnavailable):
             fill(connection)
         connection.rollback()
-    assert place.transact(fill).duplicate
-    assert len(work_off(place.store, "small")) == 3
+    assert shared_db.transact(fill).duplicate
+    assert len(work_off(shared_db.store, "small")) == 3
 
 
-def test_open_transaction_does_not_block_others(place: Place) -> None:
+def test_open_transaction_does_not_block_others(shared_db: SharedDatabase) -> None:
     """Others publish and work in the same queue, partitions and limits; its own tasks come when it commits.
 
     Where a bound makes it lock a queue, that is all it locks.
     """
-    place.store.configure_queues({"small": QueueConfig(max_queued=3)}, overwrite=True)
+    shared_db.store.configure_queues({"small": QueueConfig(max_queued=3)}, overwrite=True)
     many: list[dict[str, Any]] = [{}, {"partition": "!p"}, {"partition": "p"}, {"limit": Limit("l", 1)}, {"key": "k"}]
-    with place.user() as connection, place.user() as second:
-        place.ref("small").using(connection=connection).enqueue()
-        own_ids = [place.send.using(connection=connection, **options).enqueue().id for options in many]
-        own_ids += [place.send.using(connection=second, **options).enqueue().id for options in many[:-1]]
-        other_ids = [place.send.using(**options).enqueue().id for options in (*many[:-1], {"key": "another"})]
-        assert set(work_off(place.store)) == set(other_ids)
-        place.ref("younger").enqueue()
-        assert len(work_off(place.store, "younger")) == 1
+    with shared_db.user() as connection, shared_db.user() as second:
+        shared_db.ref("small").using(connection=connection).enqueue()
+        own_ids = [shared_db.send.using(connection=connection, **options).enqueue().id for options in many]
+        own_ids += [shared_db.send.using(connection=second, **options).enqueue().id for options in many[:-1]]
+        other_ids = [shared_db.send.using(**options).enqueue().id for options in (*many[:-1], {"key": "another"})]
+        assert set(work_off(shared_db.store)) == set(other_ids)
+        shared_db.ref("younger").enqueue()
+        assert len(work_off(shared_db.store, "younger")) == 1
         second.commit()
         connection.commit()
-    assert set(work_off(place.store)) == set(own_ids)
+    assert set(work_off(shared_db.store)) == set(own_ids)
 
 
 @pytest.mark.parametrize("queue", ["q", "younger"])
-def test_queue_deletion_waits_for_open_transaction(place: Place, queue: str) -> None:
-    with place.user() as connection, ThreadPoolExecutor(1) as pool:
-        own_task = place.ref(queue).using(connection=connection).enqueue()
-        deleted = pool.submit(place.store.delete_queue, queue)
-        until(place.side.has_lock_waiter, "it does not wait")
+def test_queue_deletion_waits_for_open_transaction(shared_db: SharedDatabase, queue: str) -> None:
+    with shared_db.user() as connection, ThreadPoolExecutor(1) as pool:
+        own_task = shared_db.ref(queue).using(connection=connection).enqueue()
+        deleted = pool.submit(shared_db.store.delete_queue, queue)
+        until(shared_db.side.has_lock_waiter, "it does not wait")
         connection.commit()
         assert not deleted.result(20)
-    assert list(work_off(place.store, queue)) == [own_task.id]
+    assert list(work_off(shared_db.store, queue)) == [own_task.id]
 
 
-def test_more_than_a_batch_stays_in_order(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_than_a_batch_stays_in_order(shared_db: SharedDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
     """What is published after the commit stands behind all of the transaction's tasks, entered or not."""
-    monkeypatch.setattr(place.side.session, "batch", 3)
-    send = place.send.using(partition="!p")
-    with place.user() as connection:
-        handles = place.app.enqueue_many([send.message() for _ in range(8)], connection=connection)
+    monkeypatch.setattr(shared_db.side.session, "batch", 3)
+    send = shared_db.send.using(partition="!p")
+    with shared_db.user() as connection:
+        handles = shared_db.app.enqueue_many([send.message() for _ in range(8)], connection=connection)
         connection.commit()
     order = [handle.id for handle in handles]
     order += [send.enqueue().id, send.enqueue().id]
-    assert list(work_off(place.store)) == order
+    assert list(work_off(shared_db.store)) == order
 
 
-@pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
-def test_deadlock_error_names_other_transaction(place: Place) -> None:
-    place.side.execute("CREATE TABLE IF NOT EXISTS orders(id INT PRIMARY KEY, n INT)", place.place)
-    place.side.execute("DELETE FROM orders", place.place)
-    place.side.execute("INSERT INTO orders VALUES (1, 0)", place.place)
+@pytest.mark.parametrize("shared_db", ["mariadb", "postgresql"], indirect=True)
+def test_deadlock_error_names_other_transaction(shared_db: SharedDatabase) -> None:
+    shared_db.side.execute("CREATE TABLE IF NOT EXISTS orders(id INT PRIMARY KEY, n INT)", shared_db.schema_name)
+    shared_db.side.execute("DELETE FROM orders", shared_db.schema_name)
+    shared_db.side.execute("INSERT INTO orders VALUES (1, 0)", shared_db.schema_name)
     with (
-        place.user() as first_connection,
-        place.user() as other,
+        shared_db.user() as first_connection,
+        shared_db.user() as other,
         first_connection.cursor() as ours,
         other.cursor() as theirs,
     ):
         ours.execute("UPDATE orders SET n=1 WHERE id=1")
         for _ in range(5):  # who has written less is the victim
-            place.send.using(connection=other).enqueue()
-        place.send.using(connection=other, key="k").enqueue()
+            shared_db.send.using(connection=other).enqueue()
+        shared_db.send.using(connection=other, key="k").enqueue()
         met: list[BaseException] = []
 
         def publish() -> None:
             try:
-                place.send.using(connection=first_connection, key="k").enqueue()
+                shared_db.send.using(connection=first_connection, key="k").enqueue()
             except TransportError as error:
                 met.append(error)
             first_connection.rollback()
 
         thread = threading.Thread(target=publish)
         thread.start()
-        until(place.side.has_lock_waiter, "it does not wait for the key")
-        if place.kind == "postgresql":
+        until(shared_db.side.has_lock_waiter, "it does not wait for the key")
+        if shared_db.kind == "postgresql":
             theirs.execute("SET deadlock_timeout='20s'")
         theirs.execute("UPDATE orders SET n=2 WHERE id=1")
         thread.join(20)
     assert AGAIN in str(met)
 
 
-@pytest.mark.parametrize("place", ["postgresql"], indirect=True)
-def test_aborted_transaction_is_reported(place: Place) -> None:
-    with place.user() as connection:
+@pytest.mark.parametrize("shared_db", ["postgresql"], indirect=True)
+def test_aborted_transaction_is_reported(shared_db: SharedDatabase) -> None:
+    with shared_db.user() as connection:
         with pytest.raises(psycopg.Error):
             connection.execute("SELECT no_such_column")
         with pytest.raises(TransportError, match=f"failed before.*{AGAIN}"):
-            place.send.using(connection=connection).enqueue()
+            shared_db.send.using(connection=connection).enqueue()
 
 
-def test_repeated_message_in_transaction_is_rejected(place: Place) -> None:
-    with place.user() as connection:
-        message = place.send.message()
-        place.app.enqueue_many([message], connection=connection)
+def test_repeated_message_in_transaction_is_rejected(shared_db: SharedDatabase) -> None:
+    with shared_db.user() as connection:
+        message = shared_db.send.message()
+        shared_db.app.enqueue_many([message], connection=connection)
         with pytest.raises(InvalidArgument, match="already"):
-            place.app.enqueue_many([message], connection=connection)
+            shared_db.app.enqueue_many([message], connection=connection)
         connection.commit()
-    assert len(work_off(place.store)) == 1
+    assert len(work_off(shared_db.store)) == 1
 
 
 def test_stale_sqlite_snapshot_fails_immediately(tmp_path: Path) -> None:
@@ -362,42 +367,42 @@ def test_stale_sqlite_snapshot_fails_immediately(tmp_path: Path) -> None:
 
 
 @contextmanager
-def meeting(place: Place, task_id: str, work: Callable[[], Any]) -> Iterator[list[Any]]:
+def meeting(shared_db: SharedDatabase, task_id: str, work: Callable[[], Any]) -> Iterator[list[Any]]:
     """Run ``work`` while another session changes the task's row. The result is available after the block."""
     answers: list[Any] = []
-    with place.side.connect(place.place) as other:
+    with shared_db.side.connect(shared_db.schema_name) as other:
         other.execute(f"UPDATE taskmq_tasks SET progress=NULL, pweight=7 WHERE id='{task_id}'")
         thread = threading.Thread(target=lambda: answers.append(work()))
         thread.start()
-        until(place.side.has_lock_waiter, "it does not wait for the row")
+        until(shared_db.side.has_lock_waiter, "it does not wait for the row")
         other.commit()
         thread.join(20)
     yield answers
 
 
-def due_at(place: Place, task_id: str) -> int:
-    ((due,),) = place.side.execute(f"SELECT due_at FROM taskmq_tasks WHERE id='{task_id}'", place.place)
+def due_at(shared_db: SharedDatabase, task_id: str) -> int:
+    ((due,),) = shared_db.side.execute(f"SELECT due_at FROM taskmq_tasks WHERE id='{task_id}'", shared_db.schema_name)
     return int(due)
 
 
-@pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
-def test_renewal_during_task_update_is_stored(place: Place) -> None:
-    store = cast(ServingStore, place.store)
-    place.send.enqueue()
+@pytest.mark.parametrize("shared_db", ["mariadb", "postgresql"], indirect=True)
+def test_renewal_during_task_update_is_stored(shared_db: SharedDatabase) -> None:
+    store = cast(ServingStore, shared_db.store)
+    shared_db.send.enqueue()
     request = Reserve(queues=["q"], limit=1, worker="session", lease=30_000_000, reservation=True)
     (task,) = store.reserve(request).deliveries
     store.steps("session", [StartTask(task.id, task.epoch, 30_000_000)])
     keep = RenewLease(task.id, task.epoch, 60_000_000, None, None)
     renew = partial(store.keep, "session", [keep], reserve=10_000_000, longest=60_000_000)
-    with meeting(place, task.id, renew) as answers:
-        assert answers[0][0].lease_until == due_at(place, task.id)
+    with meeting(shared_db, task.id, renew) as answers:
+        assert answers[0][0].lease_until == due_at(shared_db, task.id)
 
 
-@pytest.mark.parametrize("place", ["mariadb", "postgresql"], indirect=True)
-def test_release_during_task_update_requeues_whole_run(place: Place) -> None:
-    place.app.enqueue_many([place.send.using(partition="!p").message() for _ in range(3)])
-    run = claim(place.store, 3)
+@pytest.mark.parametrize("shared_db", ["mariadb", "postgresql"], indirect=True)
+def test_release_during_task_update_requeues_whole_run(shared_db: SharedDatabase) -> None:
+    shared_db.app.enqueue_many([shared_db.send.using(partition="!p").message() for _ in range(3)])
+    run = claim(shared_db.store, 3)
     retry = Settle(items=[Settlement(run[0], Retry(0, "once more", None))])
-    with meeting(place, run[2].id, partial(place.store.settle, retry)) as answers:
+    with meeting(shared_db, run[2].id, partial(shared_db.store.settle, retry)) as answers:
         assert answers == [[True]]
-    assert [task.id for task in claim(place.store, 3)] == [task.id for task in run]
+    assert [task.id for task in claim(shared_db.store, 3)] == [task.id for task in run]

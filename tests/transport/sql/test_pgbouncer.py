@@ -31,7 +31,7 @@ def pooler() -> Pgbouncer:
 
 
 @pytest.fixture
-def place(pooler: Pgbouncer) -> str:
+def schema_name(pooler: Pgbouncer) -> str:
     return pooler.server.place(uuid.uuid4().hex)
 
 
@@ -43,11 +43,11 @@ def deaf() -> Iterator[Pgbouncer]:
     pooler.stop()
 
 
-def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, place: str) -> None:
+def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, schema_name: str) -> None:
     """Each task is done once, and the server never sees more sessions than the pooler has."""
     count = "SELECT count(*) FROM pg_stat_activity WHERE application_name='taskmq'"
     ((other_sessions,),) = pooler.server.execute(count)
-    stores = [open_store(pooler.url(place, prepared="off")) for _ in range(POOL)]
+    stores = [open_store(pooler.url(schema_name, prepared="off")) for _ in range(POOL)]
     publish(stores[0], 300)
     done = work_off_by_all(stores)
     assert len(done) == len(set(done)) == 300
@@ -57,11 +57,11 @@ def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, place: s
     assert 1 <= sessions - other_sessions <= POOL
 
 
-def test_no_session_state_is_left(pooler: Pgbouncer, place: str) -> None:
-    with closing(open_store(pooler.url(place, prepared="off"))) as store:
+def test_no_session_state_is_left(pooler: Pgbouncer, schema_name: str) -> None:
+    with closing(open_store(pooler.url(schema_name, prepared="off"))) as store:
         publish(store, 20)
         work_off(store)
-    conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={place}"
+    conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={schema_name}"
     with psycopg.connect(conninfo, autocommit=True, prepare_threshold=None) as other:
         for _ in range(2 * POOL):
             row = other.execute(
@@ -74,8 +74,8 @@ def test_no_session_state_is_left(pooler: Pgbouncer, place: str) -> None:
 def test_server_restart_behind_pooler_is_survived() -> None:
     """The pooler and its client connections stay up. An enqueue waits for the server, and nothing is lost."""
     side = private_server("postgresql")
-    place, pooler = side.new_location(), Pgbouncer(side.server)
-    with closing(open_store(pooler.url(place, prepared="off"))) as store, ThreadPoolExecutor(1) as pool:
+    schema_name, pooler = side.new_location(), Pgbouncer(side.server)
+    with closing(open_store(pooler.url(schema_name, prepared="off"))) as store, ThreadPoolExecutor(1) as pool:
         publish(store, 3)
         deliveries = claim(store, 1)
         side.halt()
@@ -89,9 +89,9 @@ def test_server_restart_behind_pooler_is_survived() -> None:
     pooler.stop()
 
 
-def test_waiting_worker_polls(pooler: Pgbouncer, place: str) -> None:
+def test_waiting_worker_polls(pooler: Pgbouncer, schema_name: str) -> None:
     """Notifications are unavailable, so the store polls every 50 ms."""
-    url = pooler.url(place, prepared="off")
+    url = pooler.url(schema_name, prepared="off")
     with closing(open_store(url)) as first_store, closing(open_store(url)) as other:
         publish(first_store)
         work_off(first_store)
@@ -109,10 +109,10 @@ def test_waiting_worker_polls(pooler: Pgbouncer, place: str) -> None:
         assert woken[0] - began < 2
 
 
-def test_transactional_publish_works_through_pooler(pooler: Pgbouncer, place: str) -> None:
-    conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={place}"
+def test_transactional_publish_works_through_pooler(pooler: Pgbouncer, schema_name: str) -> None:
+    conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={schema_name}"
     with (
-        closing(App(Config(url=pooler.url(place, prepared="off")))) as app,
+        closing(App(Config(url=pooler.url(schema_name, prepared="off")))) as app,
         psycopg.connect(conninfo, prepare_threshold=None) as connection,
     ):
         send = app.ref("h", queue="q")
@@ -123,12 +123,12 @@ def test_transactional_publish_works_through_pooler(pooler: Pgbouncer, place: st
         assert list(work_off(app.store)) == [handle.id]
 
 
-def test_undeclared_pooler_is_reported(pooler: Pgbouncer, place: str, deaf: Pgbouncer) -> None:
+def test_undeclared_pooler_is_reported(pooler: Pgbouncer, schema_name: str, deaf: Pgbouncer) -> None:
     with pytest.raises(ConfigError, match=r"\?prepared=off"):
-        open_store(pooler.url(place))
-    with closing(open_store(deaf.url(place, listen="off"))) as store:
+        open_store(pooler.url(schema_name))
+    with closing(open_store(deaf.url(schema_name, listen="off"))) as store:
         assert [finding.check for finding in store.checkup()] == ["pooler"]
-    with closing(open_store(deaf.url(place, prepared="off"))) as store:
+    with closing(open_store(deaf.url(schema_name, prepared="off"))) as store:
         assert store.checkup() == []
 
 
@@ -138,10 +138,10 @@ def test_proxy_rejecting_options_is_reported() -> None:
     assert "add ?prepared=off to the URL" in str(connection_error(psycopg.OperationalError(error_text), "here"))
 
 
-def test_migration_requires_direct_connection(pooler: Pgbouncer, place: str) -> None:
+def test_migration_requires_direct_connection(pooler: Pgbouncer, schema_name: str) -> None:
     """It keeps a lock on its session, which a pooler would leave to others."""
     with pytest.raises(ConfigError, match="is a pooler"):
-        open_schema(pooler.url(place, prepared="off")).up()
+        open_schema(pooler.url(schema_name, prepared="off")).up()
 
 
 def test_enqueue_waits_for_a_server_that_restarts_behind_the_pooler():

@@ -41,7 +41,7 @@ STATISTICS: dict[str, Sequence[str | int]] = {
 
 
 @pytest.fixture(params=STATISTICS)
-def place(server: PostgresServer, request: pytest.FixtureRequest) -> str:
+def schema_name(server: PostgresServer, request: pytest.FixtureRequest) -> str:
     schema = new_place(server)
     register(server, schema, "q", ("h",))
     for step in STATISTICS[request.param]:
@@ -57,7 +57,7 @@ def keyed(key: str) -> Message:
     return Message(id=new_id(), queue="q", handler="h", body=body, key=key, key_until="finished")
 
 
-def test_key_query_plans_ignore_statistics(server: PostgresServer, place: str) -> None:
+def test_key_query_plans_ignore_statistics(server: PostgresServer, schema_name: str) -> None:
     """Taking ten keys, looking at them and freeing them reads only them; deleting a batch, only the batch."""
     names = [f"new{n}" for n in range(10)]
 
@@ -67,14 +67,16 @@ def test_key_query_plans_ignore_statistics(server: PostgresServer, place: str) -
         assert all(acknowledge(store, claim(store)))
         assert store.keyed("q", names) == {}
 
-    read = rows_read(server, place, ten)
+    read = rows_read(server, schema_name, ten)
     assert 20 <= read.pop("taskmq_keys_pkey") <= 50  # found by the look and by the settlement
     assert {name: rows for name, rows in read.items() if "keys" in name and rows} == {}
 
-    read = rows_read(server, place, lambda store: store.maintain(Maintain()))
+    read = rows_read(server, schema_name, lambda store: store.maintain(Maintain()))
     assert BATCH <= read.pop("ix_taskmq_keys_expiry") <= 5 * BATCH  # and what was deleted before vacuum came
     assert {name: rows for name, rows in read.items() if "keys" in name and rows} == {}
-    assert server.execute(f"SELECT count(*) FROM taskmq_keys WHERE expires_at>{BATCH}", place) == [(KEYS - BATCH,)]
+    assert server.execute(f"SELECT count(*) FROM taskmq_keys WHERE expires_at>{BATCH}", schema_name) == [
+        (KEYS - BATCH,)
+    ]
 
 
 def test_cleanup_skips_concurrently_reused_key(server: PostgresServer) -> None:

@@ -39,7 +39,7 @@ from tests.transport.sql.helpers import claim, work_off
 Open = Callable[[], Any]
 
 
-class Place:
+class SharedDatabase:
     """A store's URL, and ways to its database that users have."""
 
     def __init__(self, url: str, ways: dict[str, Open]) -> None:
@@ -54,7 +54,7 @@ def _dict_rows(cursor: sqlite3.Cursor, row: tuple[Any, ...]) -> dict[str, Any]:
     return {column[0]: value for column, value in zip(cursor.description, row, strict=True)}
 
 
-def sqlite(folder: Path) -> Place:
+def sqlite(folder: Path) -> SharedDatabase:
     file = folder / "q.db"
 
     def dictionaries() -> sqlite3.Connection:
@@ -63,7 +63,7 @@ def sqlite(folder: Path) -> Place:
         return connection
 
     engine = sqlalchemy.create_engine(f"sqlite:///{file}", poolclass=sqlalchemy.NullPool)
-    return Place(
+    return SharedDatabase(
         f"sqlite:///{file}?synchronous=off",
         {
             "driver": lambda: sqlite3.connect(file),
@@ -74,7 +74,7 @@ def sqlite(folder: Path) -> Place:
     )
 
 
-def postgresql(server: PostgresServer) -> Place:
+def postgresql(server: PostgresServer) -> SharedDatabase:
     schema = server.place(uuid.uuid4().hex)
     url = server.url(schema)
     engine = sqlalchemy.create_engine(
@@ -82,7 +82,7 @@ def postgresql(server: PostgresServer) -> Place:
         creator=lambda: psycopg.connect(server.dsn(), options=f"-csearch_path={schema}"),
         poolclass=sqlalchemy.NullPool,
     )
-    return Place(
+    return SharedDatabase(
         url,
         {
             "driver": lambda: psycopg.connect(server.dsn(), options=f"-csearch_path={schema}"),
@@ -93,12 +93,12 @@ def postgresql(server: PostgresServer) -> Place:
     )
 
 
-def with_psycopg2(server: PostgresServer) -> Place:
+def with_psycopg2(server: PostgresServer) -> SharedDatabase:
     schema = server.place(uuid.uuid4().hex)
     engine = sqlalchemy.create_engine(
         "postgresql+psycopg2://", creator=lambda: psycopg2.connect(server.dsn()), poolclass=sqlalchemy.NullPool
     )
-    return Place(
+    return SharedDatabase(
         server.url(schema).replace("postgresql:", "postgresql+psycopg2:"),
         {
             "driver": lambda: psycopg2.connect(server.dsn(), options=f"-csearch_path={schema}"),
@@ -109,13 +109,13 @@ def with_psycopg2(server: PostgresServer) -> Place:
     )
 
 
-def mariadb(server: MariadbServer) -> Place:
+def mariadb(server: MariadbServer) -> SharedDatabase:
     database = server.place(uuid.uuid4().hex)
     parameters = {"unix_socket": server.socket, "user": "root", "database": database, "charset": "utf8mb4"}
     engine = sqlalchemy.create_engine(
         "mysql+pymysql://", creator=lambda: pymysql.connect(**parameters), poolclass=sqlalchemy.NullPool
     )
-    return Place(
+    return SharedDatabase(
         server.url(database),
         {
             "driver": lambda: pymysql.connect(**parameters),
@@ -127,22 +127,22 @@ def mariadb(server: MariadbServer) -> Place:
 
 
 @pytest.fixture(params=["sqlite", "postgresql", "psycopg2", "mariadb"])
-def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Place]:
+def shared_db(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SharedDatabase]:
     if request.param == "sqlite":
-        place = sqlite(tmp_path)
+        shared_db = sqlite(tmp_path)
     elif request.param == "mariadb":
-        place = mariadb(mariadb_server())
+        shared_db = mariadb(mariadb_server())
     elif request.param == "psycopg2":
-        place = with_psycopg2(postgres_server())
+        shared_db = with_psycopg2(postgres_server())
     else:
-        place = postgresql(postgres_server())
-    yield place
-    place.app.close()
+        shared_db = postgresql(postgres_server())
+    yield shared_db
+    shared_db.app.close()
 
 
 @contextmanager
-def opened(place: Place, connection_kind: str) -> Iterator[Any]:
-    with closing(place.ways[connection_kind]()) as connection:
+def opened(shared_db: SharedDatabase, connection_kind: str) -> Iterator[Any]:
+    with closing(shared_db.ways[connection_kind]()) as connection:
         yield connection
 
 
@@ -157,22 +157,22 @@ def test_transactional_enqueue_works_with_mysqlclient() -> None:
         "mysql+mysqldb://", creator=lambda: MySQLdb.connect(**parameters), poolclass=sqlalchemy.NullPool
     )
     ways: dict[str, Open] = {"driver": lambda: MySQLdb.connect(**parameters), "sqlalchemy": engine.connect}
-    place = Place(server.url(database, scheme="mysql+mysqldb"), ways)
+    shared_db = SharedDatabase(server.url(database, scheme="mysql+mysqldb"), ways)
     for connection_kind in ways:
-        with opened(place, connection_kind) as connection:
-            place.send.using(connection=connection, partition="!p").enqueue()
+        with opened(shared_db, connection_kind) as connection:
+            shared_db.send.using(connection=connection, partition="!p").enqueue()
             connection.rollback()
-            handle = place.send.using(connection=connection, key=connection_kind).enqueue()
+            handle = shared_db.send.using(connection=connection, key=connection_kind).enqueue()
             connection.commit()
-        assert list(work_off(place.app.store)) == [handle.id]
+        assert list(work_off(shared_db.app.store)) == [handle.id]
     with closing(pymysql.connect(**parameters)) as other, pytest.raises(InvalidArgument, match="MySQLdb"):
-        place.send.using(connection=other).enqueue()
+        shared_db.send.using(connection=other).enqueue()
     with (
         closing(MySQLdb.connect(**parameters, autocommit=True)) as other,
         pytest.raises(InvalidArgument, match="autocommit"),
     ):
-        place.send.using(connection=other).enqueue()
-    place.app.close()
+        shared_db.send.using(connection=other).enqueue()
+    shared_db.app.close()
 
 
 WAYS = ["driver", "driver with dictionaries", "sqlalchemy", "sqlalchemy session"]
@@ -180,65 +180,67 @@ WAYS = ["driver", "driver with dictionaries", "sqlalchemy", "sqlalchemy session"
 
 @pytest.mark.parametrize("connection_kind", WAYS)
 @pytest.mark.parametrize("options", [{}, {"partition": "!p"}, {"key": "k"}, {"delay": 60}], ids=str)
-def test_task_exists_after_commit(place: Place, connection_kind: str, options: dict[str, Any]) -> None:
-    with opened(place, connection_kind) as connection:
-        handle = place.send.using(connection=connection, **options).enqueue()
-        assert place.app.store.get([handle.id]) == [None]
+def test_task_exists_after_commit(shared_db: SharedDatabase, connection_kind: str, options: dict[str, Any]) -> None:
+    with opened(shared_db, connection_kind) as connection:
+        handle = shared_db.send.using(connection=connection, **options).enqueue()
+        assert shared_db.app.store.get([handle.id]) == [None]
         connection.commit()
-    (info,) = place.app.store.get([handle.id])
+    (info,) = shared_db.app.store.get([handle.id])
     assert info is not None
-    stats = place.app.store.stats(["q"])[0]
+    stats = shared_db.app.store.stats(["q"])[0]
     assert stats.ready + stats.scheduled == 1
 
 
 @pytest.mark.parametrize("connection_kind", WAYS)
 @pytest.mark.parametrize("options", [{}, {"partition": "!p"}, {"key": "k"}], ids=str)
-def test_rollback_leaves_no_task(place: Place, connection_kind: str, options: dict[str, Any]) -> None:
-    with opened(place, connection_kind) as connection:
-        handle = place.send.using(connection=connection, **options).enqueue()
+def test_rollback_leaves_no_task(shared_db: SharedDatabase, connection_kind: str, options: dict[str, Any]) -> None:
+    with opened(shared_db, connection_kind) as connection:
+        handle = shared_db.send.using(connection=connection, **options).enqueue()
         connection.rollback()
-    assert place.app.store.get([handle.id]) == [None]
-    assert place.app.store.stats(["q"])[0].ready == 0
-    assert place.app.store.partitions("q") == []
-    assert claim(place.app.store) == []
-    assert not place.send.using(**options).enqueue().duplicate
+    assert shared_db.app.store.get([handle.id]) == [None]
+    assert shared_db.app.store.stats(["q"])[0].ready == 0
+    assert shared_db.app.store.partitions("q") == []
+    assert claim(shared_db.app.store) == []
+    assert not shared_db.send.using(**options).enqueue().duplicate
 
 
 @pytest.mark.parametrize("connection_kind", WAYS)
-def test_rejected_enqueue_preserves_transaction(place: Place, connection_kind: str) -> None:
-    place.send.using(key="k").enqueue()
-    work_off(place.app.store)
-    with opened(place, connection_kind) as connection:
-        first = place.send.using(connection=connection).enqueue()
+def test_rejected_enqueue_preserves_transaction(shared_db: SharedDatabase, connection_kind: str) -> None:
+    shared_db.send.using(key="k").enqueue()
+    work_off(shared_db.app.store)
+    with opened(shared_db, connection_kind) as connection:
+        first = shared_db.send.using(connection=connection).enqueue()
         with pytest.raises(IdempotencyConflict):
-            place.send.using(key="k", priority=9, connection=connection).enqueue()
+            shared_db.send.using(key="k", priority=9, connection=connection).enqueue()
         connection.commit()
-    assert [delivery.id for delivery in claim(place.app.store)] == [first.id]
+    assert [delivery.id for delivery in claim(shared_db.app.store)] == [first.id]
 
 
-def test_labels_do_not_affect_idempotency_in_transaction(place: Place) -> None:
+def test_labels_do_not_affect_idempotency_in_transaction(shared_db: SharedDatabase) -> None:
     """A key that the transaction itself has just taken is known again with other headers; what differs is named."""
-    with opened(place, "driver") as connection:
-        send = place.send.using(connection=connection, key="k")
+    with opened(shared_db, "driver") as connection:
+        send = shared_db.send.using(connection=connection, key="k")
         first = send.using(headers={"span": "1"}).enqueue()
         assert send.using(headers={"span": "2"}, tags=["t"]).enqueue().id == first.id
         with pytest.raises(IdempotencyConflict) as conflict:
             send.using(priority=9).enqueue()
         assert conflict.value.differs == ("priority",)
         connection.commit()
-    assert list(work_off(place.app.store)) == [first.id]
+    assert list(work_off(shared_db.app.store)) == [first.id]
 
 
-def test_multiple_enqueues_share_transaction(place: Place) -> None:
-    with opened(place, "driver") as connection:
-        place.app.enqueue_many([place.send.message() for _ in range(30)], connection=connection)
-        place.app.enqueue_many([place.send.using(partition="p").message() for _ in range(5)], connection=connection)
+def test_multiple_enqueues_share_transaction(shared_db: SharedDatabase) -> None:
+    with opened(shared_db, "driver") as connection:
+        shared_db.app.enqueue_many([shared_db.send.message() for _ in range(30)], connection=connection)
+        shared_db.app.enqueue_many(
+            [shared_db.send.using(partition="p").message() for _ in range(5)], connection=connection
+        )
         connection.commit()
-    assert len(work_off(place.app.store)) == 35
+    assert len(work_off(shared_db.app.store)) == 35
 
 
-def test_a_waiting_worker_is_woken_by_the_commit(place: Place) -> None:
-    store = place.app.store
+def test_a_waiting_worker_is_woken_by_the_commit(shared_db: SharedDatabase) -> None:
+    store = shared_db.app.store
     store.wait(Wait(queues=["q"], timeout=0.3))
     woken: list[float] = []
 
@@ -246,8 +248,8 @@ def test_a_waiting_worker_is_woken_by_the_commit(place: Place) -> None:
         if store.wait(Wait(queues=["q"], timeout=10)):
             woken.append(time.monotonic())
 
-    with opened(place, "driver") as connection:
-        place.send.using(connection=connection).enqueue()
+    with opened(shared_db, "driver") as connection:
+        shared_db.send.using(connection=connection).enqueue()
         thread = threading.Thread(target=waiting)
         thread.start()
         time.sleep(0.3)
@@ -258,36 +260,36 @@ def test_a_waiting_worker_is_woken_by_the_commit(place: Place) -> None:
     assert 0 <= woken[0] - committed < 0.8
 
 
-@pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)  # a file has one writer
-def test_open_transaction_does_not_block_others(place: Place) -> None:
-    with opened(place, "driver") as connection:
-        own_task = place.send.using(connection=connection).enqueue()
-        other_ids = {place.send.enqueue().id for _ in range(40)}
-        assert set(work_off(place.app.store)) == other_ids
+@pytest.mark.parametrize("shared_db", ["postgresql", "mariadb"], indirect=True)  # a file has one writer
+def test_open_transaction_does_not_block_others(shared_db: SharedDatabase) -> None:
+    with opened(shared_db, "driver") as connection:
+        own_task = shared_db.send.using(connection=connection).enqueue()
+        other_ids = {shared_db.send.enqueue().id for _ in range(40)}
+        assert set(work_off(shared_db.app.store)) == other_ids
         connection.commit()
-    assert list(work_off(place.app.store)) == [own_task.id]
-    place.app.store.maintain(Maintain())
-    assert place.app.store.stats(["q"])[0].ready == 0
+    assert list(work_off(shared_db.app.store)) == [own_task.id]
+    shared_db.app.store.maintain(Maintain())
+    assert shared_db.app.store.stats(["q"])[0].ready == 0
 
 
-def test_invalid_connection_is_rejected(place: Place, tmp_path: Path) -> None:
+def test_invalid_connection_is_rejected(shared_db: SharedDatabase, tmp_path: Path) -> None:
     with pytest.raises(InvalidArgument, match="connection is a"):
-        place.send.using(connection=object()).enqueue()
-    with closing(place.ways["driver"]()) as connection:
-        if place.app.store.name == "sqlite":
+        shared_db.send.using(connection=object()).enqueue()
+    with closing(shared_db.ways["driver"]()) as connection:
+        if shared_db.app.store.name == "sqlite":
             connection.isolation_level = None
-        elif place.app.store.name == "mysql":
+        elif shared_db.app.store.name == "mysql":
             connection.autocommit(True)
         else:
             connection.autocommit = True
         with pytest.raises(InvalidArgument, match="autocommit"):
-            place.send.using(connection=connection).enqueue()
-    if place.app.store.name == "sqlite":
+            shared_db.send.using(connection=connection).enqueue()
+    if shared_db.app.store.name == "sqlite":
         with (
             closing(sqlite3.connect(tmp_path / "other.db")) as other,
             pytest.raises(InvalidArgument, match=r"other\.db"),
         ):
-            place.send.using(connection=other).enqueue()
+            shared_db.send.using(connection=other).enqueue()
 
 
 def test_non_sql_store_rejects_connection() -> None:
@@ -307,14 +309,16 @@ def test_the_first_use_of_an_app_may_be_in_a_transaction(tmp_path: Path) -> None
         assert handle.state() == "QUEUED"
 
 
-@pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)
+@pytest.mark.parametrize("shared_db", ["postgresql", "mariadb"], indirect=True)
 @pytest.mark.parametrize(("old", "new"), [("strict", "aging"), ("aging", "strict")])
-def test_a_partition_keeps_its_order_when_that_of_its_queue_changes(place: Place, old: str, new: str) -> None:
+def test_a_partition_keeps_its_order_when_that_of_its_queue_changes(
+    shared_db: SharedDatabase, old: str, new: str
+) -> None:
     """A task whose transaction is open during the change runs between the one before it and the one behind it."""
-    store, send = place.app.store, place.send.using(partition="!x")
+    store, send = shared_db.app.store, shared_db.send.using(partition="!x")
     store.change_queue("q", {"order": old})
     sent = [send.enqueue()]
-    with closing(place.ways["driver"]()) as connection:
+    with closing(shared_db.ways["driver"]()) as connection:
         sent.append(send.using(connection=connection).enqueue())
         store.change_queue("q", {"order": new})
         connection.commit()
@@ -322,47 +326,47 @@ def test_a_partition_keeps_its_order_when_that_of_its_queue_changes(place: Place
     assert [delivery.id for delivery in claim(store)] == [handle.id for handle in sent]
 
 
-def test_session_without_default_bind_uses_its_only_engine(place):
-    engine, other = place.ways["sqlalchemy session"]().bind, sqlalchemy.create_engine("sqlite://")
+def test_session_without_default_bind_uses_its_only_engine(shared_db):
+    engine, other = shared_db.ways["sqlalchemy session"]().bind, sqlalchemy.create_engine("sqlite://")
     orders, users = (sqlalchemy.Table(name, sqlalchemy.MetaData()) for name in ("orders", "users"))
     with OrmSession(binds={orders: engine, users: engine}) as session:
-        handle = place.send.using(connection=session).enqueue()
+        handle = shared_db.send.using(connection=session).enqueue()
         session.commit()
-    assert list(work_off(place.app.store)) == [handle.id]
+    assert list(work_off(shared_db.app.store)) == [handle.id]
     with OrmSession(binds={orders: engine, users: other}) as session, pytest.raises(InvalidArgument, match="2 binds"):
-        place.send.using(connection=session).enqueue()
+        shared_db.send.using(connection=session).enqueue()
 
 
-@pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)
-def test_aenqueue_uses_the_scoped_session_of_the_calling_thread(place):
-    scoped = scoped_session(sessionmaker(place.ways["sqlalchemy session"]().bind))
-    handle = asyncio.run(place.send.using(connection=scoped).aenqueue())
+@pytest.mark.parametrize("shared_db", ["postgresql", "mariadb"], indirect=True)
+def test_aenqueue_uses_the_scoped_session_of_the_calling_thread(shared_db):
+    scoped = scoped_session(sessionmaker(shared_db.ways["sqlalchemy session"]().bind))
+    handle = asyncio.run(shared_db.send.using(connection=scoped).aenqueue())
     scoped.commit()
     scoped.remove()
-    assert list(work_off(place.app.store)) == [handle.id]
+    assert list(work_off(shared_db.app.store)) == [handle.id]
 
 
-@pytest.mark.parametrize("place", ["psycopg2"], indirect=True)
-def test_psycopg2_block_is_a_transaction_in_autocommit_mode(place):
-    with opened(place, "driver") as connection:
+@pytest.mark.parametrize("shared_db", ["psycopg2"], indirect=True)
+def test_psycopg2_block_is_a_transaction_in_autocommit_mode(shared_db):
+    with opened(shared_db, "driver") as connection:
         connection.autocommit = True
         with connection:
-            handle = place.send.using(connection=connection).enqueue()
-            assert place.app.store.get([handle.id]) == [None]
-    assert list(work_off(place.app.store)) == [handle.id]
+            handle = shared_db.send.using(connection=connection).enqueue()
+            assert shared_db.app.store.get([handle.id]) == [None]
+    assert list(work_off(shared_db.app.store)) == [handle.id]
 
 
-@pytest.mark.parametrize("place", ["postgresql"], indirect=True)
-def test_psycopg_raw_cursors_work_and_pipeline_mode_is_rejected(place):
-    place.app.queue("bounded").configure(max_queued=5)
-    with opened(place, "driver") as connection:
+@pytest.mark.parametrize("shared_db", ["postgresql"], indirect=True)
+def test_psycopg_raw_cursors_work_and_pipeline_mode_is_rejected(shared_db):
+    shared_db.app.queue("bounded").configure(max_queued=5)
+    with opened(shared_db, "driver") as connection:
         connection.cursor_factory = psycopg.RawCursor
-        send = place.send.using(connection=connection, key="k")
+        send = shared_db.send.using(connection=connection, key="k")
         handles = [send.enqueue(), send.using(queue="bounded").enqueue()]
         with connection.pipeline(), pytest.raises(InvalidArgument, match="pipeline mode"):
             send.enqueue()
         connection.commit()
-    assert None not in place.app.store.get([handle.id for handle in handles])
+    assert None not in shared_db.app.store.get([handle.id for handle in handles])
 
 
 @pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect], ids=["psycopg", "psycopg2"])
@@ -379,37 +383,37 @@ def test_enqueue_in_transaction_on_sql_ascii_database(server, connect):
     server.execute(f"DROP DATABASE {database} WITH (FORCE)")
 
 
-@pytest.mark.parametrize("place", ["postgresql", "psycopg2"], indirect=True)
-def test_server_error_leaves_the_transaction_usable(place):
-    with opened(place, "driver") as holder, opened(place, "driver") as connection:
-        place.send.using(connection=holder, key="k").enqueue()
-        committed = place.send.using(connection=connection).enqueue()
+@pytest.mark.parametrize("shared_db", ["postgresql", "psycopg2"], indirect=True)
+def test_server_error_leaves_the_transaction_usable(shared_db):
+    with opened(shared_db, "driver") as holder, opened(shared_db, "driver") as connection:
+        shared_db.send.using(connection=holder, key="k").enqueue()
+        committed = shared_db.send.using(connection=connection).enqueue()
         connection.cursor().execute("SET lock_timeout='10ms'")
         with pytest.raises(TaskMQError, match="lock timeout"):
-            place.send.using(connection=connection, key="k").enqueue()
+            shared_db.send.using(connection=connection, key="k").enqueue()
         connection.commit()
-    assert list(work_off(place.app.store)) == [committed.id]
+    assert list(work_off(shared_db.app.store)) == [committed.id]
 
 
-@pytest.mark.parametrize("place", ["postgresql"], indirect=True)
-def test_rejected_transaction_does_not_keep_workers_from_a_full_queue(place):
-    place.app.queue("q").configure(max_queued=1)
-    place.send.enqueue()
-    with opened(place, "driver") as connection:
-        send = place.send.using(connection=connection, key="k")
+@pytest.mark.parametrize("shared_db", ["postgresql"], indirect=True)
+def test_rejected_transaction_does_not_keep_workers_from_a_full_queue(shared_db):
+    shared_db.app.queue("q").configure(max_queued=1)
+    shared_db.send.enqueue()
+    with opened(shared_db, "driver") as connection:
+        send = shared_db.send.using(connection=connection, key="k")
         with pytest.raises(QueueFull):
             send.enqueue()
-        work_off(place.app.store)
+        work_off(shared_db.app.store)
         assert not send.enqueue().duplicate
         assert send.enqueue().duplicate
 
 
-def test_age_of_a_task_that_is_not_promoted_yet_counts_from_its_enqueue(place: Place) -> None:
-    with opened(place, "driver") as connection:
-        handle = place.send.using(connection=connection, partition="p").enqueue()
+def test_age_of_a_task_that_is_not_promoted_yet_counts_from_its_enqueue(shared_db: SharedDatabase) -> None:
+    with opened(shared_db, "driver") as connection:
+        handle = shared_db.send.using(connection=connection, partition="p").enqueue()
         connection.commit()
-    age = place.app.store.stats(["q"])[0].oldest_ready_age
-    assert 0 <= age <= place.app.store.now() - handle.info().created_at
+    age = shared_db.app.store.stats(["q"])[0].oldest_ready_age
+    assert 0 <= age <= shared_db.app.store.now() - handle.info().created_at
 
 
 def stored_intervals(app):
@@ -417,9 +421,9 @@ def stored_intervals(app):
 
 
 @pytest.mark.parametrize("connection_kind", ["driver with dictionaries", "sqlalchemy session"])
-def test_schedule_is_created_and_changed_with_the_transaction(place, connection_kind):
-    app, message = place.app, place.send.message()
-    with opened(place, connection_kind) as connection:
+def test_schedule_is_created_and_changed_with_the_transaction(shared_db, connection_kind):
+    app, message = shared_db.app, shared_db.send.message()
+    with opened(shared_db, connection_kind) as connection:
         app.schedule("a", message, every=60, connection=connection)
         connection.rollback()
         assert stored_intervals(app) == {}
@@ -431,10 +435,10 @@ def test_schedule_is_created_and_changed_with_the_transaction(place, connection_
     assert stored_intervals(app) == {"a": 120}
 
 
-@pytest.mark.parametrize("place", ["postgresql", "mariadb"], indirect=True)
-def test_open_transactions_create_schedules_without_blocking_each_other(place):
-    app, message = place.app, place.send.message()
-    with opened(place, "driver") as first, opened(place, "driver") as second:
+@pytest.mark.parametrize("shared_db", ["postgresql", "mariadb"], indirect=True)
+def test_open_transactions_create_schedules_without_blocking_each_other(shared_db):
+    app, message = shared_db.app, shared_db.send.message()
+    with opened(shared_db, "driver") as first, opened(shared_db, "driver") as second:
         app.schedule("a", message, every=60, connection=first)
         app.schedule("b", message, every=60, connection=second)
         first.commit()
@@ -458,14 +462,14 @@ def test_schedule_in_a_sandbox_follows_a_rollback_and_other_stores_reject_a_conn
         assert stored_intervals(app) == {"a": 60}
 
 
-@pytest.mark.parametrize("place", ["postgresql"], indirect=True)
-def test_doctor_does_not_take_a_task_from_a_transaction_for_overdue(place):
-    store = place.app.store
-    with place.app.worker(queues=["other"]):
+@pytest.mark.parametrize("shared_db", ["postgresql"], indirect=True)
+def test_doctor_does_not_take_a_task_from_a_transaction_for_overdue(shared_db):
+    store = shared_db.app.store
+    with shared_db.app.worker(queues=["other"]):
         until(store.workers)
         (worker_info,) = store.workers()
     store.heartbeat(worker_info, 600_000_000)
-    with opened(place, "driver") as connection:
-        place.send.using(ordered_by="a", connection=connection).enqueue()
+    with opened(shared_db, "driver") as connection:
+        shared_db.send.using(ordered_by="a", connection=connection).enqueue()
         connection.commit()
     assert [finding.text for finding in store.checkup() if finding.check == "housekeeping"] == []

@@ -34,7 +34,7 @@ def side(request: pytest.FixtureRequest) -> FaultableServer:
 
 
 @pytest.fixture
-def place(side: FaultableServer) -> str:
+def schema_name(side: FaultableServer) -> str:
     return side.new_location()
 
 
@@ -54,17 +54,19 @@ def proxy(side: FaultableServer) -> Iterator[SilentProxy]:
         yield proxy
 
 
-def _url(side: FaultableServer, place: str, *ports: int, scheme: str = "mariadb", **extra_options: str) -> str:
+def _url(side: FaultableServer, schema_name: str, *ports: int, scheme: str = "mariadb", **extra_options: str) -> str:
     parameters = {"read_timeout": "1", **extra_options}
     options = "".join(f"&{name}={value}" for name, value in parameters.items())
     if isinstance(side, Mariadb):
-        return f"{scheme}://root@127.0.0.1:{ports[0]}/{place}?{options[1:]}"
+        return f"{scheme}://root@127.0.0.1:{ports[0]}/{schema_name}?{options[1:]}"
     hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
-    return f"postgresql://postgres@{hosts}/postgres?options=-csearch_path%3D{place}{options}"
+    return f"postgresql://postgres@{hosts}/postgres?options=-csearch_path%3D{schema_name}{options}"
 
 
-def test_operations_recover_from_dropped_connections(side: FaultableServer, place: str, proxy: SilentProxy) -> None:
-    with closing(open_store(_url(side, place, proxy.port))) as store:
+def test_operations_recover_from_dropped_connections(
+    side: FaultableServer, schema_name: str, proxy: SilentProxy
+) -> None:
+    with closing(open_store(_url(side, schema_name, proxy.port))) as store:
         publish(store)
         (delivery,) = claim(store)
         proxy.forget()
@@ -84,10 +86,10 @@ def test_operations_recover_from_dropped_connections(side: FaultableServer, plac
         assert work_off(store) == {receipt.id: 1}
 
 
-def test_worker_recovers_from_dropped_connections(side: FaultableServer, place: str, proxy: SilentProxy) -> None:
+def test_worker_recovers_from_dropped_connections(side: FaultableServer, schema_name: str, proxy: SilentProxy) -> None:
     with (
-        closing(App(Config(url=_url(side, place, proxy.port), lease=2))) as app,
-        closing(App(Config(url=side.url(place)))) as far,
+        closing(App(Config(url=_url(side, schema_name, proxy.port), lease=2))) as app,
+        closing(App(Config(url=side.url(schema_name)))) as far,
     ):
 
         @app.task(queue="q")
@@ -100,8 +102,8 @@ def test_worker_recovers_from_dropped_connections(side: FaultableServer, place: 
             assert far.ref(work.name, queue="q").enqueue(2).result(timeout=20) == 2
 
 
-def test_a_host_that_is_gone_is_an_outage(side: FaultableServer, place: str, proxy: SilentProxy) -> None:
-    with closing(open_store(_url(side, place, proxy.port, connect_timeout="2", timeout="1"))) as store:
+def test_a_host_that_is_gone_is_an_outage(side: FaultableServer, schema_name: str, proxy: SilentProxy) -> None:
+    with closing(open_store(_url(side, schema_name, proxy.port, connect_timeout="2", timeout="1"))) as store:
         publish(store)
         proxy.forget(permanently=True)
         with pytest.raises((TransportUnavailable, OutcomeUnknown)):
@@ -109,11 +111,11 @@ def test_a_host_that_is_gone_is_an_outage(side: FaultableServer, place: str, pro
 
 
 def test_recovered_host_is_used_immediately(
-    side: FaultableServer, place: str, proxy: SilentProxy, monkeypatch: pytest.MonkeyPatch
+    side: FaultableServer, schema_name: str, proxy: SilentProxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (timeouts, pipeline, drivers):
         monkeypatch.setattr(module, "PROBE_INTERVAL", 0.02)
-    with closing(open_store(_url(side, place, proxy.port, read_timeout="600"))) as store:
+    with closing(open_store(_url(side, schema_name, proxy.port, read_timeout="600"))) as store:
         lookout = store._engine._failover_detector  # type: ignore[attr-defined]
         ask, silences = lookout._is_silent, [True]
         monkeypatch.setattr(lookout, "_is_silent", lambda: silences.pop() if silences else ask())
@@ -222,7 +224,7 @@ def _take_writes(side: FaultableServer, yes: bool) -> None:
     until(lambda: side.execute("SHOW default_transaction_read_only") == [(value,)], "the setting did not take effect")
 
 
-def test_frozen_process_loses_lock(side: FaultableServer, place: str) -> None:
+def test_frozen_process_loses_lock(side: FaultableServer, schema_name: str) -> None:
     """Others can enqueue to a queue that a frozen process has locked, and that process continues afterwards."""
     proceed, locked = threading.Event(), threading.Event()
 
@@ -233,8 +235,8 @@ def test_frozen_process_loses_lock(side: FaultableServer, place: str) -> None:
         return len(read_configs(session, [row.name for row in rows]))
 
     with (
-        closing(open_store(side.url(place, read_timeout="3"))) as frozen,
-        closing(open_store(side.url(place))) as store,
+        closing(open_store(side.url(schema_name, read_timeout="3"))) as frozen,
+        closing(open_store(side.url(schema_name))) as store,
     ):
         publish(store)
         engine = frozen._engine  # type: ignore[attr-defined]
