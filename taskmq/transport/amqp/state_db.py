@@ -252,6 +252,22 @@ class StateDatabase:
 
         self._write(work)
 
+    def release(self, waiting: Sequence[StoredTask]) -> None:
+        """End the recorded leases of tasks that wait for another run, unless that run has been recorded already."""
+        tasks_by_id = {task.id: task for task in waiting}
+        now = self._now()
+
+        def work(connection: Connection) -> None:
+            conditions = self._in_namespace, tasks.c.id.in_(list(tasks_by_id)), tasks.c.state == "RUNNING"
+            query = select(tasks.c.id, tasks.c.body).where(*conditions).order_by(tasks.c.id)
+            for row in connection.execute(query.with_for_update()).all():
+                task = tasks_by_id[row.id]
+                if decode(row.body).epoch < task.epoch:
+                    change = update(tasks).where(self._in_namespace, tasks.c.id == row.id)
+                    connection.execute(change.values(seen_until=now, body=encode(task)))
+
+        self._write(work)
+
     def end(self, ended: Sequence[Ended]) -> set[str]:
         """Record the outcomes of these tasks. Repeating the call changes nothing.
 
@@ -333,7 +349,8 @@ class StateDatabase:
         task, state = decode(row.body), TaskState(row.state)
         lost = state is TaskState.RUNNING and (row.seen_until or 0) <= self._now()
         if lost or state is TaskState.QUEUED:
-            state = TaskState.SCHEDULED if task.available_at > self._now() else TaskState.QUEUED
+            delayed_state = TaskState.RETRYING if lost else TaskState.SCHEDULED
+            state = delayed_state if task.available_at > self._now() else TaskState.QUEUED
         runs = state is TaskState.RUNNING
         return info(
             task,

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 
 import msgspec
 
@@ -126,6 +127,13 @@ class StatefulAmqpTransport(AmqpTransport):
         ]
         self._finish([SettleResult(message, message.task, TaskState.CANCELLED) for message in duplicates])
         return [message for message in messages if message not in duplicates]
+
+    def _apply_results(self, results: Sequence[SettleResult], now: int) -> None:
+        super()._apply_results(results, now)
+        waiting = [result.task for result in results if result.state is None and result.message.is_recorded]
+        if waiting:
+            with suppress(TransportError):  # the outcomes stand, and the recorded leases expire by themselves
+                self._state_db.release(waiting)
 
     def _record_outcomes(self, results: Sequence[SettleResult]) -> None:
         for result in results:

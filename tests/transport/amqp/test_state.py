@@ -14,17 +14,20 @@ from sqlalchemy import text, update
 
 from taskmq import App, Retry, TaskState, outcome
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed
+from taskmq.message import Delivery
 from taskmq.testing.conformance.kit import Kit
 from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
 from taskmq.transport.amqp.tables import tasks
+from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
 from tests.stores import rabbitmq_with_state
 from tests.support.waiting import until
 
 pytestmark = GROUP
+HOUR = 3_600_000_000
 
 
 def _state(kind: str, folder: Path) -> str:
@@ -64,6 +67,20 @@ def test_state_database_stores_results_keys_and_running_tasks(app: App) -> None:
         is_finished.set()
         assert running.result(timeout=20) is True
         assert {task.state for task in app.tasks()} == {TaskState.SUCCEEDED, TaskState.FAILED}
+
+
+@pytest.mark.parametrize("ending", [outcome.Retry(HOUR, "OSError"), outcome.Defer(HOUR)], ids=["retry", "defer"])
+def test_task_that_waits_for_its_next_run_is_not_listed_as_running(app: App, ending: outcome.Outcome) -> None:
+    handle = app.ref("work", queue="q").enqueue()
+    deliveries: list[Delivery] = []
+    claim = Reserve(queues=["q"], limit=1, worker="w", lease=HOUR)
+    until(lambda: deliveries.extend(app.store.reserve(claim).deliveries) or deliveries)
+    app.store.extend(Extend(items=[Renewal(deliveries[0], started=True)]))
+    assert handle.state() is TaskState.RUNNING
+
+    app.store.settle(Settle(items=[Settlement(deliveries[0], ending)]))
+
+    assert (handle.state(), handle.info().worker) == (TaskState.RETRYING, None)
 
 
 def test_interrupted_keyed_publish_is_completed_on_retry(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
