@@ -1,0 +1,63 @@
+"""Generate the tables of docs/store-features.md. Run ``python -m tests.pairs.page`` to update the page."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from tests.pairs import rejections
+from tests.pairs.features import FEATURES
+from tests.pairs.scenario import Feature
+
+PAGE = Path(__file__).parents[2] / "docs" / "store-features.md"
+COLUMNS = {
+    "SQL": ("sqlite", "postgresql", "mariadb"),
+    "Redis, Valkey": ("redis",),
+    "Redis Cluster": ("redis-cluster",),
+    "RabbitMQ": ("rabbitmq", "rabbitmq-state"),
+    "Server": ("server",),
+    "Memory": ("memory",),
+}
+
+
+def _cell(feature: type[Feature], stores: Sequence[str]) -> str:
+    if any((store, feature) in rejections.IGNORED for store in stores):
+        return "ignored"
+    supporting = [store for store in stores if feature not in rejections.STORES[store]]
+    if supporting == ["rabbitmq-state"]:
+        return "with state"
+    assert len(supporting) in (0, len(stores)), f"{stores} differ in {feature.__name__}: give each its own column"
+    return "yes" if supporting else "no"
+
+
+def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    lines = [f"| {' | '.join(row)} |\n" for row in (header, *rows)]
+    return "".join([lines[0], "|---" * len(header) + "|\n", *lines[1:]])
+
+
+def _stores_table() -> str:
+    rows = (
+        [f"[{feature.__doc__}]({feature.page})", *(_cell(feature, stores) for stores in COLUMNS.values())]
+        for feature in FEATURES
+    )
+    return _table(["Feature", *COLUMNS], rows)
+
+
+def _pairs_table() -> str:
+    rows = []
+    for feature in FEATURES:
+        others = [other for pair in rejections.PAIRS if feature in pair for other in pair if other is not feature]
+        if others:
+            rows.append([feature.__doc__, "; ".join(other.__doc__ for other in others)])
+    return _table(["Feature", "Cannot be combined with"], rows)
+
+
+def with_current_tables(page: str) -> str:
+    tables = {"stores": _stores_table(), "pairs": _pairs_table()}
+    block = re.compile(r"(<!-- (\w+): generated .*? -->\n).*?(<!-- end -->)", re.DOTALL)
+    return block.sub(lambda match: f"{match[1]}\n{tables[match[2]]}\n{match[3]}", page)
+
+
+if __name__ == "__main__":
+    PAGE.write_text(with_current_tables(PAGE.read_text()))
