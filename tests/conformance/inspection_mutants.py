@@ -71,7 +71,7 @@ def hidden_head_of_a_parallel_partition_is_passed_over(patch: pytest.MonkeyPatch
             ]
         )
         view.read = lambda k: [partition for partition in flows if partition.head() is not None]
-        view._last_read = None
+        view._last_read_key = None
         return view
 
     wrap(patch, MemoryTransport, "_claim_view", candidate)

@@ -114,12 +114,12 @@ def missed_ticks_are_all_made_up(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("schedules")
 def tick_fires_whatever_is_unfinished(patch: pytest.MonkeyPatch) -> None:
-    patch.setitem(policy._UNFINISHED, "skip", policy.MAX_CATCH_UP)
+    patch.setitem(policy._UNFINISHED_TO_SKIP, "skip", policy.MAX_CATCH_UP)
 
 
 @mutant("schedules")
 def tick_joins_a_second_one_that_waits(patch: pytest.MonkeyPatch) -> None:
-    patch.setitem(policy._UNFINISHED, "queue", policy.MAX_CATCH_UP)
+    patch.setitem(policy._UNFINISHED_TO_SKIP, "queue", policy.MAX_CATCH_UP)
 
 
 @mutant("schedules")
@@ -167,7 +167,7 @@ def tick_that_waits_is_in_no_partition(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("schedules")
 def tick_made_up_has_all_its_time_again(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(policy, "_from", lambda start, duration: duration)
+    patch.setattr(policy, "_time_after", lambda start, duration: duration)
 
 
 @mutant("schedules")
