@@ -8,8 +8,8 @@ Positional arguments are stored as a list and keyword arguments as an object, as
 reordering parameters thus follows the usual Python rules, and a task can be read without its signature.
 
 An *atom* is a str, int, bool or None, which JSON carries unchanged. A *gap* is a place in the arguments of a workflow
-step that another step's result will fill. ``is_shown`` means that a call matches the parameters that
-``inspect.signature`` shows. Otherwise it is valid only because a decorator adds arguments (unwrap.py).
+step that another step's result will fill. A call that does not match the signature may still be
+valid, because a decorator adds arguments (unwrap.py).
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _decode_dict = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 _ATOMS = frozenset({str, int, bool, type(None)})
 _JSON = (str, int, float, bool, type(None), list, tuple, dict)
-_EQUAL = (str, int)  # a StrEnum or IntEnum arrives as its value, which is equal to it
+_ARRIVES_EQUAL = (str, int)  # a StrEnum or IntEnum arrives as its value, which is equal to it
 _ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 _GAP: Any = object()
 _ANYTHING = inspect.signature(lambda *args, **kwargs: None)
@@ -58,14 +58,14 @@ class Parameter:
     """
 
     __slots__ = (
-        *("_annotation", "_classes", "_encode", "_fix", "_keyring", "_keyword_parameters", "_subject", "_typed"),
+        *("_annotation", "_classes", "_encode", "_fix", "_keyring", "_tagged_codec", "_subject", "_typed"),
         *("atoms", "decode"),
     )
 
     def __init__(self, name: str, handler: str, annotation: Any, keyring: Keyring = NO_KEYS) -> None:
         self._annotation, self._keyring = annotation, keyring
         converter = Converter(annotation)
-        self._encode, self.decode, self._keyword_parameters = converter.encode, converter.decode, converter.tagged_codec
+        self._encode, self.decode, self._tagged_codec = converter.encode, converter.decode, converter.tagged_codec
         self._typed = converter.typed
         if not converter.typed:
             self._subject = f"argument {name!r} of {handler}"
@@ -120,7 +120,7 @@ class Parameter:
 
     def _check(self, value: Any, data: bytes) -> None:
         try:
-            problem = _problem(value, self._classes)
+            problem = _transit_problem(value, self._classes)
             if problem is None and self._classes and b"null" in data:
                 problem = _not_finite(value)
         except RecursionError:
@@ -129,8 +129,8 @@ class Parameter:
             raise InvalidArgument(f"{self._subject}: {problem}; {self._fix}")
         self.explain(data)
         problem = (
-            self._keyword_parameters.misfit(value, data, plain=_problem(value, ()) is None)
-            if self._keyword_parameters
+            self._tagged_codec.misfit(value, data, plain=_transit_problem(value, ()) is None)
+            if self._tagged_codec
             else None
         )
         if problem is not None:
@@ -168,7 +168,7 @@ class EncryptedParameter(Parameter):
         return InvalidArgument(f"{self._subject} does not match its type; {HIDDEN_DETAILS}")
 
 
-class _Movable:
+class _ShiftablePositional:
     """A positional parameter in a call to which a decorator adds arguments.
 
     If the added arguments come first, the value goes to a different parameter. It may therefore be any JSON data, as
@@ -183,7 +183,7 @@ class _Movable:
         try:
             return self._parameter.encode(value)
         except InvalidArgument as error:
-            if _problem(value, ()) is None:
+            if _transit_problem(value, ()) is None:
                 return _encode(value)
             raise InvalidArgument(f"{error}; if a decorator puts its own arguments first, pass it by name") from error
 
@@ -215,26 +215,27 @@ class Signature:
         self._positional: list[Parameter] = []
         self._keyword_parameters: dict[str, Parameter] = {}
         self._variadic: Parameter | None = None
-        self._rest_named: Parameter | None = None
+        self._variadic_keywords: Parameter | None = None
         for name, parameter in self._signature.parameters.items():
             kind = EncryptedParameter if name in encrypted_names else Parameter
             compiled = kind(name, handler, hints.get(name, Any), keyring)
             if parameter.kind is parameter.VAR_POSITIONAL:
                 self._variadic = compiled
             elif parameter.kind is parameter.VAR_KEYWORD:
-                self._rest_named = compiled
+                self._variadic_keywords = compiled
             if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
                 self._positional.append(compiled)
             if parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
                 self._keyword_parameters[name] = compiled
-        # ``_after[n]`` has the required and the allowed keyword names of a call with n positional arguments.
-        self._after = _names_after(self._signature, len(self._positional))
+        # Element n has the required and the allowed keyword names of a call with n positional arguments.
+        self._keywords_by_arity = _keyword_names_by_arity(self._signature, len(self._positional))
         self._atoms = [parameter.atoms for parameter in self._positional]
-        # The smallest number of positional arguments with which a call needs no keyword arguments.
-        self._complete = next((n for n, (missing, _) in enumerate(self._after) if not missing), sys.maxsize)
-        self._decode_all: Callable[[msgspec.Raw], tuple[Any, ...]] | None = None
-        self._decode_plain: Callable[[bytes], Any] | None = None
-        if self._complete == len(self._positional) and self._variadic is None and not encrypted_names:
+        self._min_args_without_keywords = next(
+            (n for n, (missing, _) in enumerate(self._keywords_by_arity) if not missing), sys.maxsize
+        )
+        self._decode_positional: Callable[[msgspec.Raw], tuple[Any, ...]] | None = None
+        self._decode_positional_body: Callable[[bytes], Any] | None = None
+        if self._min_args_without_keywords == len(self._positional) and self._variadic is None and not encrypted_names:
             self._make_decoders(hints)
         self._result = Converter(hints.get("return", Any))
         self._result_error = f"the result of {self._handler} cannot be sent as JSON"
@@ -242,20 +243,20 @@ class Signature:
     def _make_decoders(self, hints: Mapping[str, Any]) -> None:
         """Build one-step decoders, with and without the envelope, for calls that pass every argument by position."""
         positional_hints = [hints.get(name, Any) for name in self._signature.parameters][: len(self._positional)]
-        row: Any = tuple[*[Any if hint is object else hint for hint in positional_hints]]  # type: ignore[misc]
-        together = Converter(row)
-        if together.tagged_codec is None:
-            self._decode_all = together.decode
-            plain = msgspec.defstruct(
+        tuple_type: Any = tuple[*[Any if hint is object else hint for hint in positional_hints]]  # type: ignore[misc]
+        tuple_converter = Converter(tuple_type)
+        if tuple_converter.tagged_codec is None:
+            self._decode_positional = tuple_converter.decode
+            body_type = msgspec.defstruct(
                 "Plain",
-                [("args", row) if positional_hints else ("args", row, ())],
+                [("args", tuple_type) if positional_hints else ("args", tuple_type, ())],
                 forbid_unknown_fields=True,
                 gc=False,
             )
-            self._decode_plain = decode = Converter(plain).decode
+            self._decode_positional_body = decode = Converter(body_type).decode
             if not all(any(hint is atom for atom in (*_ATOMS, float)) for hint in positional_hints):
                 # An object could be ciphertext. None has no ``args``, which leads to the slow path.
-                self._decode_plain = lambda body: None if body.find(b'"$encrypted"') >= 0 else decode(body)
+                self._decode_positional_body = lambda body: None if body.find(b'"$encrypted"') >= 0 else decode(body)
 
     @cached_property
     def mark(self) -> str:
@@ -284,13 +285,13 @@ class Signature:
 
     def body(self, args: Sequence[Any]) -> bytes | None:
         """Return the body for a simple positional call, or None if the arguments need the full checks of ``encode``."""
-        if not self._complete <= len(args) <= len(self._atoms):
+        if not self._min_args_without_keywords <= len(args) <= len(self._atoms):
             return None
-        at = 0
+        position = 0
         for value in args:
-            if type(value) not in self._atoms[at]:
+            if type(value) not in self._atoms[position]:
                 return None
-            at += 1  # noqa: SIM113  # enumerate or zip would double the cost of this loop
+            position += 1  # noqa: SIM113  # enumerate or zip would double the cost of this loop
         try:
             return _encode({"args": args}) if args else b"{}"
         except _ENCODE_ERRORS:  # a string may not be encodable as UTF-8
@@ -298,27 +299,29 @@ class Signature:
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[msgspec.Raw, msgspec.Raw]:
         """Encode the arguments of a call as a JSON array and a JSON object."""
-        is_shown = self._bind(args, kwargs) or self._reject_moved_secrets(args)
+        matches_signature = self._bind(args, kwargs) or self._reject_moved_secrets(args)
         wire_args, wire_kwargs = EMPTY_ARGS, EMPTY_KWARGS
         if args:
-            wire_args = msgspec.Raw(b"[%b]" % b",".join([p.encode(value) for p, value in self._pairs(args, is_shown)]))
+            wire_args = msgspec.Raw(
+                b"[%b]" % b",".join([p.encode(value) for p, value in self._with_parameters(args, matches_signature)])
+            )
         if kwargs:
-            wire_kwargs = msgspec.Raw(b"{%b}" % b",".join([self._item(*item) for item in kwargs.items()]))
+            wire_kwargs = msgspec.Raw(b"{%b}" % b",".join([self._encode_keyword(*item) for item in kwargs.items()]))
         return wire_args, wire_kwargs
 
     def encode_with_gaps(
         self, args: Sequence[Any], kwargs: Mapping[str, Any], gaps: Collection[int | str]
     ) -> tuple[msgspec.Raw, msgspec.Raw]:
         """Encode a call whose ``gaps`` (positions or names) await step results. They are checked once filled in."""
-        is_shown = self._bind(args, kwargs) or self._reject_moved_secrets(args)
+        matches_signature = self._bind(args, kwargs) or self._reject_moved_secrets(args)
         by_position = [
-            parameter.encode_with_gaps(value) if at in gaps else parameter.encode(value)
-            for at, (parameter, value) in enumerate(self._pairs(args, is_shown))
+            parameter.encode_with_gaps(value) if position in gaps else parameter.encode(value)
+            for position, (parameter, value) in enumerate(self._with_parameters(args, matches_signature))
         ]
         by_name = [
-            b"%b:%b" % (_encode(name), self._by_name(name).encode_with_gaps(value))
+            b"%b:%b" % (_encode(name), self._keyword_parameter(name).encode_with_gaps(value))
             if name in gaps
-            else self._item(name, value)
+            else self._encode_keyword(name, value)
             for name, value in kwargs.items()
         ]
         return msgspec.Raw(b"[%b]" % b",".join(by_position)), msgspec.Raw(b"{%b}" % b",".join(by_name))
@@ -334,10 +337,10 @@ class Signature:
     def plain_args(self, body: bytes) -> tuple[Any, ...] | None:
         """Decode a body that has only a full set of positional arguments. Return None if ``decode`` is needed."""
         # Rule out other fields first: failing on one would cost an exception and decode the arguments twice.
-        if self._decode_plain is None or body[-2:] not in (b"]}", b"{}") or body.find(b'],"') >= 0:
+        if self._decode_positional_body is None or body[-2:] not in (b"]}", b"{}") or body.find(b'],"') >= 0:
             return None
         try:
-            return self._decode_plain(body).args  # type: ignore[no-any-return]
+            return self._decode_positional_body(body).args  # type: ignore[no-any-return]
         except Exception:  # the slow path produces a proper error
             return None
 
@@ -347,9 +350,9 @@ class Signature:
             self.keyring.require_key()
         if CIPHERTEXT.search(args) or CIPHERTEXT.search(kwargs):
             return self._decode_encrypted(self.keyring.decrypt(args), self.keyring.decrypt(kwargs))
-        if self._decode_all is not None and kwargs is EMPTY_KWARGS:
+        if self._decode_positional is not None and kwargs is EMPTY_KWARGS:
             try:
-                return list(self._decode_all(args)), {}
+                return list(self._decode_positional(args)), {}
             except Exception:  # decode them one by one to get a proper error
                 return self._decode_each(args, kwargs)
         return self._decode_each(args, kwargs)
@@ -361,18 +364,20 @@ class Signature:
         raise InvalidArgument(f"the arguments do not match {self._handler}{self._signature}; {HIDDEN_DETAILS}")
 
     def _decode_each(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
-        raw_args, raw_kwargs = self._parts(args, kwargs)
-        is_shown = self._bind(raw_args, raw_kwargs)
+        raw_args, raw_kwargs = self._split_arguments(args, kwargs)
+        matches_signature = self._bind(raw_args, raw_kwargs)
         try:
             return (
-                [parameter.decode(raw) for parameter, raw in self._pairs(raw_args, is_shown)],
-                {name: self._by_name(name).decode(raw) for name, raw in raw_kwargs.items()} if raw_kwargs else {},
+                [parameter.decode(raw) for parameter, raw in self._with_parameters(raw_args, matches_signature)],
+                {name: self._keyword_parameter(name).decode(raw) for name, raw in raw_kwargs.items()}
+                if raw_kwargs
+                else {},
             )
         except Exception:
-            for parameter, raw in self._pairs(raw_args, is_shown):
+            for parameter, raw in self._with_parameters(raw_args, matches_signature):
                 parameter.explain(raw)
             for name, raw in raw_kwargs.items():
-                self._by_name(name).explain(raw)
+                self._keyword_parameter(name).explain(raw)
             raise
 
     def named(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
@@ -389,11 +394,12 @@ class Signature:
         """Decode arguments by parameter name, omitting those with gaps and flattening ``**kwargs``."""
         if self._encrypts_arguments or self.keyring is not NO_KEYS:
             args, kwargs = self.keyring.decrypt(args), self.keyring.decrypt(kwargs)
-        raw_args, raw_kwargs = self._parts(args, kwargs)
-        pairs = enumerate(self._pairs(raw_args, self._bind(raw_args, raw_kwargs)))
-        values = [_GAP if at in gaps else parameter.decode(raw) for at, (parameter, raw) in pairs]
+        raw_args, raw_kwargs = self._split_arguments(args, kwargs)
+        pairs = enumerate(self._with_parameters(raw_args, self._bind(raw_args, raw_kwargs)))
+        values = [_GAP if position in gaps else parameter.decode(raw) for position, (parameter, raw) in pairs]
         keyword_values = {
-            name: _GAP if name in gaps else self._by_name(name).decode(raw) for name, raw in raw_kwargs.items()
+            name: _GAP if name in gaps else self._keyword_parameter(name).decode(raw)
+            for name, raw in raw_kwargs.items()
         }
         arguments = self.named(values, keyword_values)
         for name, parameter in self._signature.parameters.items():
@@ -403,7 +409,9 @@ class Signature:
                 del arguments[name]
         return {name: value for name, value in arguments.items() if value is not _GAP}
 
-    def _parts(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[msgspec.Raw], dict[str, msgspec.Raw]]:
+    def _split_arguments(
+        self, args: msgspec.Raw, kwargs: msgspec.Raw
+    ) -> tuple[list[msgspec.Raw], dict[str, msgspec.Raw]]:
         try:
             return (
                 [] if args is EMPTY_ARGS else _decode_list(args),
@@ -417,7 +425,7 @@ class Signature:
         if value is None:
             return None
         if type(value) in _ATOMS and not self._encrypts_result:
-            return _encode_plain(self._result, value, self._result_error)
+            return _encode_unencrypted(self._result, value, self._result_error)
         return encode_value(self._result, value, self._result_error, self.keyring)
 
     @property
@@ -438,8 +446,8 @@ class Signature:
 
         The common case needs only two set comparisons, whereas ``bind`` takes 3 µs.
         """
-        if len(args) < len(self._after) or self._variadic is not None:
-            required, possible = self._after[min(len(args), len(self._positional))]
+        if len(args) < len(self._keywords_by_arity) or self._variadic is not None:
+            required, possible = self._keywords_by_arity[min(len(args), len(self._positional))]
             if (required <= kwargs.keys() <= possible) if kwargs else not required:
                 return True
         try:
@@ -453,22 +461,24 @@ class Signature:
             ) from None
         return True
 
-    def _pairs(self, args: Sequence[Any], is_shown: bool) -> Iterable[tuple[Parameter | _Movable, Any]]:
+    def _with_parameters(
+        self, args: Sequence[Any], matches_signature: bool
+    ) -> Iterable[tuple[Parameter | _ShiftablePositional, Any]]:
         """Pair each positional argument with the parameter that encodes and decodes it."""
-        parameters: Sequence[Parameter | _Movable] = self._positional
+        parameters: Sequence[Parameter | _ShiftablePositional] = self._positional
         if len(args) > len(parameters):
             variadic = self._variadic or Parameter("*args", self._handler, Any)
             parameters = [*parameters, *[variadic] * (len(args) - len(parameters))]
-        if not is_shown:
-            parameters = [_Movable(parameter) for parameter in parameters]  # type: ignore[arg-type]
+        if not matches_signature:
+            parameters = [_ShiftablePositional(parameter) for parameter in parameters]  # type: ignore[arg-type]
         return zip(parameters, args)  # noqa: B905  # the keyword alone costs 0.2 µs
 
-    def _by_name(self, name: str) -> Parameter:
-        return self._keyword_parameters.get(name) or self._rest_named or Parameter(name, self._handler, Any)
+    def _keyword_parameter(self, name: str) -> Parameter:
+        return self._keyword_parameters.get(name) or self._variadic_keywords or Parameter(name, self._handler, Any)
 
-    def _item(self, name: str, value: Any) -> bytes:
+    def _encode_keyword(self, name: str, value: Any) -> bytes:
         """Encode a keyword argument as a member of a JSON object."""
-        data = self._by_name(name).encode(value)
+        data = self._keyword_parameter(name).encode(value)
         try:
             return b"%b:%b" % (_encode(name), data)
         except UnicodeEncodeError as error:
@@ -488,9 +498,9 @@ def _signature(function: Callable[..., Any] | None) -> inspect.Signature:
 def encode_value(converter: Converter, value: Any, error_prefix: str, keyring: Keyring = NO_KEYS) -> bytes:
     """Encode and encrypt a value, or raise InvalidArgument with a message that begins with ``error_prefix``."""
     if not keyring.may_encrypt(value, converter.annotation):
-        return _encode_plain(converter, value, error_prefix)
+        return _encode_unencrypted(converter, value, error_prefix)
     try:
-        data = _encode_plain(converter, value, error_prefix)
+        data = _encode_unencrypted(converter, value, error_prefix)
     except InvalidArgument:
         if has_encrypted_part(converter.annotation):
             raise InvalidArgument(f"{error_prefix}; {HIDDEN_DETAILS}") from None
@@ -498,7 +508,7 @@ def encode_value(converter: Converter, value: Any, error_prefix: str, keyring: K
     return keyring.encrypt(data, value, converter.annotation)
 
 
-def _encode_plain(converter: Converter, value: Any, error_prefix: str) -> bytes:
+def _encode_unencrypted(converter: Converter, value: Any, error_prefix: str) -> bytes:
     try:
         data = converter.encode(value)
     except _ENCODE_ERRORS as error:
@@ -525,15 +535,26 @@ def _resolved_return(function: Callable[..., Any]) -> Any:
     return resolved_annotations(function).get("return", Any)
 
 
-def _names_after(signature: inspect.Signature, positional: int) -> list[tuple[frozenset[str], frozenset[str]]]:
+def _keyword_names_by_arity(
+    signature: inspect.Signature, positional: int
+) -> list[tuple[frozenset[str], frozenset[str]]]:
     """Return the required and the allowed keyword names after each possible number of positional arguments."""
-    parameters = [p for p in signature.parameters.values() if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
+    parameters = [
+        parameter
+        for parameter in signature.parameters.values()
+        if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+    ]
     by_position, only_named = parameters[:positional], parameters[positional:]
     table = []
-    for n in range(positional + 1):
-        unfilled = by_position[n:] + only_named
-        required = frozenset(p.name for p in unfilled if p.default is p.empty)
-        table.append((required, frozenset(p.name for p in unfilled if p.kind is not p.POSITIONAL_ONLY)))
+    for arity in range(positional + 1):
+        unfilled = by_position[arity:] + only_named
+        required = frozenset(parameter.name for parameter in unfilled if parameter.default is parameter.empty)
+        table.append(
+            (
+                required,
+                frozenset(parameter.name for parameter in unfilled if parameter.kind is not parameter.POSITIONAL_ONLY),
+            )
+        )
     return table
 
 
@@ -571,14 +592,14 @@ def _is_json(candidate: type) -> bool:
 # ── checking values ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _problem(value: Any, classes: tuple[type, ...]) -> str | None:
+def _transit_problem(value: Any, classes: tuple[type, ...]) -> str | None:
     """Describe how a value would change in transit, or return None. msgspec turns objects into strings, NaN to null."""
     kind = type(value)
     if kind in _ATOMS:
         return None
     if isinstance(value, float):
         return None if math.isfinite(value) else f"{value} is not a JSON number"
-    if isinstance(value, _EQUAL):
+    if isinstance(value, _ARRIVES_EQUAL):
         return None
     if classes and isinstance(value, classes):
         return changes(value, classes)
@@ -594,7 +615,7 @@ def _problem(value: Any, classes: tuple[type, ...]) -> str | None:
     else:
         return f"{kind.__name__} would not keep its type"
     for item in items:
-        problem = _problem(item, classes)
+        problem = _transit_problem(item, classes)
         if problem is not None:
             return problem
     return None
@@ -602,4 +623,4 @@ def _problem(value: Any, classes: tuple[type, ...]) -> str | None:
 
 def _not_finite(value: Any) -> str | None:
     """Describe a NaN or infinity anywhere in a value, including dataclasses and Structs, or return None."""
-    return _problem(to_builtins(value), ())
+    return _transit_problem(to_builtins(value), ())

@@ -46,23 +46,23 @@ class Chunk(msgspec.Struct, frozen=True, omit_defaults=True):
     sealed: dict[str, int] = {}
 
 
-def mark_of(anchor: str) -> str:
+def mark_of(call_key: str) -> str:
     """Return the mark of the events that follow a call."""
-    return hashlib.blake2b(anchor.encode(), digest_size=8).hexdigest()
+    return hashlib.blake2b(call_key.encode(), digest_size=8).hexdigest()
 
 
-def _parse(text: str) -> Chunk:
+def _parse_chunk(text: str) -> Chunk:
     return msgspec.json.decode(parse_entry(text).value, type=Chunk)
 
 
-def _text(chunk: Chunk) -> str:
+def _encode_chunk(chunk: Chunk) -> str:
     return Entry(msgspec.Raw(msgspec.json.encode(chunk))).text()
 
 
-def _chunks(values: Mapping[str, str]) -> list[Chunk]:
+def _stored_chunks(values: Mapping[str, str]) -> list[Chunk]:
     chunks: list[Chunk] = []
     while (text := values.get(f"{EVENTS}{len(chunks)}")) is not None:
-        chunks.append(_parse(text))
+        chunks.append(_parse_chunk(text))
     return chunks
 
 
@@ -72,7 +72,7 @@ def latest_events(values: Mapping[str, str], count: int) -> list[Event]:
     for number in reversed(range(sum(key.startswith(EVENTS) for key in values))):
         if len(events) >= count or (text := values.get(f"{EVENTS}{number}")) is None:
             break
-        chunk = _parse(text)
+        chunk = _parse_chunk(text)
         numbered = list(enumerate(chunk.values, chunk.offset + 1))[len(events) - count :]
         events[:0] = [
             Event(offset=offset, attempt=chunk.attempt, epoch=chunk.epoch, value=decode_value(value))
@@ -85,8 +85,10 @@ def unseal(values: Mapping[str, str], keys: Collection[str]) -> dict[str, str]:
     """Return the chunks without the seals that follow these calls, which are about to be made again."""
     marks = set(map(mark_of, keys))
     return {
-        f"{EVENTS}{number}": _text(replace(chunk, sealed={k: n for k, n in chunk.sealed.items() if k not in marks}))
-        for number, chunk in enumerate(_chunks(values))
+        f"{EVENTS}{number}": _encode_chunk(
+            replace(chunk, sealed={mark: count for mark, count in chunk.sealed.items() if mark not in marks})
+        )
+        for number, chunk in enumerate(_stored_chunks(values))
     }
 
 
@@ -98,12 +100,12 @@ class StreamWriter:
         # Each unsaved event's mark, its number among the events with that mark, and its value.
         self._buffer: list[tuple[str | None, int, msgspec.Raw]] = []
         # Event counts by mark: in this run, not sealed yet, sealed but not written, and sealed by earlier runs.
-        self._counts = Counter[str]()
+        self._counts_by_mark = Counter[str]()
         self._unsealed: dict[str, int] = {}
         self._newly_sealed: dict[str, int] = {}
         self._sealed_earlier: dict[str, int] = {}
         self._has_resumed = False
-        self._next_chunk = self._offset = self._events = self._bytes = 0
+        self._next_chunk = self._offset = self._event_count = self._total_bytes = 0
 
     @property
     def has_unsaved(self) -> bool:
@@ -118,18 +120,18 @@ class StreamWriter:
         with self._lock:
             number = 0
             if mark is not None:
-                self._counts[mark] += 1
-                number = self._counts[mark]
+                self._counts_by_mark[mark] += 1
+                number = self._counts_by_mark[mark]
                 if number <= self._sealed_earlier.get(mark, 0):
                     return False
-            if self._events >= MAX_EVENTS or self._bytes + len(value) > MAX_TOTAL_BYTES:
+            if self._event_count >= MAX_EVENTS or self._total_bytes + len(value) > MAX_TOTAL_BYTES:
                 raise InvalidArgument(
                     f"the task's stream is full: it takes {MAX_EVENTS:,} events and {MAX_TOTAL_BYTES:,} bytes in "
                     "total. Emit fewer events, or references to data that is stored elsewhere"
                 )
             if mark is not None:
                 self._unsealed[mark] = number
-            self._events, self._bytes = self._events + 1, self._bytes + len(value)
+            self._event_count, self._total_bytes = self._event_count + 1, self._total_bytes + len(value)
             self._buffer.append((mark, number, value))
             return len(self._buffer) == 1
 
@@ -144,13 +146,13 @@ class StreamWriter:
         """Forget a mark that no later run reaches, because a cursor has moved past it."""
         with self._lock:
             self._unsealed.pop(mark, None)
-            self._counts.pop(mark, None)
+            self._counts_by_mark.pop(mark, None)
 
     def take_chunks(self, stored: Mapping[str, str], attempt: int, epoch: int) -> dict[str, str]:
         """Return the new chunks by key. ``stored`` has the values of earlier runs."""
         with self._lock:
             if not self._has_resumed:
-                self._resume(_chunks(stored))
+                self._resume(_stored_chunks(stored))
             groups: list[list[msgspec.Raw]] = [[]]
             size = 0
             for _, _, value in self._buffer:
@@ -159,12 +161,14 @@ class StreamWriter:
                     size = 0
                 groups[-1].append(value)
                 size += len(value) + 1
-            sealed = {mark: n for mark, n in self._newly_sealed.items() if n > self._sealed_earlier.get(mark, 0)}
+            sealed = {
+                mark: count for mark, count in self._newly_sealed.items() if count > self._sealed_earlier.get(mark, 0)
+            }
             self._buffer, self._newly_sealed = [], {}
             chunks_by_key = {}
             for group in groups if groups[0] or sealed else ():
                 chunk = Chunk(self._offset, attempt, epoch, group, sealed if group is groups[-1] else {})
-                chunks_by_key[f"{EVENTS}{self._next_chunk}"] = _text(chunk)
+                chunks_by_key[f"{EVENTS}{self._next_chunk}"] = _encode_chunk(chunk)
                 self._next_chunk, self._offset = self._next_chunk + 1, self._offset + len(group)
             return chunks_by_key
 
@@ -180,8 +184,8 @@ class StreamWriter:
         ]
         stored_values = [value for chunk in chunks for value in chunk.values]
         self._offset = len(stored_values)
-        self._events = self._offset + len(self._buffer)
-        self._bytes = sum(map(len, stored_values)) + sum(len(value) for _, _, value in self._buffer)
+        self._event_count = self._offset + len(self._buffer)
+        self._total_bytes = sum(map(len, stored_values)) + sum(len(value) for _, _, value in self._buffer)
 
 
 class StreamReader:
@@ -206,10 +210,10 @@ class StreamReader:
 
     def _read_chunks(self, store: Checkpoints) -> list[Chunk]:
         if self._next_chunk is None:
-            chunks = _chunks(store.load_checkpoints([self._task_id])[0])
+            chunks = _stored_chunks(store.load_checkpoints([self._task_id])[0])
         else:
             chunks = list(
-                map(_parse, store.load_checkpoints([self._task_id], f"{EVENTS}{self._next_chunk}")[0].values())
+                map(_parse_chunk, store.load_checkpoints([self._task_id], f"{EVENTS}{self._next_chunk}")[0].values())
             )
         self._next_chunk = (self._next_chunk or 0) + len(chunks)
         return chunks

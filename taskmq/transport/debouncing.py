@@ -98,28 +98,28 @@ class Collapsed:
         self.bodies: dict[str, bytes] = {}
         self._batch = batch
         self._receipts: dict[int, Receipt] = {}
-        calls = [
-            (at, message)
-            for at, message in enumerate(batch)
+        debounced = [
+            (index, message)
+            for index, message in enumerate(batch)
             if message.debounce is not None and message.id not in existing_ids
         ]
         # Of the messages with one key, only the last is stored. ``targets`` has the task id that they all share.
-        latest = {(message.queue, message.key): at for at, message in calls}
+        last_index_by_key = {(message.queue, message.key): index for index, message in debounced}
         targets: dict[tuple[str, str | None], tuple[str, Holder | None]] = {}
-        for at, message in enumerate(batch):
+        for index, message in enumerate(batch):
             if message.debounce is None:
                 self.messages.append(message)
                 continue
             key = message.queue, message.key
             if message.id in existing_ids:
-                self._receipts[at] = Receipt(message.id, duplicate=True)
+                self._receipts[index] = Receipt(message.id, duplicate=True)
                 continue
             if key not in targets:
                 holder = holder_of(message)
                 targets[key] = (message.id if holder is None or holder.claimed else holder.id), holder
             task_id, holder = targets[key]
-            self._receipts[at] = Receipt(task_id, duplicate=task_id != message.id)
-            if at == latest[key]:
+            self._receipts[index] = Receipt(task_id, duplicate=task_id != message.id)
+            if index == last_index_by_key[key]:
                 self._add(replace(message, id=task_id), holder, now)
 
     def _add(self, message: Message, holder: Holder | None, now: int) -> None:
@@ -142,7 +142,7 @@ class Collapsed:
 
     def receipts(self, stored: Iterable[Receipt]) -> list[Receipt]:
         """Return a receipt for each message of the batch, given the receipts for ``messages``."""
-        plain_receipts = (
+        other_receipts = (
             receipt for receipt, message in zip(stored, self.messages, strict=True) if message.debounce is None
         )
-        return [self._receipts.get(at) or next(plain_receipts) for at in range(len(self._batch))]
+        return [self._receipts.get(index) or next(other_receipts) for index in range(len(self._batch))]

@@ -106,7 +106,7 @@ class MemoryInspect(MemoryWorkflows):
             partition = queue.partitions.get(params.partition)
             for key in () if partition is None else partition.ready.walk():
                 if start.plain is None or key > start.plain:
-                    yield Place((key[0], key[1], key[2])), queue.tasks[key[2]]
+                    yield Place((key[0], key[1], key[2])), queue.tasks[key[SEQ]]
         elif start.due is None:
             for position, key in self._in_turn(queue, start):
                 yield position, queue.tasks[key[SEQ]]
@@ -115,9 +115,8 @@ class MemoryInspect(MemoryWorkflows):
             if due > now:
                 return
             partition = None if code is None else queue.partitions[code]
-            if (start.due is None or (due, seq) > (start.due.at, start.due.tie)) and (
-                partition is None or partition.head()
-            ):
+            is_after_cursor = start.due is None or (due, seq) > (start.due.at, start.due.tie)
+            if is_after_cursor and (partition is None or partition.head()):
                 task = queue.tasks[seq] if partition is None else queue.head(partition)
                 yield Place(due=Moment(due, seq)), task
 
@@ -157,7 +156,7 @@ class MemoryInspect(MemoryWorkflows):
     def _info(self, task: TaskRecord, now: int) -> TaskInfo:
         message = task.message
         running, ended = task.location == task.RUNNING, task.location == task.ENDED
-        rank = task.available_at - message.priority * task.queue.aging_us
+        dispatch_at = task.available_at - message.priority * task.queue.aging_us
         return TaskInfo(
             id=task.id,
             queue=task.queue.name,
@@ -181,7 +180,7 @@ class MemoryInspect(MemoryWorkflows):
             attempts=list(task.attempt_log),
             created_at=task.created_at,
             available_at=task.available_at if task.retry_at is None or ended else task.retry_at,
-            dispatch_at=rank,
+            dispatch_at=dispatch_at,
             started_at=task.started_at,
             finished_at=task.finished_at,
             lease_until=task.lease_until if running else None,
@@ -300,7 +299,9 @@ class MemoryInspect(MemoryWorkflows):
     def purge(self, task_ids: Sequence[str]) -> int:
         with self._lock:
             now = self._now()
-            ended = [t for t in map(self._tasks.get, dict.fromkeys(task_ids)) if t and t.location == t.ENDED]
+            ended = [
+                task for task in map(self._tasks.get, dict.fromkeys(task_ids)) if task and task.location == task.ENDED
+            ]
             for task in ended:
                 if self._holds(task):
                     self._promote(task.queue, now)
@@ -325,7 +326,7 @@ class MemoryInspect(MemoryWorkflows):
         tasks = list(queue.tasks.values())
         states = Counter(task.visible_state(now) for task in tasks)
         # The tasks that wait for the workflow steps that their handlers have returned.
-        returned = sum(task.retry_at is not None and task.retry_at >= UNKNOWN for task in tasks)
+        awaiting_steps = sum(task.retry_at is not None and task.retry_at >= UNKNOWN for task in tasks)
         ready = [task for task in tasks if task.visible_state(now) is TaskState.QUEUED]
         dead = sum(task.queue is queue and task.state is TaskState.FAILED for task in self._tasks.values())
         oldest: dict[int, int] = {}
@@ -337,12 +338,12 @@ class MemoryInspect(MemoryWorkflows):
         return QueueStats(
             name=queue.name,
             config=queue.settings(),
-            scheduled=states[TaskState.SCHEDULED] + states[TaskState.WAITING] - returned,
+            scheduled=states[TaskState.SCHEDULED] + states[TaskState.WAITING] - awaiting_steps,
             ready=states[TaskState.QUEUED],
             running=states[TaskState.RUNNING],
-            retrying=states[TaskState.RETRYING] + returned,
-            waiting_in_scheduled=states[TaskState.WAITING] - returned,
-            waiting_in_retrying=returned,
+            retrying=states[TaskState.RETRYING] + awaiting_steps,
+            waiting_in_scheduled=states[TaskState.WAITING] - awaiting_steps,
+            waiting_in_retrying=awaiting_steps,
             dead=dead,
             by_priority=dict(sorted(Counter(task.message.priority for task in ready).items(), reverse=True)),
             by_handler=dict(sorted(Counter(task.message.handler for task in tasks).items())),
@@ -372,29 +373,30 @@ class MemoryInspect(MemoryWorkflows):
             if by == "turn":
                 start = decode_cursor(after, Turn)
                 turns = (Turn(*turn) for turn in record.turns.walk())
-                behind = (turn.code for turn in turns if start is None or astuple(turn) > astuple(start))
-                partitions = [record.partitions[code] for code in islice(behind, limit)]
+                later_codes = (turn.code for turn in turns if start is None or astuple(turn) > astuple(start))
+                partitions = [record.partitions[code] for code in islice(later_codes, limit)]
             else:
                 sorted_codes = sorted(codes or record.partitions, key=str.encode)
-                behind = (code for code in sorted_codes if after is None or code.encode() > after.encode())
-                existing_partitions = (record.partitions[code] for code in behind if code in record.partitions)
+                later_codes = (code for code in sorted_codes if after is None or code.encode() > after.encode())
+                existing_partitions = (record.partitions[code] for code in later_codes if code in record.partitions)
                 partitions = list(
                     islice(
                         (partition for partition in existing_partitions if partition.stopped() or not stopped), limit
                     )
                 )
-            infos = [self._partition(record, partition) for partition in partitions]
+            infos = [self._partition_info(record, partition) for partition in partitions]
             if by == "turn":
                 infos = [
-                    replace(info, turn=_turn(partition)) for info, partition in zip(infos, partitions, strict=True)
+                    replace(info, turn=_turn_cursor(partition))
+                    for info, partition in zip(infos, partitions, strict=True)
                 ]
             return infos
 
-    def _partition(self, queue: QueueRecord, partition: PartitionRecord) -> PartitionInfo:
+    def _partition_info(self, queue: QueueRecord, partition: PartitionRecord) -> PartitionInfo:
         heads = [*partition.parked[:1], *islice(partition.ready.walk(), 1)]
         if partition.ordered and partition.running:
             heads = partition.running[:1]
-        head = queue.tasks[min(heads)[2]] if heads else None
+        head = queue.tasks[min(heads)[SEQ]] if heads else None
         if partition.held_by is not None:
             head = self._tasks.get(partition.held_by)
         return PartitionInfo(
@@ -408,7 +410,7 @@ class MemoryInspect(MemoryWorkflows):
             blocked_until=partition.blocked_until,
             paused=partition.paused,
             held_by=partition.held_by,
-            worker=queue.tasks[partition.running[0][2]].worker if partition.ordered and partition.running else None,
+            worker=queue.tasks[partition.running[0][SEQ]].worker if partition.ordered and partition.running else None,
             head=None if head is None else head.id,
             since=None if head is None else head.finished_at or head.available_at,
         )
@@ -451,7 +453,11 @@ class MemoryInspect(MemoryWorkflows):
     def workers(self) -> list[WorkerInfo]:
         with self._lock:
             now = self._now()
-            return [worker for worker, end in (self._workers[i] for i in sorted(self._workers)) if end > now]
+            return [
+                worker
+                for worker, expires_at in (self._workers[worker_id] for worker_id in sorted(self._workers))
+                if expires_at > now
+            ]
 
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         reordering.check_changes(self, queue, changes)
@@ -476,8 +482,8 @@ class MemoryInspect(MemoryWorkflows):
                 return False
             for task in [task for task in self._tasks.values() if task.queue is record]:
                 self._delete(task)
-            for at in [at for at in self._keys if at[0] == queue]:
-                del self._keys[at]
+            for queue_and_key in [(name, key) for name, key in self._keys if name == queue]:
+                del self._keys[queue_and_key]
             self._queues.pop(queue, None)
             return True
 
@@ -520,7 +526,7 @@ class MemoryInspect(MemoryWorkflows):
             if partition is None or partition.running or not (partition.held_by or heads):
                 return False
             if partition.held_by is None:
-                task = record.tasks[min(heads)[2]]
+                task = record.tasks[min(heads)[SEQ]]
                 record.drop(task)
                 record.unblock(partition)
                 task.reason, task.error = "skipped", "an operator skipped it"
@@ -544,5 +550,5 @@ class MemoryInspect(MemoryWorkflows):
             self._work.notify_all()
 
 
-def _turn(partition: PartitionRecord) -> str | None:
+def _turn_cursor(partition: PartitionRecord) -> str | None:
     return None if partition.turn is None else cursor(Turn(*partition.turn[0]))

@@ -44,7 +44,7 @@ from taskmq.transport.redis import records
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import PAGE_SIZE, RedisInspect
 from taskmq.transport.redis.keys import WORKERS, Keys
-from taskmq.transport.redis.records import Record, config, eight, encode_spec, number, queue_state
+from taskmq.transport.redis.records import Record, config, encode_number, encode_spec, number, queue_state
 
 FIRST_CHUNK, MAX_CHUNK = 51, 1000
 """The first and the largest chunk size of a scan, in members."""
@@ -94,16 +94,17 @@ class RedisListings(RedisInspect):
         """Scan a bounded number of entries and return a page of those that satisfy ``fits``."""
         text = params.text.encode() if isinstance(params, Find) and params.text is not None else None
 
-        def meant(seen: tuple[str, str, Record | None]) -> bool:
-            return seen[2] is not None and fits(seen[2])
+        def is_match(entry: tuple[str, str, Record | None]) -> bool:
+            _, _, record = entry
+            return record is not None and fits(record)
 
         shows_all = isinstance(params, Line) and params.handler is None and params.partition is None
         # Without a filter, nearly every record is returned, so reading its header first would only add a round trip.
         needs_full_records = shows_all or text is not None
         scanned_entries = islice(entries, params.look and params.look + 1)
         matches, after = page(
-            self._seen_at(scanned_entries, params.handler, None if needs_full_records else HEADER_BYTES, text),
-            meant,
+            self._with_records(scanned_entries, params.handler, None if needs_full_records else HEADER_BYTES, text),
+            is_match,
             params,
         )
         page_records = [record for _, _, record in matches]
@@ -113,7 +114,7 @@ class RedisListings(RedisInspect):
         infos = self._infos([task_id for _, task_id, _ in matches], page_records, now, brief=brief)
         return Found(tasks=[info for info in infos if info is not None], cursor=after)
 
-    def _seen_at(
+    def _with_records(
         self, entries: Iterator[Entry[P]], handler: str | None, maximum: int | None, text: bytes | None
     ) -> Iterator[tuple[P, tuple[str, str, Record | None]]]:
         """Yield each entry with queue, id and record. The record is None if it is deleted or cannot match."""
@@ -166,11 +167,11 @@ class RedisListings(RedisInspect):
             ]
         task_records = [_record(text, maximum) if text else None for text in encoded_records]
         # Read the whole record if its header is longer, or if the task may have moved to another queue.
-        unsure = [
+        incomplete = [
             at for at, text in enumerate(encoded_records) if text and (task_records[at] is None or records.moves(text))
         ]
-        if unsure:
-            for at, record in zip(unsure, self._records([tasks[at][1] for at in unsure]), strict=True):
+        if incomplete:
+            for at, record in zip(incomplete, self._records([tasks[at][1] for at in incomplete]), strict=True):
                 task_records[at] = record
         return task_records
 
@@ -205,10 +206,10 @@ class RedisListings(RedisInspect):
         """Return the existing partitions with these codes, and whether each is stopped."""
         partition_infos: list[tuple[PartitionInfo, bool]] = []
         for at in range(0, len(codes), PAGE_SIZE):
-            partition_infos += self._some_partitions(queue, codes[at : at + PAGE_SIZE])
+            partition_infos += self._read_partitions(queue, codes[at : at + PAGE_SIZE])
         return partition_infos
 
-    def _some_partitions(self, queue: str, codes: Sequence[bytes]) -> Iterator[tuple[PartitionInfo, bool]]:
+    def _read_partitions(self, queue: str, codes: Sequence[bytes]) -> Iterator[tuple[PartitionInfo, bool]]:
         keys = self._at_queue(queue)
         lines = [keys.partition(queue, code) for code in codes]
         encoded_states, *replies = self._commands(
@@ -235,7 +236,7 @@ class RedisListings(RedisInspect):
                     code=name,
                     ordered=name.startswith("!"),
                     weight=flow.weight,
-                    waiting=waiting + flow.aside,
+                    waiting=waiting + flow.retrying_or_parked,
                     running=flow.running,
                     max_running=flow.max_running,
                     blocked_until=flow.blocked_until,
@@ -263,7 +264,7 @@ class RedisListings(RedisInspect):
         )
         return [None if text is None else text.decode() for text in encoded_samples]
 
-    def _walk(
+    def _members_after(
         self, key: bytes, start: Member | None = None, low: int = 0, *, backwards: bool = False
     ) -> Iterator[Member]:
         """Yield the members of a sorted set after ``start``, or from the score ``low``."""
@@ -288,8 +289,11 @@ class RedisListings(RedisInspect):
     def _position(self, key: bytes, start: Member, backwards: bool) -> int:
         """Return the rank of the member after ``start``. If ``start`` is gone, search among the equal scores."""
         score = start[0]
-        below, upto = (f"({score}", "+inf") if backwards else ("-inf", f"({score}"), f"{score}"
-        bounds = (below, (upto, "+inf") if backwards else ("-inf", upto))
+        # The scores that come strictly before ``start``, and those up to and including its own.
+        if backwards:
+            bounds = ((f"({score}", "+inf"), (f"{score}", "+inf"))
+        else:
+            bounds = (("-inf", f"({score}"), ("-inf", f"{score}"))
         rank, stored, low, high = self._runner.commands(
             [
                 ("ZREVRANK" if backwards else "ZRANK", key, start[1]),
@@ -326,11 +330,10 @@ class _PartitionState:
     """A partition's decoded state (lua/include/format.lua). A partition without stored state has the defaults."""
 
     def __init__(self, text: bytes | None) -> None:
-        # ``_parked`` is the first parked task and ``_run`` the running tasks, each as "score member". ``aside`` counts
-        # the tasks that await a retry or are parked.
+        # ``_parked`` is the first parked task and ``_run`` the running tasks, each as "score member".
         numbers, held_by, self._parked, self._run = (text or b"0,0,1,,0,,,0,0;;;").decode().split(";", 3)
-        _, _, weight, maximum, aside, blocked, _, paused, running = numbers.split(",")
-        self.weight, self.aside, self.running = int(weight), int(aside), int(running)
+        _, _, weight, maximum, retrying_or_parked, blocked, _, paused, running = numbers.split(",")
+        self.weight, self.retrying_or_parked, self.running = int(weight), int(retrying_or_parked), int(running)
         self.max_running = int(maximum) if maximum else None
         self.blocked_until = int(blocked) if blocked else None
         self.paused = paused == "1"
@@ -365,7 +368,7 @@ class _Queue:
         self._aging = config(self._conf or b"").aging_us > 0
         self._state = queue_state(state)
 
-    def _set(self, structure: str) -> bytes:
+    def _key_of(self, structure: str) -> bytes:
         return self._keys.of_queue(structure, self._name)
 
     # ── tasks ──
@@ -375,19 +378,21 @@ class _Queue:
         start = decode_cursor(params.after, Place) or Place()
         if start.due is None and params.partition is not None:
             line = self._keys.partition(self._name, params.partition.encode())
-            for entry in self._store._walk(line, self._before(start)):
-                yield Place(self._key(entry)), entry[1][SPEC:]
+            for entry in self._store._members_after(line, self._member_before(start)):
+                yield Place(self._sort_key(entry)), entry[1][SPEC:]
         elif start.due is None:
             yield from self._in_turn(start)
-        behind = None if start.due is None else (start.due.at, str(start.due.tie).encode())
-        walks = (self._store._walk(self._set(structure), behind) for structure in ("delayed", "retries"))
+        scan_after = None if start.due is None else (start.due.at, str(start.due.tie).encode())
+        walks = (
+            self._store._members_after(self._key_of(structure), scan_after) for structure in ("delayed", "retries")
+        )
         due = ((score, member, member[SPEC:]) for score, member in merge(*walks))
         # The heads of blocked partitions, by the time when the block ends.
-        freed = (
+        unblocked = (
             (score, member, self._head(member[SEQ:]))
-            for score, member in self._store._walk(self._set("blocks"), behind)
+            for score, member in self._store._members_after(self._key_of("blocks"), scan_after)
         )
-        for score, member, tail in merge(due, freed):
+        for score, member, tail in merge(due, unblocked):
             if score > now:
                 return
             if tail:
@@ -396,7 +401,7 @@ class _Queue:
     def _head(self, code: bytes) -> bytes:
         """Return the head of a partition that only a delay has stopped, or ``b""`` otherwise."""
         (text, line) = self._store._commands(
-            [("HGET", self._set("flows"), code), ("ZRANGE", self._keys.partition(self._name, code), 0, 0)]
+            [("HGET", self._key_of("flows"), code), ("ZRANGE", self._keys.partition(self._name, code), 0, 0)]
         )
         flow = _PartitionState(text)
         return b"" if flow.held_by or flow.paused or not line else bytes(line[0][SPEC:])
@@ -408,41 +413,41 @@ class _Queue:
 
         def keys(entries: Iterable[Member]) -> Iterator[tuple[int, int, int]]:
             for entry in entries:
-                key = self._key(entry)
+                key = self._sort_key(entry)
                 tails[key[2]] = entry[1][SPEC:]
                 yield key
 
         lines = (self._keys.of_spec("line", spec, self._name) for spec in range(1, self._state.specs + 1))
-        line = keys(merge(*(self._store._walk(key, self._before(start)) for key in lines)))
+        line = keys(merge(*(self._store._members_after(key, self._member_before(start)) for key in lines)))
         heads = (head_of(turn, key, self._aging) for turn, head in self.turns(start.turn) for key in keys([head]))
         v, tag, flows, *_ = self._state
         for position, key in in_turn(start, heads, line, v=v, tag=tag, aging=self._aging, partitioned=flows > 0):
             yield position, tails.pop(key[2])
 
-    def _key(self, entry: Member) -> tuple[int, int, int]:
+    def _sort_key(self, entry: Member) -> tuple[int, int, int]:
         """Return the sort key of a ready task (policy/order.py)."""
         score, member = entry
         priority, seq = int(member[:1]), number(member[1:9].decode())
         return (score, priority, seq) if self._aging else (MAX_PRIORITY - priority, 0, seq)
 
-    def _before(self, start: Place) -> Member | None:
+    def _member_before(self, start: Place) -> Member | None:
         """Return the member after which a scan of a ready list continues."""
         if start.plain is None:
             return None
         first, second, seq = start.plain
         priority, score = (second, first) if self._aging else (MAX_PRIORITY - first, first * PRIORITY + seq)
-        return score, f"{priority}{eight(seq)}".encode() + _AFTER
+        return score, f"{priority}{encode_number(seq)}".encode() + _AFTER
 
     def turns(self, start: Turn | None) -> Iterator[tuple[Turn, Member]]:
         """Yield the eligible partitions in serving order, each with its first task."""
         after: Member | None = None
         # Convert the cursor back to a score and member. This is the inverse of the conversion to ``Turn`` below.
         if start is not None and self._aging:
-            after = start.first, f"{start.second}{eight(start.third)}{start.code}".encode()
+            after = start.first, f"{start.second}{encode_number(start.third)}{start.code}".encode()
         elif start is not None:
             after = start.first * PRIORITY + start.second, start.code.encode()
         sets = (self._keys.of_spec("turns", spec, self._name) for spec in range(1, self._state.specs + 1))
-        turns = merge(*(self._store._walk(key, after) for key in sets)) if self._state.flows else iter(())
+        turns = merge(*(self._store._members_after(key, after) for key in sets)) if self._state.flows else iter(())
         chunk = FIRST_CHUNK
         while chunk_turns := list(islice(turns, chunk)):
             codes = [member[SEQ + 1 :] if self._aging else member for _, member in chunk_turns]
@@ -460,15 +465,15 @@ class _Queue:
     def by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, bytes]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
         start = decode_cursor(params.after, Moment)
-        behind = None if start is None else (start.at, str(start.tie).encode())
+        scan_after = None if start is None else (start.at, str(start.tie).encode())
         # Dead letters are listed latest first by default, so for them ``backwards`` is inverted.
         backwards = params.backwards is not (params.state is TaskState.FAILED)
         # The range of scores to list, and the offset of the tail in a member.
-        low, high, begins = 0, 1 << 62, SPEC
+        low, high, tail_offset = 0, 1 << 62, SPEC
         if params.state is TaskState.FAILED:
-            sets, begins = ["dead"], 0
+            sets, tail_offset = ["dead"], 0
         elif params.state is TaskState.RUNNING:
-            sets, begins = ["leases"], CLAIM + SPEC
+            sets, tail_offset = ["leases"], CLAIM + SPEC
         else:
             low, high = (UNKNOWN, high) if params.state is TaskState.WAITING else (now + 1, UNKNOWN)
             sets = {
@@ -476,10 +481,13 @@ class _Queue:
                 TaskState.RETRYING: ["retries", "inplace"],
                 TaskState.WAITING: ["delayed", "retries", "inplace"],
             }[params.state]
-        if backwards and behind is None and high < 1 << 62:
-            behind = high, b""
-        walks = (self._store._walk(self._set(structure), behind, low, backwards=backwards) for structure in sets)
+        if backwards and scan_after is None and high < 1 << 62:
+            scan_after = high, b""
+        walks = (
+            self._store._members_after(self._key_of(structure), scan_after, low, backwards=backwards)
+            for structure in sets
+        )
         for score, member in merge(*walks, reverse=backwards):
             if (score < low) if backwards else (score >= high):
                 return
-            yield Moment(score, member.decode()), member[begins:]
+            yield Moment(score, member.decode()), member[tail_offset:]

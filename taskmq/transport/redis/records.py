@@ -35,10 +35,10 @@ from taskmq.transport.transfer import key_fields, tags_of
 _COLD = re.compile(rb"([a-z])(\d+)")
 _WITHOUT_FAILURES = re.compile(rb"S[^,]*,1,|[^,]*,0,")
 """The start of a record whose task succeeded in its first epoch, or was never claimed."""
-_json = msgspec.json.Encoder().encode
-_progress = msgspec.json.Decoder(Progress).decode
-_log = msgspec.json.Decoder(list[Attempt]).decode
-_str = msgspec.json.Decoder(str).decode
+_encode_json = msgspec.json.Encoder().encode
+_decode_progress = msgspec.json.Decoder(Progress).decode
+_decode_attempts = msgspec.json.Decoder(list[Attempt]).decode
+_decode_string = msgspec.json.Decoder(str).decode
 
 ENDED = {
     "S": TaskState.SUCCEEDED,
@@ -48,7 +48,7 @@ ENDED = {
 }
 LETTER_OF = {state: letter for letter, state in ENDED.items()}
 PARKED, RUNNING = "P", "R"
-_EPOCH = 13
+_EPOCH_OFFSET = 13
 """The offset of the numbers in a record's first line."""
 
 Args = list[bytes | str | int]
@@ -80,16 +80,16 @@ def batch(messages: Sequence[Message], bodies: Sequence[bytes] | None = None) ->
                 spec_args += (queues.setdefault(message.queue, len(queues) + 1), name)
                 specs[spec_key] = (len(specs) + 1, string_fields)
             spec, string_fields = specs[spec_key]
-            kind, head = _kind(spec, message.priority), _head(message, string_fields)
+            kind, head = _spec_and_priority(spec, message.priority), _record_header(message, string_fields)
         if _is_plain(message):
             args += (kind, message.id, head + body)
         else:
-            args += _special(message, spec, string_fields, body)
+            args += _special_arguments(message, spec, string_fields, body)
     return [len(queues), *queues, len(specs), *spec_args, *args]
 
 
 @lru_cache(maxsize=1024)
-def _kind(spec: int, priority: int) -> str:
+def _spec_and_priority(spec: int, priority: int) -> str:
     """Return the first argument for a plain message."""
     return f"{spec},{priority}"
 
@@ -105,7 +105,7 @@ def pack_enqueue(message: Message, function: bytes, prefix: str, now: int) -> by
     shared_arguments, string_fields = _shared_arguments(
         function, prefix, now, message.queue, message.handler, message.version, message.priority
     )
-    task_id, record = message.id.encode(), _head(message, string_fields) + message.body
+    task_id, record = message.id.encode(), _record_header(message, string_fields) + message.body
     return b"%b$%d\r\n%b\r\n$%d\r\n%b\r\n" % (shared_arguments, len(task_id), task_id, len(record), record)
 
 
@@ -115,7 +115,7 @@ def _shared_arguments(
 ) -> tuple[bytes, bytes]:
     """Return the packed part of the command that messages share, and the string fields of their records."""
     name, string_fields = _spec(queue, handler, version, False)
-    arguments = ("FCALL", function.decode(), 0, prefix, now, 1, queue, 1, 1, name, _kind(1, priority))
+    arguments = ("FCALL", function.decode(), 0, prefix, now, 1, queue, 1, 1, name, _spec_and_priority(1, priority))
     return b"*%d\r\n" % (len(arguments) + 2) + b"".join(
         _bulk_string(str(word).encode()) for word in arguments
     ), string_fields
@@ -137,13 +137,13 @@ def _is_plain(message: Message) -> bool:
     )
 
 
-def _head(message: Message, string_fields: bytes, cold: bytes = b"") -> bytes:
+def _record_header(message: Message, string_fields: bytes, cold: bytes = b"") -> bytes:
     """Return the part of a new task's record that precedes the body. ``batch`` compares each field read here."""
     if message.retention is not None:
         cold = b"t%d%b" % (message.retention, cold)
     if message.max_attempts != DEFAULT_MAX_ATTEMPTS:
         cold = b"m%d%b" % (message.max_attempts, cold)
-    tags = b"\tg" + _json(message.tags) if message.tags else b""
+    tags = b"\tg" + _encode_json(message.tags) if message.tags else b""
     return cold + string_fields + tags + b"\n\n\n"
 
 
@@ -156,10 +156,10 @@ def _spec(queue: str, handler: str, version: str, keyed: bool) -> tuple[str, byt
 
 def header_size(message: Message) -> int:
     """Return the size of the producer's part of a new record, without the body."""
-    return len(_special_head(message, _spec(message.queue, message.handler, message.version, False)[1]))
+    return len(_special_header(message, _spec(message.queue, message.handler, message.version, False)[1]))
 
 
-def _special_head(message: Message, string_fields: bytes) -> bytes:
+def _special_header(message: Message, string_fields: bytes) -> bytes:
     """Return the part of a new task's record that precedes the body, with its partition, key and limit."""
     partition, limit, cold = message.partition, message.limit, b""
     if partition is not None:
@@ -176,10 +176,10 @@ def _special_head(message: Message, string_fields: bytes) -> bytes:
         cold += b"" if limit.n is None or terms else b"l%d" % limit.n
         cold += b"l%d" % limit.cost if limit.cost else b""
         string_fields += b"\tl" + limit.key.encode() + (b"\tr" + terms.encode() if terms else b"")
-    return _head(message, string_fields, cold)
+    return _record_header(message, string_fields, cold)
 
 
-def _special(message: Message, spec: int, string_fields: bytes, body: bytes) -> Args:
+def _special_arguments(message: Message, spec: int, string_fields: bytes, body: bytes) -> Args:
     """Encode a message that is not plain."""
     partition, limit, digest = message.partition, message.limit, ""
     if message.key is not None:
@@ -189,8 +189,9 @@ def _special(message: Message, spec: int, string_fields: bytes, body: bytes) -> 
     return [
         f"{spec},{message.priority},x",
         message.id,
-        _special_head(message, string_fields) + body,
-        ";".join(map(_encode_time, (message.run_after, message.expires, message.deadline))) + _origin(message.origin),
+        _special_header(message, string_fields) + body,
+        ";".join(map(_encode_time, (message.run_after, message.expires, message.deadline)))
+        + _encode_origin(message.origin),
         partition.code if partition else "",
         message.key or "",
         digest,
@@ -203,7 +204,7 @@ def _encode_time(time_option: Moment | None) -> str:
     return "" if time_option is None else f"{'r' if time_option.relative else 'a'}{time_option.us}"
 
 
-def _origin(origin: Origin | None) -> str:
+def _encode_origin(origin: Origin | None) -> str:
     return "" if origin is None else f";{origin.created_at},{origin.epoch},{origin.attempts}"
 
 
@@ -217,40 +218,44 @@ def settlements(items: Sequence[Settlement]) -> Args:
     outcome = queue = epoch = None
     has_limits = False
     for item in items:
-        delivery, ago = item.delivery, item.started_ago
+        delivery, started_ago = item.delivery, item.started_ago
         if item.outcome != outcome or delivery.queue != queue or delivery.epoch != epoch:
             outcome, queue, epoch = item.outcome, delivery.queue, delivery.epoch
-            kind, outcome_arguments = _outcome(outcome)
+            kind, outcome_arguments = _encode_outcome(outcome)
             tasks: list[str] = []
             groups.append((f"{kind},{queues.setdefault(queue, len(queues) + 1)},{epoch}", tasks, outcome_arguments))
-        tasks.append(f"{delivery.id} {'' if ago is None else ago} ")
+        tasks.append(f"{delivery.id} {'' if started_ago is None else started_ago} ")
         if delivery.limit_key is not None:
             has_limits = True
     args: Args = [len(queues), *queues]
     if has_limits:
         corrections = [
-            f"{index} {_correction(item)} " for index, item in enumerate(items, 1) if item.delivery.limit_key
+            f"{index} {_encode_correction(item)} " for index, item in enumerate(items, 1) if item.delivery.limit_key
         ]
         # A group of the kind "c" has no deliveries, only corrections.
         args += ("c,1,0", "", "".join(corrections))
-    for first, tasks, outcome_arguments in groups:
-        args += (first, "".join(tasks), *outcome_arguments)
+    for group_header, tasks, outcome_arguments in groups:
+        args += (group_header, "".join(tasks), *outcome_arguments)
     return args
 
 
-def _correction(item: Settlement) -> str:
+def _encode_correction(item: Settlement) -> str:
     """Encode the effects of a settlement on its task's limit key."""
     cost, claimed_at, _ = item.correction()
     pause = item.outcome.delay if type(item.outcome) is DeferLimit else 0
     return f"{'' if cost is None else cost},{claimed_at},{pause}"
 
 
-def _outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
+def _encode_outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
     """Return an outcome's letter and arguments, as listed in ``lua/settle.lua``. "y" hands the task back."""
     if isinstance(outcome, Ack):
         return ("A", ()) if outcome.result is None else ("a", (_one_line(outcome.result),))
     if isinstance(outcome, Retry):
-        retry = (f"{outcome.delay},{int(outcome.partition)}", _text(outcome.error), _text(outcome.traceback))
+        retry = (
+            f"{outcome.delay},{int(outcome.partition)}",
+            _optional_json(outcome.error),
+            _optional_json(outcome.traceback),
+        )
         return ("n", (*retry, outcome.body, str(outcome.max_attempts))) if isinstance(outcome, Rerun) else ("r", retry)
     if isinstance(outcome, Await):
         return "w", (outcome.workflow, outcome.body)
@@ -259,14 +264,14 @@ def _outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
     if isinstance(outcome, Defer):
         return "d", (f"{outcome.delay},{int(outcome.partition)}",)
     if isinstance(outcome, Dead):
-        return "x", (_json(outcome.reason), _text(outcome.error), _text(outcome.traceback))
+        return "x", (_encode_json(outcome.reason), _optional_json(outcome.error), _optional_json(outcome.traceback))
     if isinstance(outcome, Leave):
         return "l", (outcome.version, outcome.body)
     return "y", ()
 
 
-def _text(text: str | None) -> bytes:
-    return b"" if text is None else _json(text)
+def _optional_json(text: str | None) -> bytes:
+    return b"" if text is None else _encode_json(text)
 
 
 def _one_line(result: bytes) -> bytes:
@@ -288,14 +293,14 @@ def number(letters: str) -> int:
     return number
 
 
-def eight(n: int) -> str:
+def encode_number(n: int) -> str:
     """Encode a number as eight base-64 digits."""
     return "".join(_LETTERS[n >> shift & 63] for shift in range(42, -1, -6))
 
 
 def encode_spec(n: int) -> bytes:
     """Encode a spec number as two base-64 digits."""
-    return eight(n)[-2:].encode()
+    return encode_number(n)[-2:].encode()
 
 
 @lru_cache(maxsize=1024)
@@ -358,7 +363,7 @@ class Record:
     def who(self) -> str | None:
         """Return the worker that holds or last held the task."""
         text = self.worker.split(",", 1)[1]
-        return _str(text) if text else None
+        return _decode_string(text) if text else None
 
     def available_at(self) -> int:
         """Return the earliest start time."""
@@ -406,9 +411,9 @@ class Record:
         started, worker = self.worker.split(",", 1)
         flags = int(self.head[5])
         running, ended = self.state == RUNNING, self.state in ENDED
-        attempts = [] if not log else _log(b"[" + log.replace(b"\n", b",") + b"]")
-        last = attempts[-1] if attempts else None
-        end: dict[str, Any] = decode_result(b"{" + self.outcome + b"}") or {}
+        attempts = [] if not log else _decode_attempts(b"[" + log.replace(b"\n", b",") + b"]")
+        last_attempt = attempts[-1] if attempts else None
+        outcome_fields: dict[str, Any] = decode_result(b"{" + self.outcome + b"}") or {}
         retry_at = cold.get(b"r")
         available_at = self.available_at()
         return TaskInfo(
@@ -427,12 +432,14 @@ class Record:
             limit=None if b"l" not in strings else _limit(strings[b"l"], cold.get(b"l"), strings.get(b"r")),
             parked=self.state == PARKED,
             tags=msgspec.json.decode(strings[b"g"]) if b"g" in strings else [],
-            result=None if brief else end.get("result"),
-            reason=end.get("reason"),
-            error=end.get("error")
-            or (last.error if last else None)
+            result=None if brief else outcome_fields.get("result"),
+            reason=outcome_fields.get("reason"),
+            error=outcome_fields.get("error")
+            or (last_attempt.error if last_attempt else None)
             or (envelope.DAMAGED if from_body["damaged"] else None),
-            traceback=None if brief else end.get("traceback") or (last.traceback if last else None),
+            traceback=None
+            if brief
+            else outcome_fields.get("traceback") or (last_attempt.traceback if last_attempt else None),
             attempts=[] if brief else attempts,
             created_at=cold[b"c"],
             available_at=available_at if retry_at is None or ended else retry_at,
@@ -441,10 +448,10 @@ class Record:
             finished_at=cold.get(b"f"),
             lease_until=self.number(3) if running else None,
             delete_at=cold.get(b"z"),
-            worker=_str(worker) if worker else None,
+            worker=_decode_string(worker) if worker else None,
             cancel_requested=running and bool(flags & 2),
             replays=cold.get(b"y", 0),
-            progress=_progress(self.progress) if self.progress else None,
+            progress=_decode_progress(self.progress) if self.progress else None,
             started=not running or bool(flags & 1),
             **from_body,
         )
@@ -480,9 +487,9 @@ def deliveries(reply: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
     for record, task_id in zip(reply[::2], reply[1::2], strict=True):
         head, cold, string_line, _, _, body = record.split(b"\n", 5)
         if head[numbers_slice] != last_numbers:
-            *numbers, remainder = head[_EPOCH:].split(b",", 3)
+            *numbers, remainder = head[_EPOCH_OFFSET:].split(b",", 3)
             epoch, attempts, until = map(int, numbers)
-            numbers_slice, attempt = slice(_EPOCH, len(head) - len(remainder)), attempts + 1
+            numbers_slice, attempt = slice(_EPOCH_OFFSET, len(head) - len(remainder)), attempts + 1
             last_numbers = head[numbers_slice]
         if cold != last_cold:
             last_cold, letters = cold, _number_fields(cold)
@@ -491,7 +498,7 @@ def deliveries(reply: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
             expires_at, deadline_at, crashes = letters.get(b"e"), letters.get(b"d"), letters.get(b"b", 0)
         if string_line != last_texts:
             last_texts = string_line
-            queue, handler, version, partition, limit_key = _names(string_line)
+            queue, handler, version, partition, limit_key = _delivery_names(string_line)
             lease, aging = leases[queue]
         decoded.append(
             # head[1] is the priority as an ASCII digit, and 48 is ord("0").
@@ -504,7 +511,7 @@ def deliveries(reply: Sequence[bytes], leases: Mapping[str, tuple[int, bool]]) -
 
 
 @lru_cache(maxsize=1024)
-def _names(line: bytes) -> tuple[str, str, str, str | None, str | None]:
+def _delivery_names(line: bytes) -> tuple[str, str, str, str | None, str | None]:
     """Return queue, handler, version, partition and limit key from a record's third line."""
     strings = _string_fields(line)
     return strings[b"q"], strings[b"h"], strings.get(b"v", ""), strings.get(b"p"), strings.get(b"l")
@@ -528,12 +535,12 @@ def conf(config: QueueConfig, marked: frozenset[str] | None = frozenset()) -> by
         config.max_queued or "",
         int(config.on_dead == "hold"),
         config.lease_us or "",
-        *(("", "", "") if rate is None else _bucket(rate)),
+        *(("", "", "") if rate is None else _rate_numbers(rate)),
     )
-    return ",".join(map(str, numbers)).encode() + b"\n" + _json(asdict(config) | marks)
+    return ",".join(map(str, numbers)).encode() + b"\n" + _encode_json(asdict(config) | marks)
 
 
-def _bucket(rate: Rate) -> tuple[int, int, str]:
+def _rate_numbers(rate: Rate) -> tuple[int, int, str]:
     """Return a rate's units per microsecond, units per start, and burst (policy/queue_rate.py).
 
     The ratio is in lowest terms, to suit Lua's doubles. A leading zero in the burst marks a sliding window. The scripts
@@ -566,7 +573,7 @@ def queue_state(text: bytes | None) -> QueueState:
 def config(stored: bytes) -> QueueConfig:
     """Decode the settings that ``conf`` wrote, including an operator's pause."""
     numbers, _, text = stored.partition(b"\n")
-    queue_config = _config(msgspec.json.decode(text)) if text else QueueConfig()
+    queue_config = _config_from_json(msgspec.json.decode(text)) if text else QueueConfig()
     paused = numbers[:1] == b"1"
     return queue_config if queue_config.paused == paused else replace(queue_config, paused=paused)
 
@@ -583,7 +590,7 @@ def stored_config(stored: bytes) -> StoredConfig | None:
     return StoredConfig(queue_config, marked if queue_config.paused == values["paused"] else marked | {"paused"})
 
 
-def _config(values: dict[str, Any]) -> QueueConfig:
+def _config_from_json(values: dict[str, Any]) -> QueueConfig:
     """Build settings, ignoring those that a newer version wrote and this one does not know."""
     arguments = {field.name: values[field.name] for field in fields(QueueConfig) if field.name in values}
     if isinstance(arguments.get("rate"), dict):

@@ -275,7 +275,7 @@ class TaskScan:
         yield from (entry for entry in first if (entry < position if backwards else entry > position))
         if len(first) == PREFETCH_SIZE:
             position = min(position, first[-1]) if backwards else max(position, first[-1])
-            for entry in self._store._walk(score_range.key, position, backwards=backwards):
+            for entry in self._store._members_after(score_range.key, position, backwards=backwards):
                 if not score_range.low <= entry[0] <= score_range.high:
                     return
                 yield entry

@@ -66,8 +66,8 @@ from taskmq.transport.sql.rows import DeadLetter, Position, Renewal, TaskRow, Ta
 from taskmq.transport.sql.session import Session
 
 LOST = Refusal("lost")
-Answers = tuple[list[list[StepResult]], list[Promise[Reserved]]]
-TRIES = 3
+StepAndClaimResults = tuple[list[list[StepResult]], list[Promise[Reserved]]]
+MAX_RENEWAL_TRIES = 3
 
 
 class _Conflict(Exception):
@@ -106,22 +106,28 @@ class SqlServing(SqlInspect):
             return [[] for _ in calls], []
         queues: set[str] = set()
         try:
-            results, reserved = self._engine.write(lambda s: self._steps(s, queues).start(calls, claims))
+            results, reserved = self._engine.write(
+                lambda transaction: self._step_transaction(transaction, queues).run_optimistically(calls, claims)
+            )
         except _Conflict:
-            results, reserved = self._engine.write(lambda s: self._steps(s, queues).run(calls, claims))
+            results, reserved = self._engine.write(
+                lambda transaction: self._step_transaction(transaction, queues).run(calls, claims)
+            )
         if any(not isinstance(step, StartTask) for _, steps in calls for step in steps):
             self._engine.signal(queues)
         return results, [promise() for promise in reserved]
 
-    def _steps(self, session: Session, queues: set[str]) -> _Steps:
-        return _Steps(session, queues, self._enforced, self._rated)
+    def _step_transaction(self, session: Session, queues: set[str]) -> _StepTransaction:
+        return _StepTransaction(session, queues, self._enforced, self._rated)
 
     def keep(self, session: str, items: Sequence[RenewLease], *, reserve: int, longest: int) -> list[RenewResult]:
         if not items:
             return []
-        for _ in range(TRIES):
+        for _ in range(MAX_RENEWAL_TRIES):
             with suppress(_Conflict):
-                return self._engine.write(lambda s: _keep(s, session, items, reserve, longest), renewal=True)
+                return self._engine.write(
+                    lambda transaction: _renew_leases(transaction, session, items, reserve, longest), renewal=True
+                )
         raise TransportUnavailable("could not renew leases because the tasks kept changing owner; try again")
 
     def held(self, session: str) -> list[HeldDelivery]:
@@ -139,13 +145,15 @@ class SqlServing(SqlInspect):
         ]
 
     def withdraw(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        states = self._engine.write(lambda s: _withdraw(s, task_ids))
+        states = self._engine.write(lambda transaction: _withdraw(transaction, task_ids))
         self._engine.signal()
-        ended = {info.id: info.state for info in self.get([i for i in task_ids if i not in states]) if info}
+        ended = {
+            info.id: info.state for info in self.get([task_id for task_id in task_ids if task_id not in states]) if info
+        }
         return [states.get(task_id) or ended.get(task_id) for task_id in task_ids]
 
     def revive(self, revival: Revival) -> TaskInfo | None:
-        done = self._engine.write(lambda s: _revive(s, revival))
+        done = self._engine.write(lambda transaction: _revive(transaction, revival))
         self._engine.signal()
         return self.get([revival.task_id])[0] if done else None
 
@@ -173,7 +181,7 @@ class SqlServing(SqlInspect):
         return self._engine.read(lambda queries: queries.key_holders(queue, keys, self._clock.now()))
 
 
-def _may_log(step: Step) -> bool:
+def _may_add_attempt(step: Step) -> bool:
     """Return whether the step may add an attempt to its task's history."""
     return isinstance(step, Forfeit) or (isinstance(step, FinishTask) and not isinstance(step.outcome, Ack))
 
@@ -184,7 +192,7 @@ def _is_only_reserved(task: TaskRow) -> bool:
     return not task.started and (task.batch or 0) < 0
 
 
-class _Steps:
+class _StepTransaction:
     """One transaction's steps. Adds the queues that it touches to ``queues``, and those with rates to ``rated``."""
 
     def __init__(self, session: Session, queues: set[str], enforced: Collection[str], rated: set[str]) -> None:
@@ -197,7 +205,7 @@ class _Steps:
         """Keyed by owner, id and epoch."""
         self._renewals: list[Renewal] = []
 
-    def start(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Answers:
+    def run_optimistically(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> StepAndClaimResults:
         """Like ``run``, but skip the queue locks if all steps are simple starts.
 
         Raises _Conflict if a start is not simple after all, because task rows must not be locked before their queues.
@@ -211,14 +219,14 @@ class _Steps:
         rows = self._session.tasks_by_seq(sorted(seq for seq, _ in locations.values()), lock=True)
         leased_tasks = self._index_leased(rows, {owner for owner, _ in calls})
         self._now = self._session.now()
-        if any(row.run_lane is not None or self._too_late(row) for row in leased_tasks):
+        if any(row.run_lane is not None or self._must_not_start(row) for row in leased_tasks):
             raise _Conflict
         settle_batch = SettleBatch(self._session, self._now, ())
-        results = [[self._step(settle_batch, owner, step) for step in steps] for owner, steps in calls]
+        results = [[self._apply_step(settle_batch, owner, step) for step in steps] for owner, steps in calls]
         self._session.renew(self._renewals, self._now)
         return results, []
 
-    def run(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Answers:
+    def run(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> StepAndClaimResults:
         """Apply every session's steps and then the claims, and return the results."""
         ids = sorted({step.task_id for _, steps in calls for step in steps})
         locations = locate_unfinished(self._session, ids) if ids else {}
@@ -233,7 +241,7 @@ class _Steps:
             self._session, names, read_ahead=read_ahead, seqs=seqs, new=False, settled=self._queues
         ) as queue_states:
             self._now = self._session.now()
-            results = self._do(calls, seqs, queue_states)
+            results = self._apply_steps(calls, seqs, queue_states)
             reserved = self._reserve(claims, queue_states, quota)
             self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)
         return results, reserved
@@ -242,17 +250,21 @@ class _Steps:
         self, claims: Sequence[Reserve], queue_states: dict[str, QueueState], quota: quotas.Quota | None
     ) -> list[Promise[Reserved]]:
         """Run the claims. Combine identical claims into one, unless that could split a run between workers."""
-        alike = all(
+        are_identical = all(
             replace(claims[0], worker=claim.worker, limit=claim.limit, reap_until=claim.reap_until) == claim
             for claim in claims
         )
-        if len(claims) < 2 or not alike or any(queue_state.partitioned for queue_state in queue_states.values()):
+        if (
+            len(claims) < 2
+            or not are_identical
+            or any(queue_state.partitioned for queue_state in queue_states.values())
+        ):
             return [reserve(self._session, claim, queue_states, self._now, quota=quota) for claim in claims]
         shares = [(claim.worker, claim.limit) for claim in claims]
         combined = replace(claims[0], limit=sum(limit for _, limit in shares))
         return divide_claim(reserve(self._session, combined, queue_states, self._now, shares, quota), shares)
 
-    def _do(
+    def _apply_steps(
         self, calls: Sequence[NamespaceSteps], seqs: Sequence[int], queue_states: dict[str, QueueState]
     ) -> list[list[StepResult]]:
         """Apply the steps in locked queues, and return the results of each call."""
@@ -261,9 +273,9 @@ class _Steps:
         leased_tasks = self._index_leased(self._session.tasks_by_seq(seqs, lock=True), {owner for owner, _ in calls})
         settle_batch = SettleBatch(self._session, self._now, queue_states.values())
         settle_batch.load(leased_tasks)
-        if any(map(_may_log, (step for _, steps in calls for step in steps))):
+        if any(map(_may_add_attempt, (step for _, steps in calls for step in steps))):
             settle_batch.load_logs([row.seq for row in leased_tasks])
-        results = [[self._step(settle_batch, owner, step) for step in steps] for owner, steps in calls]
+        results = [[self._apply_step(settle_batch, owner, step) for step in steps] for owner, steps in calls]
         self._session.renew(self._renewals, self._now)
         settle_batch.flush()
         self._queues.update(settle_batch.opened.queues)
@@ -279,7 +291,7 @@ class _Steps:
         self._tasks = {(row.worker, row.id, row.epoch): row for row in leased_tasks}
         return leased_tasks
 
-    def _too_late(self, task: TaskRow) -> bool:
+    def _must_not_start(self, task: TaskRow) -> bool:
         """Return whether the task has expired or been cancelled and must not start."""
         has_expired = task.expires_at is not None and task.expires_at <= self._now
         return (
@@ -288,22 +300,22 @@ class _Steps:
             or (task.deadline_at is not None and task.deadline_at <= self._now)
         )
 
-    def _step(self, settle_batch: SettleBatch, owner: str, step: Step) -> StepResult:
+    def _apply_step(self, settle_batch: SettleBatch, owner: str, step: Step) -> StepResult:
         task = self._tasks.get((owner, step.task_id, step.epoch))
         if task is None or task.state != RUNNING:
             return LOST
         if isinstance(step, StartTask):
-            return self._begin(settle_batch, task, step)
+            return self._start_task(settle_batch, task, step)
         if isinstance(step, FinishTask):
-            return self._end(settle_batch, task, step)
+            return self._finish_task(settle_batch, task, step)
         if isinstance(step, HandBack):
             return self._hand_back(settle_batch, task) if _is_only_reserved(task) else LOST
         return self._forfeit(settle_batch, task)
 
-    def _begin(self, settle_batch: SettleBatch, task: TaskRow, step: StartTask) -> StepResult:
+    def _start_task(self, settle_batch: SettleBatch, task: TaskRow, step: StartTask) -> StepResult:
         if task.started:
             return StartResult(task.attempts + 1, task.due_at, self._now, repeated=True)
-        if self._too_late(task):
+        if self._must_not_start(task):
             self._hand_back(settle_batch, task)
             return LOST
         if any(member.key < task.key for member in settle_batch.run_members(task)):
@@ -313,21 +325,21 @@ class _Steps:
         self._renewals.append(Renewal(task.seq, task.due_at, True, None))
         return StartResult(task.attempts + 1, task.due_at, self._now)
 
-    def _end(self, settle_batch: SettleBatch, task: TaskRow, step: FinishTask) -> StepResult:
+    def _finish_task(self, settle_batch: SettleBatch, task: TaskRow, step: FinishTask) -> StepResult:
         if not task.started:
             return Refusal("not_started")
         outcome = step.outcome
         if isinstance(outcome, Retry) and task.attempts + 1 >= task.max_attempts:
             outcome = Dead(MAX_ATTEMPTS, outcome.error, outcome.traceback)
-        behind = [member for member in settle_batch.run_members(task) if member.key > task.key]
+        followers = [member for member in settle_batch.run_members(task) if member.key > task.key]
         settle_batch.receipt = step.digest
         settled = settle_batch.settle(task, outcome, None)
         settle_batch.receipt = None
         if not settled:
             return Refusal("not_next")
         if step.progress is not None:  # written before the task is released
-            self._renewals.append(Renewal(task.seq, task.due_at, True, _text(step.progress)))
-        released = tuple((member.id, member.epoch) for member in behind if member.state != RUNNING)
+            self._renewals.append(Renewal(task.seq, task.due_at, True, _encode_progress(step.progress)))
+        released = tuple((member.id, member.epoch) for member in followers if member.state != RUNNING)
         if task.state in ENDED:
             return FinishResult(ENDED[task.state], released=released)
         state = TaskState.SCHEDULED if isinstance(outcome, Defer) else TaskState.RETRYING
@@ -359,7 +371,9 @@ def _lease_end(task: TaskRow, now: int, lease: int, timeout: int | None) -> int:
     return min(ends)
 
 
-def _keep(session: Session, owner: str, items: Sequence[RenewLease], reserve: int, longest: int) -> list[RenewResult]:
+def _renew_leases(
+    session: Session, owner: str, items: Sequence[RenewLease], reserve: int, longest: int
+) -> list[RenewResult]:
     """Renew an owner's leases without locking their queues. Raise _Conflict if a task was released meanwhile."""
     session.prefetch_time()
     locations = locate_unfinished(session, sorted({item.task_id for item in items}))
@@ -372,8 +386,8 @@ def _keep(session: Session, owner: str, items: Sequence[RenewLease], reserve: in
         if task is None or (task.state, task.epoch, task.worker) != (RUNNING, item.epoch, owner):
             results.append(RenewResult(None))
             continue
-        until = _kept_until(task, now, item, reserve, longest)
-        progress = None if item.progress is None else _text(item.progress)
+        until = _renewed_until(task, now, item, reserve, longest)
+        progress = None if item.progress is None else _encode_progress(item.progress)
         exceeded_limit = _exceeded_limit(task, now, item.timeout)
         if exceeded_limit is None:
             renewals[task.seq] = Renewal(task.seq, until, bool(task.started), progress)
@@ -382,21 +396,25 @@ def _keep(session: Session, owner: str, items: Sequence[RenewLease], reserve: in
     if session.shared and renewals:  # the queue is not locked, so check again now that the update holds the rows
         renewed_rows = {row.seq: row for row in session.tasks_by_seq(sorted(renewals))}
         for task in (row for row in rows.values() if row.seq in renewals):
-            now_held = renewed_rows.get(task.seq)
-            if now_held is None or (now_held.state, now_held.epoch, now_held.worker) != (RUNNING, task.epoch, owner):
+            current_row = renewed_rows.get(task.seq)
+            if current_row is None or (current_row.state, current_row.epoch, current_row.worker) != (
+                RUNNING,
+                task.epoch,
+                owner,
+            ):
                 raise _Conflict
     return results
 
 
-def _text(progress: Progress) -> str:
+def _encode_progress(progress: Progress) -> str:
     return msgspec.json.encode(progress).decode()
 
 
-def _kept_until(task: TaskRow, now: int, item: RenewLease, reserve: int, longest: int) -> int:
+def _renewed_until(task: TaskRow, now: int, item: RenewLease, reserve: int, longest: int) -> int:
     """Return the new end of a task's reservation or lease."""
     if _is_only_reserved(task):
-        # ``batch`` is the negated time of the claim, so the second value is ``longest`` after the claim.
-        return min(now + reserve, longest - (task.batch or 0))
+        reserved_at = -(task.batch or 0)
+        return min(now + reserve, reserved_at + longest)
     return _lease_end(task, now, item.lease, item.timeout)
 
 
@@ -436,9 +454,8 @@ def _revive(session: Session, revival: Revival) -> bool:
     session.prefetch_time()
     dead = control.lock_dead_letter(session, revival.task_id)
     now = session.now()
-    # the step may still have unfinished dependencies
-    early = dead is not None and is_step(revival.task_id) and dead.state != FAILED
-    if dead is None or early or (revival.expected is not None and dead.replays != revival.expected):
+    may_have_dependencies = dead is not None and is_step(revival.task_id) and dead.state != FAILED
+    if dead is None or may_have_dependencies or (revival.expected is not None and dead.replays != revival.expected):
         return False
     if dead.state == FAILED and (revival.available_at is None or revival.available_at <= now):
         return control.replay(session, [revival.task_id], None)[0]
@@ -456,8 +473,10 @@ def _revive(session: Session, revival: Revival) -> bool:
     return True
 
 
-def _revive_later(session: Session, queue_state: QueueState, task_id: str, dead: DeadLetter, seq: int, at: int) -> None:
-    """Move a task out of the history to become ready at ``at``, like a delayed retry."""
+def _revive_later(
+    session: Session, queue_state: QueueState, task_id: str, dead: DeadLetter, seq: int, available_at: int
+) -> None:
+    """Move a task out of the history to become ready at ``available_at``, like a delayed retry."""
     if is_step(task_id):
         count_again(session, task_id)
     if dead.code is not None:
@@ -474,6 +493,6 @@ def _revive_later(session: Session, queue_state: QueueState, task_id: str, dead:
         seq,
         queue_state.row,
         Position(queue_state.lane_of(partition, handler_id), DUE, handler_id),
-        at,
+        available_at,
     )
-    session.update_tasks([TaskUpdate(DUE, at, None, at, None, 0, 0, 0, None, seq)])
+    session.update_tasks([TaskUpdate(DUE, available_at, None, available_at, None, 0, 0, 0, None, seq)])

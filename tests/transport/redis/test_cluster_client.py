@@ -17,12 +17,12 @@ NO_SERVER = cast(Server, None)
 
 def sent(step: Step) -> tuple[list[Piece], int]:
     pieces: list[Piece] = []
-    return pieces, step.send_into(pieces, NO_SERVER)
+    return pieces, step.append_commands(pieces, NO_SERVER)
 
 
 def heard(step: Step, *answers: Any) -> Any:
     unread = iter(answers)
-    step.hear(unread)
+    step.read_replies(unread)
     assert list(unread) == ["another's"]
     return step.reply
 

@@ -79,29 +79,28 @@ class Bundle(NamedTuple):
 
 Request = ScriptCall | Bundle
 
-_OF_MANY_KEYS = frozenset(("MGET", "UNLINK"))
-_OF_NO_KEY = frozenset(("PING", "TIME", "INFO"))
+_MULTI_KEY_COMMANDS = frozenset(("MGET", "UNLINK"))
+_KEYLESS_COMMANDS = frozenset(("PING", "TIME", "INFO"))
 
 
 class Backoff:
     """Exponential backoff with jitter, bounded by ``RETRY_TIMEOUT``."""
 
     def __init__(self) -> None:
-        self._end = time.monotonic() + RETRY_TIMEOUT
+        self._deadline = time.monotonic() + RETRY_TIMEOUT
         self._tries = 0
-        self._sent_on = False
-        """Whether the last retry skipped the sleep."""
+        self._skipped_last_sleep = False
 
     def has_expired(self) -> bool:
         """Return whether to give up."""
-        return self._tries >= TRIES or time.monotonic() >= self._end
+        return self._tries >= TRIES or time.monotonic() >= self._deadline
 
     def next(self, *, wait: bool) -> None:
         """Count an attempt and sleep. Skip the sleep after a redirection, but never twice in a row."""
-        self._sent_on = not wait and not self._sent_on
-        if not self._sent_on:
+        self._skipped_last_sleep = not wait and not self._skipped_last_sleep
+        if not self._skipped_last_sleep:
             longest = exponential(self._tries + 1, FIRST_PAUSE, LONGEST_PAUSE)
-            time.sleep(max(0.0, min(random.uniform(longest / 2, longest), self._end - time.monotonic())))
+            time.sleep(max(0.0, min(random.uniform(longest / 2, longest), self._deadline - time.monotonic())))
             self._tries += 1
 
 
@@ -130,7 +129,7 @@ class Step:
         self.lost = False
         """Whether a reply was lost, so that the command may have taken effect."""
 
-    def send_into(self, pieces: list[Piece], server: Server) -> int:
+    def append_commands(self, pieces: list[Piece], server: Server) -> int:
         """Append this step's commands for the server, and return the number of replies to expect."""
         if self.bundle is None:
             command = self.command if self.call is None else server.script_command(self.call, self.mode)
@@ -143,17 +142,17 @@ class Step:
         pieces += commands if packed is None else [packed]
         return len(commands)
 
-    def hear(self, replies: Iterator[Any]) -> None:
+    def read_replies(self, replies: Iterator[Any]) -> None:
         """Consume this step's replies. An error in any reply of a bundle becomes the bundle's reply."""
         if self.ask_address is None and self.bundle is None:
             self.reply = next(replies)
             return
         # After an ASK redirection, each command was preceded by ASKING, whose reply is skipped.
-        step = 1 + (self.ask_address is not None)
+        replies_per_command = 1 if self.ask_address is None else 2
         self.ask_address = None
-        step_replies = list(islice(replies, step * (1 if self.bundle is None else len(self.bundle.commands))))[
-            step - 1 :: step
-        ]
+        command_count = 1 if self.bundle is None else len(self.bundle.commands)
+        all_replies = list(islice(replies, replies_per_command * command_count))
+        step_replies = all_replies[replies_per_command - 1 :: replies_per_command]
         if self.bundle is None:
             (self.reply,) = step_replies
         else:
@@ -175,7 +174,7 @@ class Cluster:
         self._loaded_at = 0.0
         self._table_source: Address | None = None
         """The node that supplied the slot table."""
-        self._doubted = False
+        self._is_table_wrong = False
         """Whether the slot table proved wrong, so that another node is asked for the next one."""
         self._closed = False
 
@@ -220,7 +219,7 @@ class Cluster:
         try:
             step.reply = self.server_at(step.slot).reply_after(seconds, command)
         except (OutcomeUnknown, TransportUnavailable):
-            self._forget_table(doubted=True)
+            self._forget_table(is_wrong=True)
             raise
         if isinstance(step.reply, REDIRECTIONS):
             self._follow_redirection(step)
@@ -251,29 +250,29 @@ class Cluster:
 
     def _run(self, steps: Sequence[Step], idempotent: bool, optional: Sequence[Step] = ()) -> list[Any]:
         """Send and retry the steps, and return a reply or a taskmq error for each."""
-        pauses, waiting = Backoff(), list(steps)
-        while waiting:
-            self._fetch_replies(waiting, idempotent)
+        backoff, pending_steps = Backoff(), list(steps)
+        while pending_steps:
+            self._fetch_replies(pending_steps, idempotent)
             wait, retried_steps = False, []
-            for step in waiting:
+            for step in pending_steps:
                 if (
                     isinstance(step.reply, Exception)
                     and (backs_off := self._should_retry(step, idempotent)) is not None
                 ):
                     retried_steps.append(step)
                     wait = wait or backs_off
-            waiting = retried_steps
+            pending_steps = retried_steps
             # Do not sleep for optional steps alone if another step already has its result.
-            enough = wait and len(waiting) < len(steps) and all(step in optional for step in waiting)
-            if waiting and (enough or pauses.has_expired()):
+            can_skip_rest = wait and len(pending_steps) < len(steps) and all(step in optional for step in pending_steps)
+            if pending_steps and (can_skip_rest or backoff.has_expired()):
                 break
-            if waiting:
-                pauses.next(wait=wait)
+            if pending_steps:
+                backoff.next(wait=wait)
         return [self._error(step) if isinstance(step.reply, Exception) else step.reply for step in steps]
 
     def _fetch_replies(self, steps: Sequence[Step], idempotent: bool) -> None:
         """Get a reply for each step."""
-        self._round(steps)
+        self._round_trip(steps)
 
     def _should_retry(self, step: Step, idempotent: bool) -> bool | None:
         """After an error, return True to retry with backoff, False to retry immediately, or None to give up."""
@@ -283,7 +282,7 @@ class Cluster:
         step.lost = step.lost or isinstance(reply, OutcomeUnknown)
         if isinstance(reply, TransportUnavailable) or (isinstance(reply, OutcomeUnknown) and idempotent):
             if not isinstance(reply, UnconfirmedError):
-                self._forget_table(doubted=True)
+                self._forget_table(is_wrong=True)
             return True
         mode = None if step.call is None else self._server_of(step).next_way(reply)
         if mode is None:
@@ -297,7 +296,7 @@ class Cluster:
         self.redirections[type(reply).__name__.removesuffix("Error").upper()] += 1
         # MovedError is a subclass of AskError.
         if isinstance(reply, AskError):
-            address = (reply.host or self._asked_host(step), reply.port)
+            address = (reply.host or self._replying_host(step), reply.port)
             if not isinstance(reply, MovedError):
                 step.ask_address = address
                 return False
@@ -309,14 +308,14 @@ class Cluster:
                         self._masters[step.slot] = address
             return False
         if not isinstance(reply, TryAgainError):
-            self._forget_table(doubted=True)
+            self._forget_table(is_wrong=True)
         return True
 
-    def _asked_host(self, step: Step) -> str:
+    def _replying_host(self, step: Step) -> str:
         """Return the host of the node that replied. A redirection without a host refers to that host."""
         return self._server_of(step).settings.kwargs["host"]  # type: ignore[no-any-return]
 
-    def _round(self, steps: Sequence[Step]) -> None:
+    def _round_trip(self, steps: Sequence[Step]) -> None:
         """Send each command to its node, then read all replies."""
         if not steps:
             return
@@ -329,19 +328,19 @@ class Cluster:
                 groups.setdefault(server or self._server_of(step), []).append(step)
             except TransportUnavailable as error:
                 step.reply = error
-        open_: list[tuple[Server, Any, list[Step], int]] = []
+        awaiting_replies: list[tuple[Server, Any, list[Step], int]] = []
         try:
             for server, group in groups.items():
-                with _Replying(group):
+                with _ErrorsAsReplies(group):
                     connection, count = self._send(server, group)
-                    open_.append((server, connection, group, count))
-            while open_:
-                server, connection, group, count = open_[-1]
-                with _Replying(group):
+                    awaiting_replies.append((server, connection, group, count))
+            while awaiting_replies:
+                server, connection, group, count = awaiting_replies[-1]
+                with _ErrorsAsReplies(group):
                     self._receive(server, connection, group, count)
-                open_.pop()
+                awaiting_replies.pop()
         finally:
-            for _, connection, _, _ in open_:
+            for _, connection, _, _ in awaiting_replies:
                 connection.disconnect()
         self.round_trips += 1
 
@@ -349,7 +348,7 @@ class Cluster:
         if any(step.call and step.call.script.writes for step in group):
             server.check_permissions()
         pieces: list[Piece] = []
-        count = sum([step.send_into(pieces, server) for step in group])
+        count = sum([step.append_commands(pieces, server) for step in group])
         if self.settings.min_replicas:
             confirmations = self._confirmation_commands(group)
             pieces += confirmations
@@ -369,10 +368,10 @@ class Cluster:
             server.drop(connection, error)
             raise
         server.put(connection)
-        answers = iter(replies)
+        reply_iterator = iter(replies)
         for step in group:
-            step.hear(answers)
-        if self.settings.min_replicas and (confirmations := list(answers)):
+            step.read_replies(reply_iterator)
+        if self.settings.min_replicas and (confirmations := list(reply_iterator)):
             self._check_confirmed(server, group, confirmations)
 
     def _confirmation_commands(self, group: Sequence[Step]) -> list[Command]:
@@ -433,8 +432,8 @@ class Cluster:
                 server = self._servers.setdefault(address, Server(self.settings.at(*address)))
         return server
 
-    def _forget_table(self, *, doubted: bool = False) -> None:
-        self._doubted = self._doubted or doubted
+    def _forget_table(self, *, is_wrong: bool = False) -> None:
+        self._is_table_wrong = self._is_table_wrong or is_wrong
         self._masters = []
 
     def _table(self) -> list[Address | None]:
@@ -460,17 +459,17 @@ class Cluster:
         if not tables:
             raise TransportUnavailable(f"{self.settings.redacted_url}: none of its nodes answers: {'; '.join(errors)}")
         _, self._table_source, table = max(tables, key=itemgetter(0))
-        self._masters, self._loaded_at, self._doubted = table, time.monotonic(), False
+        self._masters, self._loaded_at, self._is_table_wrong = table, time.monotonic(), False
         return table
 
     def _table_sources(self) -> list[Address]:
         """Return the nodes to ask for the table, starting with the last source, or the next if that was wrong."""
         addresses = list(dict.fromkeys((*self.settings.nodes, *list(self._servers))))
-        first = addresses.index(self._table_source) + self._doubted if self._table_source in addresses else 0
+        first = addresses.index(self._table_source) + self._is_table_wrong if self._table_source in addresses else 0
         return addresses[first:] + addresses[:first]
 
 
-class _Replying(suppress):
+class _ErrorsAsReplies(suppress):
     """Records a send or receive error as the reply of all these steps."""
 
     def __init__(self, group: Sequence[Step]) -> None:
@@ -503,9 +502,14 @@ def slot_of(keys: tuple[bytes, ...]) -> int:
 
 def _slot_of_command(command: Command) -> int | None:
     name = command[0]
-    if name in _OF_NO_KEY:
+    if name in _KEYLESS_COMMANDS:
         return None
-    keys = command[1:-1] if name == "BLPOP" else command[1:] if name in _OF_MANY_KEYS else command[1:2]
+    if name == "BLPOP":
+        keys = command[1:-1]  # the last argument is the timeout
+    elif name in _MULTI_KEY_COMMANDS:
+        keys = command[1:]
+    else:
+        keys = command[1:2]
     return slot_of(tuple(key if isinstance(key, bytes) else str(key).encode() for key in keys))
 
 
