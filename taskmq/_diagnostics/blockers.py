@@ -182,7 +182,8 @@ class WorkflowView:
         """Return a step that keeps a stage waiting, or else an earlier stage that is waiting too."""
         edges = self._parents.get(stage.first, [])
         for when, parent in edges:
-            if not parent.waits or parent.size < len(parent.numbers):
+            has_cancelled_steps = parent.size < len(parent.numbers)
+            if not parent.waits or has_cancelled_steps:
                 blocker = self._first_unsatisfied(when, parent)
                 if blocker is not None:
                     return blocker

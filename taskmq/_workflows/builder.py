@@ -529,14 +529,17 @@ class Plan:
         return keyed_root
 
     def _with_content(self, root: Message, labels: Heritage) -> Message:
-        """Return the root with the digests of the whole workflow, whose steps inherit these labels."""
-        full_hash, bare = blake2b(digest_size=16), blake2b(digest_size=16)
+        """Return the root with the digests of the whole workflow, whose steps inherit these labels.
+
+        ``content`` covers everything. ``bare_content`` leaves out the labels, which a repeated start may change.
+        """
+        full_hash, unlabelled_hash = blake2b(digest_size=16), blake2b(digest_size=16)
         for part in self._contents(root):
             part = inherit(part, labels, sets_priority=True)
             digest = part.digest()
             full_hash.update(digest.encode())
-            bare.update((part.bare_digest() if part.may_have_labels else digest).encode())
-        return msgspec.structs.replace(root, content=full_hash.hexdigest(), bare_content=bare.hexdigest())
+            unlabelled_hash.update((part.bare_digest() if part.may_have_labels else digest).encode())
+        return msgspec.structs.replace(root, content=full_hash.hexdigest(), bare_content=unlabelled_hash.hexdigest())
 
     def _contents(self, root: Message) -> Iterator[Message]:
         """Yield the content that an idempotency key compares: the root and the steps, without the workflow's id."""

@@ -54,7 +54,7 @@ class InFlightTasks:
         self._starts, self._ends = Batches(send), Batches(send)
         self.unsent_count = 0
         """Number of outcomes that are held back to be sent with the next ones."""
-        self.unbegun = 0
+        self.unstarted_count = 0
         """Number of deliveries put on ``queue`` for which no worker slot has called ``may_begin``."""
 
     def __len__(self) -> int:
@@ -83,7 +83,7 @@ class InFlightTasks:
         """Finish the running tasks as interrupted by a shutdown. Their handlers' later results are discarded."""
         for entry in list(self._tasks.values()):
             if entry.running and entry.result is None:
-                self.record_result(entry, finish_at_shutdown(entry.execution.task), alone=False)
+                self.record_result(entry, finish_at_shutdown(entry.execution.task), sends_now=False)
         self.send_outcomes()
 
     def has_unconfirmed(self) -> bool:
@@ -97,15 +97,15 @@ class InFlightTasks:
 
     def may_begin(self, entry: InFlightTask) -> bool:
         """Return whether a handler may start. Its lease can already have expired if the server's response was late."""
-        self.unbegun -= 1
+        self.unstarted_count -= 1
         if entry.execution.expired:
             self.lose(_token(entry))
         return self.is_held(entry)
 
-    def record_result(self, entry: InFlightTask, result: Message, *, alone: bool = True) -> None:
+    def record_result(self, entry: InFlightTask, result: Message, *, sends_now: bool = True) -> None:
         """Record a handler's outcome, which is resent until it is confirmed or the delivery is lost.
 
-        If ``alone`` is false, the outcome is held back and sent with others by ``say``.
+        If ``sends_now`` is false, the outcome is held back and sent with others by ``send_outcomes``.
         """
         self._lost_running.discard(entry)
         self.unsent_count += 1
@@ -113,7 +113,7 @@ class InFlightTasks:
             entry.execution.flush_progress()
             entry.result = result
             self._ends.add(_token(entry), result)
-        if alone:
+        if sends_now:
             self.send_outcomes()
 
     def send_outcomes(self) -> None:
@@ -207,7 +207,7 @@ class InFlightTasks:
             entry.running = True
             if entry.execution.task.timeout_ms is not None:
                 entry.execution.ends = sent + entry.execution.task.timeout_ms / 1000
-            self.unbegun += 1
+            self.unstarted_count += 1
             self.queue.put(entry)
 
     def _on_confirmed(self, token: Token) -> None:

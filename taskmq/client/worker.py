@@ -25,6 +25,7 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from taskmq._handlers.control_flow import Dead
@@ -311,28 +312,32 @@ class Worker:
                 self._link.send({"type": "renew", "items": self._in_flight.delivery_ids()})
 
     def _slot(self) -> None:
-        """Run one execution after another."""
+        """Run one task after another, and report each in a ``finish`` message."""
         while True:
             entry = self._in_flight.queue.get()
             if entry is None or self._stopping.is_set():
                 return
             task = entry.execution.task
             function = self._handlers.get((task.handler, task.handler_version))
-            message = {}
+            message = {}  # stays empty if the lease was lost before the start
             with self._lock:
                 begins = self._in_flight.may_begin(entry)
-                if self._in_flight.unsent_count and not self._in_flight.unbegun and self._link.socket is not None:
+                if (
+                    self._in_flight.unsent_count
+                    and not self._in_flight.unstarted_count
+                    and self._link.socket is not None
+                ):
                     self._link.socket.call_later(BATCH_DELAY, self._flush_outcomes)
             if begins:
-                message = finish(task, lambda f=function, e=entry.execution: self._run(f, e))  # type: ignore[misc]
+                message = finish(task, partial(self._run, function, entry.execution))
             with self._lock:
-                self._in_flight.record_result(entry, message, alone=False)
+                self._in_flight.record_result(entry, message, sends_now=False)
                 self._flush_outcomes()
 
     def _flush_outcomes(self) -> None:
         """Send outcomes and claim again, unless more tasks are about to run, so that a burst is sent as one batch."""
         with self._lock:
-            if self._in_flight.unsent_count and (not self._in_flight.unbegun or self._stopping.is_set()):
+            if self._in_flight.unsent_count and (not self._in_flight.unstarted_count or self._stopping.is_set()):
                 self._in_flight.send_outcomes()
                 self._claim_more()
 

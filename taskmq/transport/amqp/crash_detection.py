@@ -51,7 +51,7 @@ class AmqpCrashDetection(AmqpPublishing):
                 )
         return crash_counts[message.task.id, message.task.replays] >= MAX_BLAMED
 
-    def _guard_suspects(self, runnable: Sequence[ReceivedMessage], now: int) -> None:
+    def _add_crash_guards(self, runnable: Sequence[ReceivedMessage], now: int) -> None:
         """Add crash guards to tasks that were redelivered too often, because they may be crashing their workers.
 
         Without a guard, a crash cannot be distinguished from other causes of redelivery.

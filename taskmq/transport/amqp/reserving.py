@@ -51,7 +51,7 @@ class AmqpReserving(AmqpSettling):
             self._claims.subscribe(params.queues)
             messages, has_more = self._take(params, accepts)
         runnable, results = [], []
-        unsettled = messages
+        unsettled = messages  # after an error, these go back to the broker
         try:
             for message in messages:
                 message.worker = params.worker
@@ -64,9 +64,9 @@ class AmqpReserving(AmqpSettling):
             unsettled = [*runnable, *(result.message for result in results)]
             self._apply_results(results, now)
             unsettled = runnable
-            self._guard_suspects(runnable, now)
+            self._add_crash_guards(runnable, now)
         except BaseException:
-            self._finish([SettleResult(message, message.task, back=True) for message in unsettled])
+            self._finish([SettleResult(message, message.task, is_requeued=True) for message in unsettled])
             raise
         if runnable:
             last = runnable[-1].task
@@ -75,7 +75,7 @@ class AmqpReserving(AmqpSettling):
         return Reserved(deliveries=deliveries, more=has_more or bool(results), next_due=self._next_due())
 
     def _without_duplicates(self, messages: list[ReceivedMessage]) -> list[ReceivedMessage]:
-        """Drop duplicate messages. Without a state database, duplicates cannot be detected."""
+        """Return all messages. Only the subclass with a state database can detect duplicates and drop them."""
         return messages
 
     def _take(self, params: Reserve, accepts: Callable[[HandlerVersion], bool]) -> tuple[list[ReceivedMessage], bool]:
@@ -104,7 +104,7 @@ class AmqpReserving(AmqpSettling):
                 )
             except BaseException:
                 # Shards have their own connections. If those survive, the partitions would stay busy forever.
-                self._finish([SettleResult(message, message.task, back=True) for message in messages])
+                self._finish([SettleResult(message, message.task, is_requeued=True) for message in messages])
                 raise
             messages += unordered
         return messages + self._take_ordered(params, accepts, limit - len(messages)), has_more
@@ -151,7 +151,7 @@ class AmqpReserving(AmqpSettling):
             return settle.expired_result(message, now)
         if isinstance(message, ShardMessage):
             return settle.dead_result(message, now, POISON, DIED) if self._is_poison(message, now) else None
-        if task.broker_due is not None:
+        if task.broker_due is not None:  # the task comes from a delay queue
             if remaining := remaining_delay(task, message.arrived_at):
                 log.error("a policy with message-ttl released task %s early; %s", task.id, policies.EXEMPTION)
                 return SettleResult(
@@ -161,7 +161,7 @@ class AmqpReserving(AmqpSettling):
         if task.later:  # the delay is longer than one pass through the delay queues
             return SettleResult(message, msgspec.structs.replace(task, later=0, available_at=now + task.later))
         if not accepts((task.handler, task.version)):
-            return SettleResult(message, task, moves=True)
+            return SettleResult(message, task, changes_list=True)
         return None
 
     def _make_delivery(self, message: ReceivedMessage, params: Reserve, now: int) -> Delivery:

@@ -29,8 +29,8 @@ class SettleResult:
         task: The updated task.
         state: The terminal state, or None if the task will run again.
         delay: Microseconds until the task may start again.
-        back: Whether the original message is requeued unchanged.
-        moves: Whether the task moves to the ready list that is reserved for workers with its handler.
+        is_requeued: Whether the original message is requeued unchanged.
+        changes_list: Whether the task moves to the ready list that is reserved for workers with its handler.
         started_at: When the attempt started, if it did.
         is_superseded: Whether the outcome was rejected because another delivery of the task has succeeded.
 
@@ -41,8 +41,8 @@ class SettleResult:
     state: TaskState | None = None
     result: bytes | None = None
     delay: int = 0
-    back: bool = False
-    moves: bool = False
+    is_requeued: bool = False
+    changes_list: bool = False
     started_at: int | None = None
     is_superseded: bool = False
 
@@ -66,9 +66,9 @@ def end(message: ReceivedMessage, settlement: Settlement, now: int, worker: str)
         return SettleResult(message, task, rule.state, result, started_at=None if ago is None else now - ago)
     if isinstance(outcome, Leave):
         task.version, task.body = outcome.version, outcome.body
-        return SettleResult(message, task, moves=True)
+        return SettleResult(message, task, changes_list=True)
     if isinstance(outcome, Yield):
-        return SettleResult(message, task, back=True)
+        return SettleResult(message, task, is_requeued=True)
     assert isinstance(outcome, Retry | Defer)
     assert not isinstance(outcome, Await), "workflows are rejected when they are started"
     if isinstance(outcome, Retry):

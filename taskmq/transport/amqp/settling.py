@@ -48,7 +48,7 @@ class AmqpSettling(AmqpCrashDetection):
                 message.open = False
                 result = settle.end(message, settlement, now, message.worker)
                 if type(settlement.outcome) is Yield and not self._has_handler(message.worker, message.task.handler):
-                    result.moves = True
+                    result.changes_list = True
                 results.append(result)
         try:
             self._apply_results(results, now)
@@ -123,11 +123,11 @@ class AmqpSettling(AmqpCrashDetection):
                 # No new task message is needed if the task has finished, stays in its shard, or is requeued as it is.
                 result.state is not None
                 or isinstance(message, ShardMessage)
-                or (result.back and not result.moves and message.guard is None)
+                or (result.is_requeued and not result.changes_list and message.guard is None)
             ):
                 continue
-            result.back = False
-            tasks.append((task, (task.handler, task.version) if result.moves else self._reserved_pair(message)))
+            result.is_requeued = False
+            tasks.append((task, (task.handler, task.version) if result.changes_list else self._reserved_pair(message)))
         if dead_letters:
             with self._translated_errors():
                 self._queue_registry.have(
@@ -154,7 +154,7 @@ class AmqpSettling(AmqpCrashDetection):
         for result in results:
             if result.task.id in ids:
                 log.warning("RabbitMQ's queues are at their length limit, so task %s runs again", result.task.id)
-                result.task, result.state, result.back = result.message.task, None, True
+                result.task, result.state, result.is_requeued = result.message.task, None, True
 
     def _record_outcomes(self, results: Sequence[SettleResult]) -> None:
         """Record the outcomes of finished tasks. Does nothing without a state database."""
@@ -171,7 +171,7 @@ class AmqpSettling(AmqpCrashDetection):
             for result in results:
                 message = result.message
                 if not isinstance(message, ShardMessage):
-                    (requeued if result.back else acks).append(message)
+                    (requeued if result.is_requeued else acks).append(message)
                 elif message.shard.owns(message):
                     if message.notice is not None:
                         self._work_link.do(self._withdraw_notice, message.notice)

@@ -158,16 +158,17 @@ def publish(
 
     This raises the same errors as ``app.start``, and is safe to repeat.
     """
-    workflows_in(store)
+    workflows = workflows_in(store)
     plan = Plan(value, annotation=annotation)
     plan.heritage = Heritage.of(store, delivery, envelope)
     _reject_own_partition(plan, delivery)
     reject_old_workers(store)
     guards = envelope.guards if delivery.deadline_at is None else (*envelope.guards, delivery.id)
+    if len(guards) > MAX_GUARDS:  # keep the outermost guard and the innermost ones
+        guards = (guards[0], *guards[1 - MAX_GUARDS :])
     try:
-        # Keep the outermost guard and the innermost ones, MAX_GUARDS in all.
-        for piece in plan.pieces(workflow, delivery.id, gated=True, guards=guards[:1] + guards[1:][1 - MAX_GUARDS :]):
-            workflows_in(store).start_steps(piece)
+        for piece in plan.pieces(workflow, delivery.id, gated=True, guards=guards):
+            workflows.start_steps(piece)
     except QueueFull:
         withdraw(store, workflow, with_root=False)
         raise
@@ -205,23 +206,27 @@ def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Ret
     are still active. Otherwise it succeeds if all required steps of its value have succeeded.
     """
     workflow = returned.workflow
-    ready = [] if returned.unblocked is None else ready_near(store, workflow, *returned.unblocked)
-    if ready and _replays(store, delivery) == returned.replays:
-        return _unblock(store, delivery, envelope, returned, ready)
+    # The stages next to those that were unblocked last are the likeliest to be ready, and are cheap to check.
+    nearby_stages = [] if returned.unblocked is None else ready_near(store, workflow, *returned.unblocked)
+    if nearby_stages and _replays(store, delivery) == returned.replays:
+        return _unblock(store, delivery, envelope, returned, nearby_stages)
     view = WorkflowView(store, workflow, workflows_in(store).stages(workflow))
-    early = _woken_early(store, delivery, view) if view.live_count else None
-    ready = view.review(everything=view.live_count > 0).ready if early is None and supports(store, Unblocking) else []
-    failure = None if early or ready else _failure(view, returned)
-    if (early or ready or failure) and (replays := _replays(store, delivery)) > returned.replays:
+    # At most one of the next three values is set. If none is, the workflow has succeeded.
+    early_outcome = _outcome_before_end(store, delivery, view) if view.live_count else None
+    may_unblock = early_outcome is None and supports(store, Unblocking)
+    ready_stages = view.review(everything=view.live_count > 0).ready if may_unblock else []
+    failure = None if early_outcome or ready_stages else _failure(view, returned)
+    if (early_outcome or ready_stages or failure) and (replays := _replays(store, delivery)) > returned.replays:
         if not was_reopened(store, delivery.id, replays):
             _replay_failed(store, workflow)
         return _await(delivery, envelope, msgspec.structs.replace(returned, replays=replays))
-    if isinstance(early, Dead):
-        log.error("task %s (%s) failed permanently (%s): %s", delivery.id, delivery.handler, early.reason, early.error)
-        return early
-    if ready:
-        return _unblock(store, delivery, envelope, returned, ready)
-    if early:
+    if isinstance(early_outcome, Dead):
+        reason, error = early_outcome.reason, early_outcome.error
+        log.error("task %s (%s) failed permanently (%s): %s", delivery.id, delivery.handler, reason, error)
+        return early_outcome
+    if ready_stages:
+        return _unblock(store, delivery, envelope, returned, ready_stages)
+    if early_outcome == "wait":
         return _await(delivery, envelope, returned)
     if failure is None:
         cancel_waiting(store, workflow, view.stages)
@@ -241,8 +246,11 @@ def _unblock(store: Store, delivery: Delivery, envelope: Envelope, returned: Ret
     return _await(delivery, envelope, msgspec.structs.replace(returned, unblocked=(ready[0], ready[-1])))
 
 
-def _woken_early(store: Store, delivery: Delivery, view: WorkflowView) -> Dead | Literal["wait"] | None:
-    """Decide about a task whose workflow still counts live steps. None means that the count is wrong."""
+def _outcome_before_end(store: Store, delivery: Delivery, view: WorkflowView) -> Dead | Literal["wait"] | None:
+    """Return whether a task fails or waits again, if it was woken while its workflow still counts live steps.
+
+    None means that the count is wrong, and the workflow has ended.
+    """
     if next(view.active_steps(), None) is not None:
         task = store.get([delivery.id])[0] if delivery.ordered else None
         cycle = [] if task is None else find_deadlock(store, task)
@@ -253,7 +261,8 @@ def _woken_early(store: Store, delivery: Delivery, view: WorkflowView) -> Dead |
         return None
     if delivery.handler == ROOT:
         return Dead(START, "app.start was interrupted before it had stored all steps: start the workflow again")
-    first_steps = view.read(range(1, view.stages[0].size + 1))  # waiting again releases those that still exist
+    # The root's stage counts the steps without dependencies. Waiting again releases the ones that still exist.
+    first_steps = view.read(range(1, view.stages[0].size + 1))
     return "wait" if any(task is not None and awaits_turn(task) for _, task in first_steps) else None
 
 

@@ -180,7 +180,7 @@ def test_success_stands_if_its_acknowledgement_is_lost_and_the_task_runs_again(t
         until(lambda: kit.claim() == ["paid"])
         finish = kit.store._finish
         with monkeypatch.context() as patch:  # the broker requeues the message, as after the loss of a node
-            patch.setattr(kit.store, "_finish", lambda results: finish([replace(r, back=True) for r in results]))
+            patch.setattr(kit.store, "_finish", lambda results: finish([replace(r, is_requeued=True) for r in results]))
             kit.ack("paid", result="first")
         until(lambda: kit.claim() == ["paid"])
         kit.start("paid")

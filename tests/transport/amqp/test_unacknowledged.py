@@ -83,7 +83,7 @@ def test_a_claim_that_fails_costs_no_other_task(kit: RealTime, monkeypatch: pyte
     kit.claim()
     kit.publish("B")
     with monkeypatch.context() as patch:
-        patch.setattr(store, "_guard_suspects", _lost)
+        patch.setattr(store, "_add_crash_guards", _lost)
         with pytest.raises(OutcomeUnknown):
             kit.reserve(2)
     assert kit.soon(1) == ["B"]

@@ -6,7 +6,11 @@ because its ready list is the result.
 
 The policy (policy/claim.py) works on *views*: a ``claim.Queue`` for each candidate queue, and a ``claim.Flow`` for each
 partition and for the unpartitioned tasks (``plain``). A view's ``ref`` is the ``QueueState`` or ``PartitionRow`` behind
-it. A task is represented by its sort key, (s1, s2, seq, handler_id). ``rows.py`` defines the other terms.
+it. A task is represented by its sort key, (s1, s2, seq, handler_id), in which ``s1`` and ``s2`` encode its priority.
+
+The policy advances the fairness counters on the views, and ``_write_back`` stores them: the queue's number of starts
+(``served``), its virtual time (``v``), and the virtual time of each partition's next turn (``tag``). The *gate* tells
+the policy which tasks this worker can run and their limits allow. ``rows.py`` defines *lane*, *run* and *parked*.
 """
 
 from __future__ import annotations
@@ -67,14 +71,14 @@ def reserve(
     queue_states = [opened[name] for name in sorted(set(params.queues)) if name in opened]
     if not queue_states:
         return lambda: Reserved(deliveries=[])
-    batch = session.batch
+    max_rows = session.batch
     has_more = False
     for queue_state in queue_states:
-        queue_state.promoted = queue_state.promoted or queue_state.promote(now, batch)
-        has_more |= queue_state.promoted >= batch
-        has_more |= leases.reap(session, queue_state, now, batch, params.reap_until) >= batch
+        queue_state.promoted = queue_state.promoted or queue_state.promote(now, max_rows)
+        has_more |= queue_state.promoted >= max_rows
+        has_more |= leases.reap(session, queue_state, now, max_rows, params.reap_until) >= max_rows
         has_expired_tasks = queue_state.row.expire_at is not None and queue_state.row.expire_at <= now
-        if has_expired_tasks and leases.expire(session, queue_state, now, batch) >= batch:
+        if has_expired_tasks and leases.expire(session, queue_state, now, max_rows) >= max_rows:
             return lambda: Reserved(deliveries=[], more=True)
     for queue_state in queue_states:
         queue_state.release_missed_slots()
@@ -265,10 +269,8 @@ def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate
     """Return the unpartitioned tasks, merging the ready lists of their handlers."""
     if queue_state.partitioned and not queue_state.unpartitioned.live and not queue_state.sync_unpartitioned():
         return None
-    lanes, page_size = (
-        gate.lanes(),
-        max(1, page_size + queue_state.partitioned),
-    )  # with partitions, the next head is needed too
+    lanes = gate.lanes()
+    page_size = max(1, page_size + queue_state.partitioned)  # with partitions, the next head is needed too
     heads = (
         {lanes[0]: session.ready_keys(lanes[0], 0, page_size)}
         if len(lanes) == 1
@@ -316,7 +318,7 @@ def _read_next_heads(candidates: Sequence[claim.Queue]) -> None:
     for candidate in candidates:
         for view in _changed_views(candidate) if candidate.ref.partitioned else ():
             if not view.ordered:
-                view.head()
+                view.head()  # the view keeps the key that this call reads
             elif not view.taken:  # a parked head blocks the partition, and the next task becomes the cached head
                 assert isinstance(candidate.gate, SqlGate)
                 view.ref.head = next(iter(candidate.gate.ready_lists.read(view.ref, view.position, 1)), None)
@@ -326,16 +328,18 @@ def _mark_running(
     session: Session, picks: Sequence[claim.Pick], params: Reserve, now: int, shares: Shares
 ) -> Promise[list[Delivery]]:
     """Mark the picks as running, with one statement for each worker and lease. Deliveries are in pick order."""
-    # ``batch`` identifies the tasks of this claim, so that the reaper can tell which of them were first (leases.py).
-    batch = reservation_of(now) if params.reservation else random.getrandbits(62)
+    # The tasks store the claim's id, so that the reaper can tell which of them were first (leases.py).
+    claim_id = reservation_of(now) if params.reservation else random.getrandbits(62)
     picks_by_statement: dict[tuple[str, int, int], list[tuple[int, int | None]]] = {}
     workers = chain.from_iterable(repeat(worker, limit) for worker, limit in shares)
     for (queue, partition, key), worker in zip(picks, workers, strict=False):
         queue.ref.count(key[HANDLER_ID], priority_of(key), out=COUNT_READY, into=COUNT_RUNNING)
-        run = partition.ref.flow_id if partition.ordered and partition.taken > 1 else None
+        is_in_run = partition.ordered and partition.taken > 1
+        run_lane = partition.ref.flow_id if is_in_run else None
         lease = params.lease if params.reservation else queue.ref.row.lease_us or params.lease
-        group = batch + STARTS_TOGETHER if run is not None and params.batches else batch
-        picks_by_statement.setdefault((worker, lease, group), []).append((key[SEQ], run))
+        # A batch handler starts all tasks of a run at once, which the reaper must know.
+        group = claim_id + STARTS_TOGETHER if is_in_run and params.batches else claim_id
+        picks_by_statement.setdefault((worker, lease, group), []).append((key[SEQ], run_lane))
     queues: dict[int, QueueRow] = {queue.ref.row.queue_id: queue.ref.row for queue, _, _ in picks}
     promises = [
         (session.claim(seqs, worker, now + lease, group), lease)
