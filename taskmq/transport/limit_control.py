@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 from typing import Protocol, runtime_checkable
 
 from taskmq.errors import InvalidArgument
@@ -67,4 +68,4 @@ def has_room(info: LimitInfo, limit: Limit, now: int) -> bool:
 
 def in_order(backlogs: Iterable[Backlog]) -> tuple[Backlog, ...]:
     """Sort backlogs in the same way for every store."""
-    return tuple(sorted(backlogs, key=lambda item: (item.queue, item.since, item.priority, item.parked, item.is_open)))
+    return tuple(sorted(backlogs, key=attrgetter("queue", "since", "priority", "parked", "is_open", "cost")))

@@ -10,8 +10,9 @@ import pytest
 
 from taskmq import App, Budget, Defer, InvalidArgument, Limit, Rate, TaskState, current
 from taskmq.metrics import as_text, of_store
+from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
-from taskmq.transport.base import Capabilities
+from taskmq.transport.base import Capabilities, Reserve, Settle, Settlement
 from tests.support.waiting import until
 from tests.worker import budget_handlers
 
@@ -151,6 +152,20 @@ def test_batch_handler_pays_the_estimates_and_can_pause_its_key() -> None:
         assert batches == [["a", "b", "c"]]
         sandbox.run("5m")
         assert [handle.state() for handle in handles] == [TaskState.SUCCEEDED] * 4
+
+
+def test_backlog_is_closed_once_another_queue_has_taken_its_slot() -> None:
+    with App("memory://") as app:
+        first, second = (app.ref("ask", queue=queue).using(limit=Limit("llm", 1)) for queue in ("first", "second"))
+        first.enqueue()
+        claim = Reserve(queues=["first"], limit=1, worker="w")
+        (delivery,) = app.store.reserve(claim).deliveries
+        second.enqueue()
+        app.store.settle(Settle(items=[Settlement(delivery, Ack(), 1)]))
+        assert [backlog.is_open for backlog in app.limits()[0].backlogs] == [True]
+        first.enqueue()
+        assert app.store.reserve(claim).deliveries
+        assert [backlog.is_open for backlog in app.limits()[0].backlogs] == [False]
 
 
 def test_metrics_show_the_wait_and_the_demand_of_a_limited_backlog() -> None:

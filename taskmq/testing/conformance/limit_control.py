@@ -79,18 +79,19 @@ def backlog_has_its_wait_and_says_whether_it_can_start(kit: Kit) -> None:
 
 @needs("budgets")
 def backlog_is_not_open_without_budget_or_slot(kit: Kit) -> None:
-    """A backlog is closed while its next cost does not fit, or once another task has taken the free slot (§8)."""
+    """A backlog is closed while its next cost does not fit, or while its key has no free slot (§8)."""
     limit = Limit("k", budget="100/h", cost=60)
     occupy(kit, limit)
     kit.publish("T1", limit=limit)
-    assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [False]
+    assert [(backlog.is_open, backlog.cost) for backlog in _controls(kit).busy_limits()[0].backlogs] == [(False, 60)]
     kit.store.flush()
     occupy(kit, Limit("k", 1), "holder")
-    kit.publish("T1", limit=Limit("k", 1), queue="other")
+    occupy(kit, Limit("k", 2), "T2")
+    kit.publish("T1", limit=Limit("k", 1))
     kit.ack("holder")
-    assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [True]
-    occupy(kit, Limit("k", 1), "T2")
     assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [False]
+    kit.ack("T2")
+    assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [True]
 
 
 @needs("budgets")

@@ -27,8 +27,11 @@ class MemoryLimitControl(MemoryInspect):
             tasks = [self._queues[queue].tasks[seq] for seq in seqs]
             since, priority = min((task.ready_at(), task.message.priority) for task in tasks)
             limit = tasks[0].message.limit
-            is_open = is_due and limit is not None and has_room(info, limit, self._limits.now)
-            yield Backlog(queue=queue, parked=parked, since=since, priority=priority, is_open=is_open)
+            assert limit is not None
+            is_open = is_due and has_room(info, limit, self._limits.now)
+            yield Backlog(
+                queue=queue, parked=parked, since=since, priority=priority, is_open=is_open, cost=limit.cost or 0
+            )
 
     def pause_limit(self, key: str, duration: int | None) -> None:
         with self._lock:

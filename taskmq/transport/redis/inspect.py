@@ -340,9 +340,13 @@ class RedisInspect:
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
         """Return the limit keys that have running or parked tasks or used tokens."""
+        return self._limits_in(self._key_groups(), keys)
+
+    def _limits_in(self, key_groups: Sequence[str], keys: Sequence[str]) -> list[LimitInfo]:
+        """Return these limit keys, or all, with their counts added up over some key groups."""
         infos_by_key: dict[bytes, LimitInfo] = {}
         now = self.now()
-        for key_group in self._key_groups():
+        for key_group in key_groups:
             at = self._keys_in(key_group)
             limit_keys = {key.encode() for key in keys}
             if not keys:

@@ -28,8 +28,10 @@ class RedisLimitControl(RedisInspect):
     def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
         infos = self.limits(keys) if keys else self._busy_page(after, limit)
         backlogs: dict[str, list[Backlog]] = {info.key: [] for info in infos}
-        for key_group in self._key_groups():
-            for key, backlog in self._backlogs(key_group, [info for info in infos if info.parked]):
+        parked_keys = [info.key for info in infos if info.parked]
+        for key_group in self._key_groups() if parked_keys else ():
+            # A cluster counts a key separately in each key group, so only the group's own counts tell if it has room.
+            for key, backlog in self._backlogs(key_group, self._limits_in([key_group], parked_keys)):
                 backlogs[key].append(backlog)
         return [replace(info, backlogs=in_order(backlogs[info.key])) for info in infos]
 
@@ -91,7 +93,14 @@ class RedisLimitControl(RedisInspect):
                     is_open = has_room(info, limit, now) and (int(owed) > 0 or float(opens_at or "inf") <= now)
                     yield (
                         info.key,
-                        Backlog(queue=queue, parked=int(parked), since=since, priority=priority, is_open=is_open),
+                        Backlog(
+                            queue=queue,
+                            parked=int(parked),
+                            since=since,
+                            priority=priority,
+                            is_open=is_open,
+                            cost=limit.cost or 0,
+                        ),
                     )
 
     def pause_limit(self, key: str, duration: int | None) -> None:

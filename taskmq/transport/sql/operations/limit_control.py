@@ -189,7 +189,11 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
             if limit.budget is not None:  # a parked task has its negated cost in ``batch`` (budgets.py)
                 limit = with_terms(key, terms[key, n][0], max(0, -(tasks[0][2] or 0)))
             is_open = has_room(info_of[key], limit, now) and (owed > 0 or (opens_at is not None and opens_at <= now))
-            backlogs[key].append(Backlog(queue=queue, parked=parked, since=since, priority=priority, is_open=is_open))
+            backlogs[key].append(
+                Backlog(
+                    queue=queue, parked=parked, since=since, priority=priority, is_open=is_open, cost=limit.cost or 0
+                )
+            )
     return [replace(info, backlogs=in_order(backlogs.get(info.key, ()))) for info in infos]
 
 
