@@ -1,5 +1,8 @@
 """Measure the dashboard with many partitions and a large workflow: each page's first load, and its longest store call.
 
+A call's time includes decoding in the client. Redis serves one command at a time, so there the longest command, by the
+server's own SLOWLOG, is how long other clients are blocked. The SQL stores' reads block no writer.
+
 python -m bench.dashboard_customers [STORE…] [PARTITIONS]
 """
 
@@ -10,7 +13,7 @@ from typing import Any
 
 from bench.common import Median, duration, report, seconds
 from bench.dashboard import Timed
-from bench.stores import NAMES, each_store, new_url, settle_down
+from bench.stores import NAMES, each_store, new_url, redis_of, settle_down
 from taskmq import App, Limit
 from taskmq._workflows.runtime import ROOT
 from taskmq.outcome import Ack
@@ -59,16 +62,31 @@ def measure(store: str, partitions: int) -> None:
             "one workflow": (f"/workflows/{workflow}", {}),
         }
         for row, (path, query) in pages.items():
-            times, longest_calls = [], []
+            times, longest_calls, longest_commands = [], [], []
             for _ in range(ROUNDS):
                 dashboard = Dashboard(app, access=lambda request: Access("bench", act=True))
                 _request(dashboard, "/workers", {})
                 timed.longest = 0.0
+                _take_longest_command(store)
                 times.append(seconds(partial(_request, dashboard, path, query)))
                 longest_calls.append(timed.longest)
+                longest_commands.append(_take_longest_command(store))
                 dashboard.close()
             report(row, NAMES[store], Median(times), duration)
             report(f"{row}: longest call", NAMES[store], Median(longest_calls), duration)
+            if store == "redis":
+                report(f"{row}: longest command", NAMES[store], Median(longest_commands), duration)
+
+
+def _take_longest_command(store: str) -> float:
+    """Return the seconds of Redis's longest command since the last call, or 0 if none took 0.1 ms."""
+    if store != "redis":
+        return 0.0
+    command = redis_of().raw.command
+    entries = command("SLOWLOG", "GET", 10_000)
+    command("CONFIG", "SET", "slowlog-log-slower-than", 100, "slowlog-max-len", 10_000)
+    command("SLOWLOG", "RESET")
+    return float(max((microseconds for _, _, microseconds, *_ in entries), default=0)) / 1e6
 
 
 def _request(dashboard: Dashboard, path: str, query: dict[str, str]) -> None:

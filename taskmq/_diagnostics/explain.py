@@ -6,6 +6,7 @@ that blocks the task, the server's API returns all that do, and the dashboard al
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -16,7 +17,7 @@ from taskmq._handlers.checkpoint_listing import list_checkpoints
 from taskmq._utils.ids import number_of
 from taskmq._utils.text import counted
 from taskmq._utils.validation import covers
-from taskmq._workflows.runtime import IN_DEADLOCK, waits_for
+from taskmq._workflows.runtime import IN_DEADLOCK, STEPS, waits_for
 from taskmq.errors import ConfigError
 from taskmq.policy import key_rate
 from taskmq.policy.limits import UNTIL_RESUMED
@@ -27,6 +28,8 @@ from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Line, PartitionInfo, QueueStats, Store, WorkerInfo
 
 MAX_NAMED = 3
+_STEP_ERROR = re.compile(r"^(\S+) ended FAILED: (?:(?:max_attempts|failed): )?")
+"""The beginning of a workflow's stored error: the step's handler, and a reason that adds nothing to the error."""
 
 MAX_NESTING = 20
 """Levels of returned steps that one explanation follows."""
@@ -58,6 +61,14 @@ def why(store: Store, task: TaskInfo) -> str:
 def blocking_reason(store: Store, task: TaskInfo) -> Reason:
     """Return the first rule that blocks the task. Every task has one."""
     return next(reason for reason in _reasons(store, task) if reason.rule is not None)
+
+
+def error_text(task: TaskInfo) -> str:
+    """Return why a task or its latest attempt has failed. A workflow's error names the step and that step's error."""
+    error = task.error or task.reason or ""
+    if error == f"Dead: {task.reason}":
+        return task.reason or ""
+    return _STEP_ERROR.sub(r"step \1 failed: ", error) if task.reason == STEPS else error
 
 
 def describe_limit(limit: Limit) -> str:
@@ -171,8 +182,8 @@ def _holder(store: Store, partition: PartitionInfo) -> str:
 def _describe_end(task: TaskInfo) -> str:
     if task.state is TaskState.SUCCEEDED:  # its error is that of an earlier attempt
         return f"it ended {task.state} at {_time(task.finished_at)}"
-    if task.error == f"Dead: {task.reason}":
-        return f"it ended {task.state} at {_time(task.finished_at)}: {task.reason}"
+    if task.error == f"Dead: {task.reason}" or task.reason == STEPS:
+        return f"it ended {task.state} at {_time(task.finished_at)}: {error_text(task)}"
     reason = f" ({task.reason})" if task.reason else ""
     error = f": {task.error}" if task.error else ""
     return f"it ended {task.state} at {_time(task.finished_at)}{reason}{error}"
@@ -315,8 +326,8 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
             yield Reason("limit", text, "resource_rate", info.paused_until)
         return
     if info is not None and (budget := task.limit._budget) and info.spent + (task.limit.cost or 0) > budget.amount:
-        usage = f"{info.spent} of {budget.amount} are spent, and each cost counts for about {budget.per:g} s"
-        text = f"its cost of {task.limit.cost} does not fit the budget of its limit {key} yet: {usage}"
+        usage = f"{info.spent:,} of {budget.amount:,} are spent, and each cost counts for about {budget.per:g} s"
+        text = f"its cost of {task.limit.cost:,} does not fit the budget of its limit {key} yet: {usage}"
         yield Reason("limit", text, "resource_rate")
         return
     full = limit is not None and running >= limit

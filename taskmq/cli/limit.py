@@ -97,5 +97,5 @@ def _row(info: LimitInfo, now: int) -> tuple[str, ...]:
 
 def _state(info: LimitInfo) -> str:
     if info.paused_until is None:
-        return "open"
+        return "open" if all(backlog.is_open for backlog in info.backlogs) else "reached"
     return "paused" if info.paused_until == UNTIL_RESUMED else f"paused until {short_time(info.paused_until)}"

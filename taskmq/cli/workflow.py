@@ -10,6 +10,7 @@ from itertools import islice
 import click
 
 from taskmq._diagnostics.blockers import WorkflowView
+from taskmq._diagnostics.explain import error_text
 from taskmq._search import full_id
 from taskmq._workflows.runtime import cancel_tasks, names_of, root_of, waits_for
 from taskmq.cli.formatters import (
@@ -93,7 +94,7 @@ def show(target: Target, task_id: str, as_json: bool) -> None:
         ended = root.finished_at or store.now()
         echo(
             f"{root.id}  {root.key or root.handler}  {root.state} after {duration(ended - root.created_at) or '0s'}"
-            + (f": {root.error.splitlines()[0]}" if root.error and root.state is TaskState.FAILED else "")
+            + (f": {error_text(root).splitlines()[0]}" if root.error and root.state is TaskState.FAILED else "")
         )
         rows = [row for stage in view.stages[1:] for row in _rows(store, view, stage)]
     echo_table(("step", "handler", "state", ""), rows, numbers=("step",))

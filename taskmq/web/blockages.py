@@ -1,12 +1,12 @@
-"""Find the limits and the partition maximums that hold ready tasks back, for the overview."""
+"""Find the limits and the partition maximums that hold ready tasks back, for the overview and the queues' statuses."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from taskmq.policy.limits import UNTIL_RESUMED
-from taskmq.transport.base import LimitInfo
+from taskmq.transport.base import Finding, LimitInfo
 from taskmq.web.context import PageContext
 from taskmq.web.formatting import clock, count, plain
 
@@ -33,9 +33,26 @@ def find_blockages(context: PageContext) -> list[Blockage]:
     return sorted([*_of_limits(context), *_of_partitions(context)], key=lambda blockage: blockage.since)
 
 
+def causes_by_queue(blockages: Sequence[Blockage], findings: Sequence[Finding]) -> dict[str, str]:
+    """Return the first of the causes that hold each queue's ready tasks back, with the number of further ones."""
+    causes: dict[str, list[str]] = {}
+    for finding in findings:
+        if finding.check == "partitions" and finding.queue is not None:
+            causes[finding.queue] = ["A partition is stopped"]
+    for blockage in blockages:
+        for queue in blockage.queues:
+            causes.setdefault(queue, []).append(blockage.cause)
+    return {
+        queue: f"{first}, and {count(len(others), 'other cause')}" if others else first
+        for queue, (first, *others) in causes.items()
+    }
+
+
 def _of_limits(context: PageContext) -> Iterator[Blockage]:
     for info in context.limits.get() or ():
-        if backlogs := [backlog for backlog in info.backlogs if not backlog.is_open]:
+        # A busy key has room for an instant whenever a task ends, and is still what its backlog waits for.
+        is_in_use = info.running or info.spent or info.booked_until or info.windows
+        if backlogs := [backlog for backlog in info.backlogs if is_in_use or not backlog.is_open]:
             yield Blockage(
                 cause=f"Limit {plain(info.key, MAX_NAME_LENGTH)} is {_describe_limit_state(context, info)}",
                 tasks=sum(backlog.parked for backlog in backlogs),

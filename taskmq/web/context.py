@@ -134,6 +134,11 @@ class PageContext:
             counts -= self.groups.get(self.snapshot).roots if counts.total() else Counter()
         return counts
 
+    def count_failed_roots(self, queue: str | None) -> int:
+        """Count the workflows that ``failed_counts`` omits, in one queue or in all."""
+        counts = self.failed_counts()
+        return sum(stats.dead - counts[stats.name] for stats in self.snapshot.queues if queue in (None, stats.name))
+
     def url(self, path: str, **query: object) -> str:
         """Return a dashboard link that keeps the current time zone."""
         return link(self.request, path, **query)

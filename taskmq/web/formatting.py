@@ -9,8 +9,7 @@ from taskmq._utils.escaping import escape_controls
 from taskmq._utils.ids import STEP_ID_PART, is_step
 from taskmq._utils.text import counted
 from taskmq._utils.urls import mask_secrets
-from taskmq._workflows.runtime import STEPS
-from taskmq.state import UNKNOWN, TaskInfo
+from taskmq.state import UNKNOWN
 
 SECOND, MINUTE, HOUR, DAY = 1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000
 MAX_TEXT_LENGTH = 4096
@@ -25,8 +24,6 @@ _COMMANDS = (
     (re.compile(r": run why on (task [0-9a-f]{32})$"), r" (\1)"),
     (re.compile(r"\(taskmq why ([0-9a-f]{32})\)"), r"(\1)"),
 )
-_STEP_ERROR = re.compile(r"^(\S+) ended FAILED: (?:(?:max_attempts|failed): )?")
-"""The beginning of a workflow's stored error: the step's handler, and a reason that adds nothing to the error."""
 _UNITS = ((DAY, "d"), (HOUR, "h"), (MINUTE, "min"))
 
 
@@ -112,14 +109,6 @@ def without_commands(text: str) -> str:
     for command, replacement in _COMMANDS:
         text = command.sub(replacement, text)
     return text
-
-
-def error_text(task: TaskInfo) -> str:
-    """Return why a task or its latest attempt has failed. A workflow's error names the step and that step's error."""
-    error = task.error or task.reason or ""
-    if error == f"Dead: {task.reason}":
-        return task.reason or ""
-    return _STEP_ERROR.sub(r"step \1 failed: ", error) if task.reason == STEPS else error
 
 
 def short_id(task_id: str) -> str:

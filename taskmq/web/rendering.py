@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from taskmq import __version__
-from taskmq._diagnostics.explain import describe_limit
+from taskmq._diagnostics.explain import describe_limit, error_text
 from taskmq._diagnostics.state_names import describe_state, state_name
 from taskmq._utils.escaping import escape_controls
 from taskmq._utils.extras import how_to_install
@@ -109,7 +109,7 @@ def _templates() -> Environment:
         "queue_path": queue_path,
         "state": state_name,
         "exact_state": describe_state,
-        "error": formatting.error_text,
+        "error": error_text,
         "terms": describe_limit,
     }
     templates.tests["step"] = is_step

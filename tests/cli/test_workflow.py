@@ -52,7 +52,7 @@ def test_show_says_what_each_step_waits_for(shell: Shell) -> None:
     shell.work()
     lines = shell("workflow", "show", shell.run.id).output.splitlines()
     assert lines[0].startswith(f"{shell.run.id}  order-7  FAILED after ")
-    assert "charge ended FAILED" in lines[0]
+    assert "step charge failed" in lines[0]
     rows = [line.split("\t") for line in lines[2:]]
     assert [row[:3] for row in rows] == [
         ["1", "fetch", "SUCCEEDED"],

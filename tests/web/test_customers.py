@@ -8,7 +8,7 @@ import pytest
 
 from taskmq import App, Limit, Partition, Retry
 from taskmq._workflows.runtime import ROOT
-from taskmq.outcome import Ack, Dead, DeferLimit
+from taskmq.outcome import Ack, Dead, Defer, DeferLimit
 from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Dashboard
@@ -76,7 +76,7 @@ def test_a_spent_budget_is_named(app):
     with opened(app) as visitor:
         assert "/limits?key=llm" in links(visitor.get(CUSTOMER))
         assert "Waiting, or raising the limit llm" in text(visitor.get(CUSTOMER))
-        assert "Reached A waiting task costs 60, and 40 of 100 are left. 1 4" in text(visitor.get("/limits?key=llm"))
+        assert "Reached Its next task costs 60, and 40 of 100 are left. 1 4" in text(visitor.get("/limits?key=llm"))
         assert "Limit llm is reached . It holds back 4 tasks." in text(visitor.get("/"))
 
 
@@ -103,7 +103,7 @@ def test_a_pause_names_the_task_that_caused_it(app):
     with opened(app) as visitor:
         page = text(visitor.get("/limits"))
         assert f"{delivery.id[-8:]} of ask has paused it with Defer(limit=True)" in page
-        assert "4 and 1 more to come" in page
+        assert "4 1 to come" in page
         assert "State deferred" in text(visitor.get(f"/tasks/{delivery.id}"))
         for url in ("/tasks", "/queues/default?state=retrying"):
             assert "Deferred" in text(visitor.get(url))
@@ -138,6 +138,14 @@ def test_a_failed_step_counts_once_and_is_not_done(app):
             until(lambda: run.state() == "SUCCEEDED")
         for url in ("/tasks", f"/workflows/{run.id}", f"/tasks/{run.id}"):
             assert "the bank is closed" not in text(visitor.get(url)), url
+
+
+def test_a_deferred_task_is_not_said_to_wait_for_a_limit(app):
+    enqueue(app, 1)
+    end(app, "default", Defer(600_000_000), 1)
+    assert_both_pages_say(app, "handler deferred it until")
+    with opened(app) as visitor:
+        assert "Backlog 1 ready, retrying or deferred" in text(visitor.get(CUSTOMER))
 
 
 def test_a_paused_partition_is_named(app):

@@ -145,7 +145,7 @@ def test_handlers_page_has_the_attempts_of_workers_that_ran_without_a_dashboard(
     with opened(app) as visitor:
         for period in ("hour", "day"):
             assert re.search(
-                r"send .*median .* 4 \S+ 25 % ≤ [\d.]+ m?s ≤", text(visitor.get(f"/handlers?period={period}"))
+                r"send .*median .* 4 \S+ 25% ≤ [\d.]+ m?s ≤", text(visitor.get(f"/handlers?period={period}"))
             )
 
 

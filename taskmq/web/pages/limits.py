@@ -85,16 +85,20 @@ def _backlog_status(context: PageContext, info: LimitInfo, limit: Limit | None) 
     """Say which part of a limit holds the backlog back."""
     if not info.parked:
         return Status("Open")
-    if info.backlogs and all(backlog.is_open for backlog in info.backlogs):
-        return Status("Open", "", "its next task waits for a worker")
+    closed = [backlog for backlog in info.backlogs if not backlog.is_open]
+    if info.backlogs and not closed:
+        return Status("Open", "", "its next task can start as soon as a worker claims it")
     detail = ""
     if limit is not None and limit.n is not None and info.running >= limit.n:
         detail = f"{count(info.running, 'task runs', 'tasks run')}, which is the maximum"
-    elif limit is not None and (budget := limit._budget) and info.spent + (limit.cost or 0) > budget.amount:
-        remaining = max(0, budget.amount - info.spent)
-        detail = f"a waiting task costs {limit.cost:,}, and {remaining:,} of {budget.amount:,} are left"
-    elif limit is not None and not has_room(info, limit, context.now):
+    elif limit is not None and limit.rate and not has_room(info, Limit(info.key, rate=limit.rate), context.now):
         detail = f"its rate of {limit.rate} is used up"
+    elif cost := max((backlog.cost for backlog in closed), default=0):
+        budget = None if limit is None else limit._budget
+        remaining = (
+            "" if budget is None else f", and {max(0, budget.amount - info.spent):,} of {budget.amount:,} are left"
+        )
+        detail = f"its next task costs {cost:,}{remaining}"
     return Status("Reached", "warn", detail)
 
 

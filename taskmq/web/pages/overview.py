@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from taskmq._diagnostics.doctor.workflows import reports_failed_steps
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Finding, QueueStats
-from taskmq.web.blockages import Blockage, find_blockages
+from taskmq.web.blockages import causes_by_queue, find_blockages
 from taskmq.web.charts import Chart, chart
 from taskmq.web.context import Page, PageContext, queue_path
 from taskmq.web.formatting import HOUR, MINUTE, count, number
@@ -58,8 +59,9 @@ def overview(context: PageContext) -> Page:
     if findings and failed_workflows:
         findings = [finding for finding in findings if not reports_failed_steps(finding)]
     blockages = find_blockages(context)
-    served = _sort_queues(order(context.snapshot, _causes(blockages, findings or ())), sort)
+    served = _sort_queues(order(context.snapshot, causes_by_queue(blockages, findings or ())), sort)
     failed_counts = context.failed_counts()
+    findings = findings and [_recount(finding, failed_counts) for finding in findings]
     waits = {queue.name: context.longest_waits(queue) for queue in context.snapshot.queues}
     paused = {queue.name for queue in context.snapshot.queues if queue.config.paused}
     total = sum(rates.values(), Point()) if rates else None
@@ -98,19 +100,11 @@ def overview(context: PageContext) -> Page:
     )
 
 
-def _causes(blockages: Sequence[Blockage], findings: Sequence[Finding]) -> dict[str, str]:
-    """Return the first of the causes that hold each queue's ready tasks back, with the number of further ones."""
-    causes: dict[str, list[str]] = {}
-    for finding in findings:
-        if finding.check == "partitions" and finding.queue is not None:
-            causes[finding.queue] = ["A partition is stopped"]
-    for blockage in blockages:
-        for queue in blockage.queues:
-            causes.setdefault(queue, []).append(blockage.cause)
-    return {
-        queue: f"{first}, and {count(len(others), 'other cause')}" if others else first
-        for queue, (first, *others) in causes.items()
-    }
+def _recount(finding: Finding, failed_counts: Counter[str]) -> Finding:
+    """Give a finding about many failed tasks the page's own count, because doctor also counts their workflows."""
+    if finding.check != "dead-letters" or finding.queue is None:
+        return finding
+    return replace(finding, text=f"queue {finding.queue} has {count(failed_counts[finding.queue], 'failed task')}")
 
 
 def _finding_link(context: PageContext, finding: Finding) -> tuple[str, str] | None:

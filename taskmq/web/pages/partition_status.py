@@ -16,6 +16,7 @@ from taskmq.transport.base import (
     MAX_SCANNED,
     Find,
     LimitInfo,
+    Line,
     PartitionInfo,
     QueueStats,
     Store,
@@ -67,7 +68,7 @@ def describe_partitions(context: PageContext, partitions: Sequence[PartitionInfo
     for position, partition in enumerate(item for item in partitions if item.head is None and item.waiting):
         if position >= MIN_PARKED_SCANS and time.monotonic() >= deadline:
             break
-        if (task := _parked_task(context, partition)) is not None:
+        if (task := _parked_task(context, partition) or _retrying_task(context, partition)) is not None:
             heads[partition.code] = task
     store = cast("Store", _PageStore(context, partitions, list(heads.values())))
     rows = []
@@ -92,10 +93,18 @@ def _parked_task(context: PageContext, partition: PartitionInfo) -> TaskInfo | N
     return None
 
 
+def _retrying_task(context: PageContext, partition: PartitionInfo) -> TaskInfo | None:
+    """Return the retrying or deferred task that is due first. A partition's ``waiting`` counts such tasks too."""
+    line = Line(queue=partition.queue, state=TaskState.RETRYING, partition=partition.code, limit=1)
+    with suppress(ConfigError):
+        return next(iter(context.store.line(line).tasks), None)
+    return None
+
+
 def _longest_wait(context: PageContext, partition: PartitionInfo, head: TaskInfo | None) -> str:
     if partition.since is not None and partition.waiting:
         return span(context.now - partition.since)
-    if head is None or not partition.waiting:
+    if head is None or head.state is TaskState.RETRYING or not partition.waiting:
         return "–"
     return f"{'over ' if partition.waiting > MAX_PAGE_SIZE else ''}{span(context.now - head.available_at)}"
 
@@ -114,8 +123,10 @@ def _own_status(context: PageContext, partition: PartitionInfo) -> Status | None
 
 def _head_status(store: Store, partition: PartitionInfo, head: TaskInfo | None) -> Status:
     if partition.head is None and head is None and partition.waiting:
-        return Status(_LABELS["parked"], "warn")
+        return Status("Waiting for a limit or a retry", "warn")
     with suppress(ConfigError):  # a server's token may not read everything that the rules need
+        if head is not None and head.state is TaskState.RETRYING:
+            return Status("Waiting for a retry or a deferral", "warn", blocking_reason(store, head).text)
         if head is not None and (reason := blocking_reason(store, head)).rule in _LABELS:
             return Status(_LABELS[reason.rule], "warn", reason.text)
     return Status("Waiting for its turn" if partition.waiting else "Running")

@@ -26,7 +26,7 @@ MAX_LISTED_TASKS = 10
 MAX_OTHER_QUEUES = 20
 SEARCH_SECONDS = 0.1
 _OTHER_STATES = (TaskState.FAILED, TaskState.RETRYING, TaskState.WAITING)
-"""The states of the tasks that a partition's backlog does not include."""
+"""The states of the tasks that a partition's page lists."""
 
 
 def partitions(context: PageContext) -> Page:
@@ -117,7 +117,7 @@ def _search(
 
 
 def _partition(context: PageContext, queue: QueueStats, code: str, names: list[str]) -> Page:
-    """Show one partition: why its next task waits, its settings, and its tasks that are not in its backlog."""
+    """Show one partition: why its next task waits, its settings, and its tasks that are not ready."""
     row = next(iter(describe_partitions(context, context.store.partitions(queue.name, [code]))), None)
     suggestions: list[Remedy] = []
     if row is not None and row.head is not None and row.head.state is TaskState.QUEUED:

@@ -11,6 +11,7 @@ from taskmq._diagnostics.explain import blocking_reason, describe_queue
 from taskmq._diagnostics.state_names import describe_state, is_deferred
 from taskmq._diagnostics.wait_counts import count_waits
 from taskmq._handlers.checkpoint_listing import activities
+from taskmq._workflows.runtime import ROOT
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import TaskState
@@ -97,6 +98,8 @@ def queue(context: PageContext, part: str) -> Page:
             "span": parameters.get("span", "hours"),
             "waits": _waits(context, stats),
             "tabs": {tab: stats.counts["dead" if tab == "failed" else tab] for tab in TABS},
+            "failed_roots": context.count_failed_roots(name),
+            "root_handler": ROOT,
             "state": state,
             "handler": parameters.get("handler"),
             "tasks": page.tasks,

@@ -8,7 +8,7 @@ from itertools import groupby
 
 import msgspec
 
-from taskmq._diagnostics.explain import reasons
+from taskmq._diagnostics.explain import error_text, reasons
 from taskmq._diagnostics.state_names import describe_state
 from taskmq._handlers import stored_log
 from taskmq._handlers.checkpoint_listing import activities, timed_checkpoints
@@ -23,7 +23,7 @@ from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.delays import can_end_delays
 from taskmq.web.context import Page, PageContext
 from taskmq.web.failures import STEP_FAILED, Group, is_failed_root, kind_of
-from taskmq.web.formatting import clock, count, error_text, sentence, without_commands
+from taskmq.web.formatting import clock, count, sentence, without_commands
 from taskmq.web.http import Refused, Response
 from taskmq.web.pages.hints import remedies
 from taskmq.web.timeline import axis_of, checkpoint_lanes, stretches
