@@ -127,7 +127,7 @@ class RabbitBackend(RealTimeBackend):
             records = [task for task in app.tasks(queue=queue) if task.state.terminal]
             return names <= {task.args[0]["name"] for task in records}
         failed = {task.args[0]["name"] for task in app.dead_letters(queue).list()}
-        return names <= failed | (completed - {"slow"})  # the attempts of that task return after their timeout
+        return names <= failed | (completed - {"slow"})  # the task of Timeout returns, but does not succeed
 
 
 @contextmanager

@@ -58,8 +58,8 @@ class OrderedPartition(Feature):
 
     def check(self):
         runs = [run for run in self.scenario.runs if run.name in REGULAR_TASKS]
-        for earlier, later in pairwise(self.scenario.runs):
-            assert earlier.round < later.round or earlier.call == later.call
+        for previous, run in pairwise(self.scenario.runs):
+            assert previous.round < run.round or previous.call == run.call
         if self.scenario.batch_size:  # a batch that fails is repeated in halves
             runs = list({run.name: run for run in runs}.values())
         assert tuple(name for name, _ in groupby(run.name for run in runs)) == REGULAR_TASKS
@@ -382,7 +382,7 @@ class Headers(Feature):
         return {"headers": {"request": "req-42"}}
 
     def check(self):
-        assert all(run.context.headers.get("request") == "req-42" for run in self.scenario.runs if run.name != "sync")
+        assert all(run.context.headers.get("request") == "req-42" for run in self.scenario.runs)
 
 
 class Tags(Feature):
@@ -583,7 +583,7 @@ class Retries(Feature):
 
     def check(self):
         assert len(self.seen) == 4
-        assert all(later.time >= earlier.time + WAIT for earlier, later in pairwise(self.seen))
+        assert all(run.time >= previous.time + WAIT for previous, run in pairwise(self.seen))
 
 
 class SingleAttempt(Feature):

@@ -47,9 +47,9 @@ def _stores_table() -> str:
 def _pairs_table() -> str:
     rows = []
     for feature in FEATURES:
-        others = [other for pair in rejections.PAIRS if feature in pair for other in pair if other is not feature]
-        if others:
-            rows.append([feature.__doc__, "; ".join(other.__doc__ for other in others)])
+        conflicts = [other for pair in rejections.PAIRS if feature in pair for other in pair if other is not feature]
+        if conflicts:
+            rows.append([feature.__doc__, "; ".join(other.__doc__ for other in conflicts)])
     return _table(["Feature", "Cannot be combined with"], rows)
 
 

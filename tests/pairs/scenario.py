@@ -237,7 +237,7 @@ class Scenario:
                     results.append(self._handle(item))
                 except Exception as error:
                     results.append(error)
-                    if (current().partition or "").startswith(("!orders", "!held")):
+                    if current().partition == "!orders":
                         break
             return results
 
@@ -290,7 +290,9 @@ class Scenario:
 
         def through(features: Sequence[Feature], name: str, **arguments: Any) -> None:
             if features:
-                features[0].submit(name, lambda name, **more: through(features[1:], name, **arguments, **more))
+                features[0].submit(
+                    name, lambda name, **added_arguments: through(features[1:], name, **arguments, **added_arguments)
+                )
             else:
                 self.send(name, **arguments)
 
@@ -410,7 +412,7 @@ class Scenario:
         if self.backend.keeps_records:
             self._check_records()
         for feature in self.features:
-            with _naming(feature):
+            with _report_runs_on_failure(feature):
                 feature.check()
 
     def _check_records(self) -> None:
@@ -426,7 +428,7 @@ class Scenario:
 
 
 @contextmanager
-def _naming(feature: Feature) -> Iterator[None]:
+def _report_runs_on_failure(feature: Feature) -> Iterator[None]:
     try:
         yield
     except AssertionError as error:

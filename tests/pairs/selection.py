@@ -20,7 +20,7 @@ def groups(size: int, seed: int = 0) -> list[tuple[type[Feature], ...]]:
     for first, second in uncovered:
         partners[first].add(second)
         partners[second].add(first)
-    compatible = {feature: set(others) for feature, others in partners.items()}
+    compatible = {feature: set(partners[feature]) for feature in FEATURES}
     selected = []
     for first, second in uncovered:
         if second in partners[first]:
