@@ -18,6 +18,7 @@ Reservations
     list returns no more until they have started or are parked again.
 
     Claims renew a reservation once in each period. It expires after two, so a queue without workers does not keep it.
+    When the list of a paused queue opens, it ends its reservation and returns all its tasks, whatever their costs.
 
 The Redis scripts have the same functions in ``lua/include/budget.lua``.
 """

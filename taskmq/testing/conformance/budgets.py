@@ -128,6 +128,22 @@ def budget_is_not_held_by_a_task_that_cannot_start(kit: Kit) -> None:
 
 
 @needs("budgets")
+def budget_is_not_held_by_a_paused_queue(kit: Kit) -> None:
+    """The backlog of a paused queue leaves the budget to other queues, and starts in order after the pause (§8)."""
+    occupy(kit, _cost(50))
+    kit.publish(*names("large", 130), queue="paused", priority=5, limit=_cost(95))
+    kit.store.pause_queue("paused", True)
+    kit.publish(*names("small", 3), limit=_cost(10))
+    kit.advance(PERIOD)
+    assert kit.work_off("paused", "q") == names("small", 3)
+    kit.store.pause_queue("paused", False)
+    assert kit.work_off("paused", "q") == []
+    for name in ("large1", "large2"):
+        kit.advance(PERIOD)
+        assert kit.work_off("paused", "q") == [name]
+
+
+@needs("budgets")
 def budget_takes_the_reported_cost(kit: Kit) -> None:
     """A lower cost returns the difference immediately, and a higher one takes it (§8)."""
     kit.publish(*names("T", 4), limit=_cost(60))

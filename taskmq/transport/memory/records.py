@@ -501,7 +501,8 @@ class QueueRecord:
                 partition = task.partition
                 assert partition is not None
                 assert task.limit is not None
-                if not self.limits.grant(parked_list, task.limit, key):
+                frees_budget = self.paused and task.limit.budget is not None  # see policy/budget.py
+                if not frees_budget and not self.limits.grant(parked_list, task.limit, key):
                     break
                 self.leave(task)
                 self.make_ready(task, partition)
@@ -509,7 +510,7 @@ class QueueRecord:
                 moved_count += 1
                 # If this task cannot use the slot, the next one is unparked as well.
                 can_start = partition.live and not (partition.ordered and partition.head() != key)
-                self.limits.returned(parked_list, task.limit, can_start)
+                self.limits.returned(parked_list, task.limit, can_start and not frees_budget)
         return max(moved_count, credited_list_count)
 
     def block(self, partition: PartitionRecord, until: int, seq: int) -> None:

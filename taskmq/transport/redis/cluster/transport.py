@@ -128,6 +128,7 @@ class RedisClusterTransport(ClusterWorkflows):
                 "crowd_keeps_limits",
                 "parked_tasks_of_several_queues_share_a_free_slot",
                 "slot_missed_in_one_queue_goes_to_another_queue",
+                "budget_is_not_held_by_a_paused_queue",
             ),
             "cross_queue_limits: a limit's key counts in each queue by itself",
         ),

@@ -52,11 +52,12 @@ def _return_from_list(
     handler_id, list_limit = parked_list
     key_state = queue_state.limits.change(list_limit)
     queue_state.see_limit(list_limit)
+    frees_budget = queue_state.row.paused and list_limit.budget is not None  # see policy/budget.py
     moved_count = 0
     while moved_count < maximum and key_state.count_returns_due(handler_id, list_limit):
         task = next(tasks)
         task_limit = task.limit or list_limit  # only the task's own limit includes its cost
-        if not key_state.grant(handler_id, task_limit, band_of(task.key)):
+        if not frees_budget and not key_state.grant(handler_id, task_limit, band_of(task.key)):
             break
         session.move([task.seq], READY)
         queue_state.load_ids([task.lane])
@@ -68,7 +69,7 @@ def _return_from_list(
         # If this task cannot use the slot, the return stays due and the next task is unparked as well.
         is_behind_head = partition.ordered and partition.head != task.key
         can_start = partition is queue_state.unpartitioned or bool(partition.live and not is_behind_head)
-        key_state.record_return(handler_id, task_limit, can_start)
+        key_state.record_return(handler_id, task_limit, can_start and not frees_budget)
     return moved_count
 
 

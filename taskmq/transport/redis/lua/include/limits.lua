@@ -580,10 +580,10 @@ function limits.next_to_return(queue, list_id)
   end
 end
 
--- Return whether the cost of a parked list's next task fits. If not, the list is owed nothing more.
+-- Return whether the cost of a parked list's next task fits or its queue is paused. If not, it is owed nothing more.
 function limits.grant(queue, task)
   local limit_state, _, need = demand_of(queue, task)
-  if not need or limits.budget.grant(limit_state.spending, need) then return true end
+  if not need or queue.paused or limits.budget.grant(limit_state.spending, need) then return true end
   limit_state.lines[need.owner].owed = 0
   nothing_owed(limit_state.lines[need.owner])
   expect(limit_state)
@@ -594,6 +594,7 @@ end
 function limits.returned(queue, task, can_start)
   local limit_state, n, need = demand_of(queue, task)
   local parked_list = limit_state.lines[parked_list_name(queue.name, task.spec, n)]
+  if need and queue.paused then can_start = false end -- see policy/budget.py
   if can_start and parked_list then parked_list.owed = parked_list.owed - 1 end
   if need and not can_start then
     limits.budget.revoke(limit_state.spending, need)
