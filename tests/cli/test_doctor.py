@@ -251,6 +251,16 @@ def paused_partition(fault_setup: FaultSetup) -> None:
     store.pause_partition("mail", "p", True)
 
 
+def paused_limit(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
+    store.pause_limit("stripe", None)
+    store.pause_limit("brief", 30_000_000)
+    fault_setup.publish(store, count=3, limit=Limit("stripe", 1))
+    fault_setup.publish(store, limit=Limit("brief", 1))
+    store.reserve(Reserve(queues=["mail"], limit=3, worker="w1"))
+
+
 def spent_rate(fault_setup: FaultSetup) -> None:
     store = fault_setup.store()
     fault_setup.work(store)
@@ -425,6 +435,7 @@ FAULTS = [
     Fault(no_worker_later, "warning", "workers", "1 task is due later in queue mail", "--queues mail"),
     Fault(long_wait, "warning", "backlog", "priority 0 has waited 6. min in queue mail", "--queues mail"),
     Fault(paused_queue, "warning", "paused", "queue mail is paused, and 3 tasks wait", "taskmq queue resume mail"),
+    Fault(paused_limit, "warning", "paused", "limit stripe is paused, and 3 tasks wait", "taskmq limit resume stripe"),
     Fault(
         held_partitions,
         "error",

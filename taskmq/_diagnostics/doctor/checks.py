@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Iterable, Iterator
 from typing import Literal
 
@@ -137,6 +138,14 @@ def paused_queues(facts: Facts) -> Iterator[Finding]:
         if queue.config.paused and waiting:
             text = f"queue {queue.name} is paused, and {counted(waiting, 'task waits', 'tasks wait')} in it"
             yield _make_warning("paused", text, f"to resume it, run taskmq queue resume {queue.name}", queue.name)
+
+
+def paused_limits(facts: Facts) -> Iterator[Finding]:
+    """Report limit keys that have waiting tasks and stay paused for a long time."""
+    for info in facts.paused_keys:
+        if (info.paused_until or 0) - facts.now > LONG_BLOCK:
+            text = f"limit {info.key} is paused, and {counted(info.parked, 'task waits', 'tasks wait')} for it"
+            yield _make_warning("paused", text, f"to resume it, run taskmq limit resume {shlex.quote(info.key)}")
 
 
 def backlog(facts: Facts) -> Iterator[Finding]:
@@ -366,6 +375,7 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     handlers,
     misfits,
     paused_queues,
+    paused_limits,
     backlog,
     partitions,
     rates,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -27,6 +27,8 @@ from taskmq.transport.base import (
     Store,
     WorkerInfo,
 )
+from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.markers import supports
 
 SAMPLE = 100
 
@@ -85,6 +87,8 @@ class Facts:
     schedules: list[ScheduleInfo]
     workflows: list[Finding]
     """Workflows that cannot continue without help."""
+    paused_keys: Sequence[LimitInfo] = ()
+    """The paused limit keys that have parked tasks, among the first busy keys and the keys of the newest tasks."""
 
     def workers_of(self, queue: str) -> list[WorkerInfo]:
         """Return the live workers that subscribe to a queue."""
@@ -125,7 +129,17 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         rated=read(lambda: [(rated[info.key], info) for info in store.limits(list(rated))], findings) if rated else [],
         schedules=read(lambda: _schedules(app, store), findings),
         workflows=read(lambda: examine_workflows(store, queues, stopped, quick=quick), findings),
+        paused_keys=read(lambda: _paused_keys(store, waiting, quick=quick), findings),
     )
+
+
+def _paused_keys(store: Store, waiting: Sequence[TaskInfo], *, quick: bool) -> list[LimitInfo]:
+    """Return the paused keys with parked tasks. ``quick`` reads only the keys of the ``waiting`` tasks."""
+    sampled_keys = sorted({task.limit.key for task in waiting if task.parked and task.limit})
+    infos = store.limits(sampled_keys) if sampled_keys else []
+    if not quick and store.capabilities.budgets and supports(store, ControlsLimits):
+        infos = [*infos, *store.busy_limits(limit=SAMPLE)]
+    return list({info.key: info for info in infos if info.paused_until is not None and info.parked}.values())
 
 
 def read_queue_facts(store: Store) -> Facts:
