@@ -258,7 +258,7 @@ class Handle(StoreUser, Generic[R]):
                 messages that they have received.
 
         Returns:
-            False if the task was not FAILED, in which case nothing changes.
+            False if the task was not FAILED, or is a step of a cancelled or expired workflow. It is then not enqueued.
 
         Raises:
             InvalidArgument: The task has no value with the name in ``from_checkpoint``.

@@ -197,10 +197,43 @@ def with_progress(store: Inspect, task: TaskInfo) -> TaskInfo:
 
 
 def retry_tasks(store: Inspect, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
-    """Retry failed tasks as ``Store.replay`` does, and reopen the failed workflows in which they are steps."""
-    retried = store.replay(task_ids, queue)
+    """Retry failed tasks as ``Store.replay`` does, and reopen the failed workflows in which they are steps.
+
+    A step of a workflow that was cancelled or has expired is not retried.
+    """
+    stopped_ids = stopped_steps(store, task_ids)
+    replayed = iter(store.replay([task_id for task_id in task_ids if task_id not in stopped_ids], queue))
+    retried = [task_id not in stopped_ids and next(replayed) for task_id in task_ids]
     reopen_workflows(store, [task_id for task_id, was_retried in zip(task_ids, retried, strict=True) if was_retried])
     return retried
+
+
+def stopped_steps(store: Inspect, task_ids: Sequence[str]) -> set[str]:
+    """Return those of the ids that name steps of a cancelled or expired workflow, at any depth."""
+    if not supports(store, Workflows):
+        return set()
+    step_ids = [
+        task_id for task_id in task_ids if len(task_id) == ID_LENGTH and is_step(task_id) and number_of(task_id)
+    ]
+    stopped_workflows = {workflow for workflow in set(map(workflow_of, step_ids)) if _is_stopped(store, workflow)}
+    return {task_id for task_id in step_ids if workflow_of(task_id) in stopped_workflows}
+
+
+def _is_stopped(store: Inspect, workflow: str) -> bool:
+    """Return whether this workflow, or one around it, was cancelled or has expired."""
+    while True:
+        try:
+            stages = workflows_in(store).stages(workflow)
+        except ConfigError:  # a server does not show the stages to every token, and checks them itself
+            return False
+        root = store.get([stages[0].root or ""])[0] if stages else None
+        if root is None:
+            return False
+        if root.state in (TaskState.CANCELLED, TaskState.EXPIRED):
+            return True
+        if not (is_step(root.id) and number_of(root.id)):
+            return False
+        workflow = workflow_of(root.id)
 
 
 def reopen_workflows(store: Inspect, retried_ids: Sequence[str]) -> None:
@@ -332,7 +365,7 @@ def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
         cancel(store, workflow, stages)
         _delete(store, workflows, workflow, stages[-1].last)
     elif root.state.terminal and root.state is not TaskState.FAILED:
-        if stages[0].waits:
+        if stages[0].waits and root.state is not TaskState.SUCCEEDED:  # after a success, only retried steps are live
             cancel(store, workflow, stages)
         else:
             cancel_waiting(store, workflow, stages)

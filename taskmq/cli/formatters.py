@@ -22,6 +22,7 @@ from taskmq._utils.redaction import MASK, call_of
 from taskmq._utils.text import counted
 from taskmq._utils.urls import mask_secrets
 from taskmq._utils.validation import check_name
+from taskmq._workflows.runtime import stopped_steps
 from taskmq.cli.errors import FAILED, NOT_FOUND, OK
 from taskmq.cli.output import duration, echo_json, echo_table, iso, short_time, to_json
 from taskmq.cli.terminal import echo
@@ -310,6 +311,8 @@ def replay_outcomes(
             yield task_id, OK, f"queued again in {task.queue}" if task else "queued again"
         elif task is None:
             yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
+        elif task.state is TaskState.FAILED and stopped_steps(store, [task_id]):
+            yield task_id, FAILED, "is a step of a workflow that was cancelled or has expired: start a new workflow"
         else:
             yield task_id, FAILED, f"is not a failed task: {task.state}; only a failed task can be retried"
 

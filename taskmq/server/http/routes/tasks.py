@@ -14,7 +14,7 @@ from msgspec import UNSET
 from taskmq._protocol.times import parse_time
 from taskmq._search import Matcher, Scan, search_page
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import cancel_tasks, reopen_workflows
+from taskmq._workflows.runtime import cancel_tasks, reopen_workflows, stopped_steps
 from taskmq.outcome import storable
 from taskmq.server.authorization import CANCEL, READ, REPLAY, Scopes
 from taskmq.server.database import sessions as session_rows
@@ -265,10 +265,13 @@ async def replay_many(call: Call) -> Reply:
     store = call.node.store_of(call.identity)
 
     def read_permitted(search: Search) -> Iterator[TaskInfo]:
-        """Read the failed tasks, except workflows with steps in queues that the token does not cover."""
+        """Read the failed tasks, except stopped steps and workflows with steps in queues that the token lacks."""
         while True:
             page = store.search(search)
-            yield from (info for info in page.tasks if call.access.allows_steps(REPLAY, info))
+            stopped_ids = stopped_steps(store, [info.id for info in page.tasks])
+            yield from (
+                info for info in page.tasks if info.id not in stopped_ids and call.access.allows_steps(REPLAY, info)
+            )
             if page.cursor is None:
                 return
             search = replace(search, after=page.cursor)
