@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+from taskmq._utils.paths import absolute_path
 from taskmq.errors import ConfigError
 
 MASK = "***"
@@ -179,7 +180,7 @@ def sqlite_file(url: str) -> Path | None:
         return None
     check_url(url)
     parts = urlsplit(url)
-    return None if parts.netloc else Path(unquote(parts.path)[1:]).absolute()
+    return None if parts.netloc else absolute_path(unquote(parts.path)[1:])
 
 
 def scheme_of(url: str) -> str:

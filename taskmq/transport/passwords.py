@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
+from taskmq._utils.paths import absolute_path
 from taskmq._utils.urls import mask_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport.reconnect import RecoverableConfigError
@@ -37,7 +38,7 @@ def password_source(
     value = options[option_names[0]]
     if option_names == ["password_file"]:
         return partial(
-            _current, user_argument, f"{redacted_url}: the password file", partial(_read_file, Path(value).absolute())
+            _current, user_argument, f"{redacted_url}: the password file", partial(_read_file, absolute_path(value))
         )
     if not _IMPORT_PATH.fullmatch(value):
         raise ConfigError(f"{redacted_url}: password_callback must name a function as module:function")

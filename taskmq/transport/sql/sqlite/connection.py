@@ -18,6 +18,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from taskmq._utils import system
 from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.paths import absolute_path
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.transport.base import Finding, Reserve, Reserved, Wait
@@ -67,7 +68,7 @@ class Settings:
             raise ConfigError(f"{without_secrets(url)!r} is not supported: use memory:// for a store in memory")
         if "\0" in path:
             raise ConfigError(f"{without_secrets(url)!r} has a NUL in its path, which no file can have")
-        self.path = os.path.abspath(path[1:])
+        self.path = os.path.normpath(absolute_path(path[1:]))
         options = dict(parse_qsl(parts.query, keep_blank_values=True))
         options.pop("check_same_thread", None)  # common in URLs that are shared with SQLAlchemy
         self.synchronous = options.pop("synchronous", "full").lower()

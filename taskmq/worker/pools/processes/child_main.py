@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from taskmq._handlers.resources import Scope
 from taskmq._utils import system
 from taskmq._utils.clock import monotonic
+from taskmq._utils.paths import pin_working_directory
 from taskmq.app import App
 from taskmq.errors import ConfigError
 from taskmq.logs import mark_records
@@ -136,6 +137,7 @@ class ChildMain:
             self._send(protocol.frame(protocol.Failed(describe(error), trace(error))))
             return 1
         mark_records()
+        pin_working_directory()  # the store is opened on first use, and a handler may call os.chdir before that
         resources = Scope(app._resources)
         try:
             resources.open_all(self._loop)
