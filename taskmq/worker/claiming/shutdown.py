@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import sys
 from typing import TYPE_CHECKING
 
+from taskmq._handlers.running import current_context
 from taskmq._utils.clock import monotonic
 from taskmq._utils.containers import kill_subprocesses
 from taskmq._utils.text import counted
@@ -24,6 +26,8 @@ log = logging.getLogger("taskmq.worker")
 
 SETTLE_TIMEOUT = 2.0
 """Seconds that an unresponsive store may delay the exit after all jobs have been abandoned."""
+_SPAWN_EVENTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn", "os.fork", "os.forkpty"})
+"""The audit events that precede the start of a subprocess."""
 
 
 class Shutdown:
@@ -121,6 +125,7 @@ class Shutdown:
         self.abandoned += running
         if running and self.owns_process and self._pool.runs_in_process:
             # The subprocesses would otherwise keep running alongside the next attempts.
+            _forbid_subprocesses(running)
             count = kill_subprocesses(started_after=min(job.started for job in running))
             if count:
                 log.warning("killed %s of unfinished tasks", counted(count, "subprocess", "subprocesses"))
@@ -132,3 +137,17 @@ class Shutdown:
                 log.warning("task %s (%s) is still running and was handed back", *task)
             elif self._pool.runs_in_process:  # otherwise the failure is logged when the killed child has exited
                 log.error("task %s (%s) failed permanently (max_attempts): its last attempt is still running", *task)
+
+
+def _forbid_subprocesses(jobs: list[Job]) -> None:
+    """Keep the handlers of abandoned jobs from starting subprocesses, which would outlive the worker.
+
+    A handler continues until the process exits, and killing its subprocess lets it proceed to the next one.
+    """
+
+    def reject_spawn(event: str, arguments: tuple[object, ...]) -> None:
+        context = current_context.get(None) if event in _SPAWN_EVENTS else None
+        if context is not None and context.cancelled and any(context._delivery is job.delivery for job in jobs):
+            raise RuntimeError("cannot start a subprocess: the worker is exiting and has interrupted this task")
+
+    sys.addaudithook(reject_spawn)

@@ -6,10 +6,15 @@ The program's own logging configuration takes precedence. Without one, everythin
 from __future__ import annotations
 
 import logging
+import select
+import sys
 import time
+from typing import TextIO
 
+from taskmq._utils.clock import monotonic
 from taskmq._utils.escaping import sanitize
 from taskmq.logs import LOGGERS, JsonFormatter, TextFormatter
+from taskmq.worker.core.problems import Problem
 
 log = logging.getLogger("taskmq.worker")
 
@@ -84,6 +89,29 @@ def remove_default_handler() -> None:
 def format_in_use() -> str | None:
     """Return the ``form`` to pass to child processes."""
     return _format
+
+
+class OutputMonitor:
+    """Detects a full pipe on stdout or stderr, which blocks every thread and child process that writes to it."""
+
+    def __init__(self) -> None:
+        self._full_since: float | None = None
+
+    def problem(self) -> Problem | None:
+        """Return the problem that the output has been full at every check for some time, if it is full now."""
+        name = next((name for name in ("stderr", "stdout") if _is_full(getattr(sys, name))), None)
+        full_since = self._full_since = None if name is None else self._full_since or monotonic()
+        if full_since is None:
+            return None
+        text = f"cannot write to {name}, which is full: check the program that reads the worker's output"
+        return Problem(text, full_since, is_temporary=True)
+
+
+def _is_full(stream: TextIO) -> bool:
+    try:
+        return not select.select([], [stream.fileno()], [], 0)[1]
+    except Exception:  # the stream is closed or has no descriptor, or this is Windows, which selects only sockets
+        return False
 
 
 class _TaskFormatter(TextFormatter):

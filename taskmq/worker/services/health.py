@@ -13,11 +13,13 @@ socket names, so they also find a worker that is frozen and cannot identify itse
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import logging
 import os
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
@@ -31,6 +33,9 @@ PROBE_TIMEOUT = 5.0
 """Seconds that a probe waits for a response."""
 ALIVE, READY = "alive", "ready"
 """The probe requests. The response is the same word, or an error message."""
+ACCEPT_RETRY_DELAY = 0.1
+"""Seconds between attempts to accept a probe while the process has no free file descriptor or memory."""
+_OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
 class Health:
@@ -81,11 +86,17 @@ class Health:
         while True:
             try:
                 connection, _ = listening.accept()
-            except OSError:  # closed
-                return
-            threading.Thread(
-                target=self._answer_probe, args=(connection,), name="taskmq-health-answer", daemon=True
-            ).start()
+            except OSError as error:
+                if error.errno not in _OUT_OF_RESOURCES:  # the socket is closed
+                    return
+                time.sleep(ACCEPT_RETRY_DELAY)
+                continue
+            try:
+                threading.Thread(
+                    target=self._answer_probe, args=(connection,), name="taskmq-health-answer", daemon=True
+                ).start()
+            except RuntimeError:  # the process has reached its limit of threads
+                connection.close()
 
     def _answer_probe(self, connection: socket.socket) -> None:
         with connection:

@@ -10,12 +10,15 @@ from pathlib import Path
 import pytest
 
 from taskmq import App, TaskFailed
+from taskmq.worker.services import health
 from tests.support.waiting import until
 
 PROJECT = """
 import os, random, threading, time
 from taskmq import App, Retry
+from taskmq.worker.core import problems
 
+problems.REPORT_AFTER = 0.0
 app = App()
 with open("imports", "a") as imports:
     print(os.getpid(), file=imports)
@@ -41,6 +44,17 @@ def crash():
 @app.task(name="spawn")
 def spawn():
     return describe.enqueue().id
+
+@app.task(name="spawn_elsewhere")
+def spawn_elsewhere():
+    os.mkdir("elsewhere")
+    os.chdir("elsewhere")
+    return describe.enqueue().id
+
+@app.on("failed")
+def wait_while_file_exists(context, error):
+    while os.path.exists("block-hook"):
+        time.sleep(0.02)
 """
 
 
@@ -54,7 +68,7 @@ def app(tmp_path):
 @contextmanager
 def run_worker(folder, *options):
     command = [sys.executable, "-m", "taskmq", "worker", "project:app", "--pool", "processes", "--preload", *options]
-    environment = {**os.environ, "TASKMQ_URL": f"sqlite:///{folder}/tasks.db"}
+    environment = {**os.environ, "TASKMQ_URL": "sqlite:///tasks.db"}
     with subprocess.Popen(command, cwd=folder, env=environment) as process:
         try:
             yield process
@@ -102,3 +116,21 @@ def test_no_process_outlives_a_killed_worker(app, tmp_path):
         child = call(app, "describe")
         worker.kill()
     until(lambda: not is_running(child["pid"]) and not is_running(child["parent"]), timeout=30)
+
+
+@pytest.mark.parametrize("preload", ["--preload", "--no-preload"])
+def test_handler_that_changes_directory_enqueues_to_the_same_file(app, tmp_path, preload):
+    with run_worker(tmp_path, "--concurrency", "1", preload):
+        assert app.handle(call(app, "spawn_elsewhere")).result(timeout=60)["index"] == 0
+    assert not list((tmp_path / "elsewhere").iterdir())
+
+
+def test_worker_that_waits_for_the_hook_of_a_crashed_task_is_not_ready(app, tmp_path):
+    (tmp_path / "block-hook").touch()
+    handle = app.ref("crash").enqueue()
+    with run_worker(tmp_path, "--concurrency", "1") as worker:
+        try:
+            until(lambda: f"waits for the hooks of task {handle.id}" in health.ask(worker.pid, "ready"), timeout=60)
+        finally:
+            (tmp_path / "block-hook").unlink()
+        until(lambda: health.ask(worker.pid, "ready") == "ready", timeout=60)

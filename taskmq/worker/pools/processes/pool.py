@@ -191,8 +191,8 @@ class ProcessesPool(Pool):
             self._progress.report(job.delivery, report.progress)
 
     def problem(self) -> Problem | None:
-        """Return the reason why the pool has no child process, if it has none."""
-        return self._supervisor.problem()
+        """Return the reason why the pool cannot run tasks, if there is one."""
+        return self._enforcement.problem or self._supervisor.problem()
 
     def withdraw(self) -> None:
         """Ask all children to return their unstarted jobs."""

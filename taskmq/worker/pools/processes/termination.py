@@ -17,6 +17,7 @@ from taskmq.outcome import Outcome
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.core.failure import interruption_error, timed_out
 from taskmq.worker.core.jobs import Job
+from taskmq.worker.core.problems import Problem
 from taskmq.worker.pools.base import STOP_DELAY
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, KillReason, ProcessDied
@@ -42,6 +43,8 @@ class Enforcement:
     def __init__(self, executor: Executor) -> None:
         self.abandoned = False
         self._executor = executor
+        self.problem: Problem | None = None
+        """Set while the hooks of a dead child's job run, because the children thread does nothing else meanwhile."""
 
     def begun(self, child: ChildState, job: Job, at: float) -> None:
         """Set the deadline for a job that a child has just started, if it has a timeout."""
@@ -104,4 +107,9 @@ class Enforcement:
                 job.delivery.id,
                 job.delivery.handler,
             )
-        return self._executor.on_child_died(job.delivery, kill_reason.error, kill_reason.stop, job.started)
+        self.problem = Problem(
+            f"cannot run tasks: it waits for the hooks of task {job.delivery.id}, whose process has died", monotonic()
+        )
+        outcome = self._executor.on_child_died(job.delivery, kill_reason.error, kill_reason.stop, job.started)
+        self.problem = None
+        return outcome

@@ -1,0 +1,102 @@
+"""A worker's use of its process: subprocesses, output pipes, file descriptors and threads."""
+
+import errno
+import os
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from taskmq import App, TaskMQError
+from taskmq.worker.core import problems
+from taskmq.worker.services import health
+from tests.support.waiting import until
+
+PROJECT = """
+import subprocess
+from taskmq import App
+
+app = App("sqlite:///tasks.db")
+
+@app.task(name="convert")
+def convert():
+    while True:
+        process = subprocess.Popen(["sleep", "60"])
+        with open("subprocesses", "a") as subprocesses:
+            print(process.pid, file=subprocesses)
+        process.wait()
+
+@app.on("worker_stop")
+def run_subprocess(worker):
+    subprocess.run(["sh", "-c", "sleep 0.3; touch stopped"])
+"""
+
+
+def is_running(pid):
+    with suppress(OSError):
+        return ") Z" not in Path(f"/proc/{pid}/stat").read_text()
+    return False
+
+
+def test_interrupted_handler_starts_no_further_subprocess(tmp_path):
+    (tmp_path / "project.py").write_text(PROJECT)
+    with App(f"sqlite:///{tmp_path}/tasks.db") as app:
+        app.ref("convert").enqueue()
+    pid_file = tmp_path / "subprocesses"
+    command = [sys.executable, "-m", "taskmq", "worker", "project:app", "--grace", "0"]
+    with subprocess.Popen(command, cwd=tmp_path) as worker:
+        try:
+            until(lambda: pid_file.exists() and pid_file.read_text(), timeout=60)
+        finally:
+            worker.terminate()
+    (pid,) = pid_file.read_text().split()
+    until(lambda: not is_running(pid))
+    assert (tmp_path / "stopped").exists()
+
+
+@pytest.mark.parametrize("name", ["stdout", "stderr"])
+def test_worker_whose_output_is_full_is_not_ready(site, monkeypatch, name):
+    monkeypatch.setattr(problems, "REPORT_AFTER", 0.0)
+    monkeypatch.setattr(problems, "RESTART_AFTER", 0.0)
+    read_fd, write_fd = os.pipe()
+    os.set_blocking(write_fd, False)
+    with suppress(BlockingIOError):
+        while True:
+            os.write(write_fd, bytes(4096))
+    with (
+        open(read_fd, "rb", 0) as reader,
+        open(write_fd, "w") as writer,
+        site().app.worker(queues="default") as worker,
+        monkeypatch.context() as patch,
+    ):
+        patch.setattr(sys, name, writer)
+        with pytest.raises(TaskMQError, match=f"cannot write to {name}"):
+            worker._check_ready()
+        worker._check_alive()
+        reader.read(1 << 20)
+        worker._check_ready()
+
+
+@pytest.mark.parametrize(
+    ("owner", "method", "error"),
+    [
+        (socket.socket, "accept", OSError(errno.EMFILE, "Too many open files")),
+        (threading.Thread, "start", RuntimeError("can't start new thread")),
+    ],
+)
+def test_probes_work_after_the_process_was_out_of_resources(monkeypatch, owner, method, error):
+    original, errors = getattr(owner, method), [error]
+
+    def fail_once(self):
+        if errors and threading.current_thread().name == "taskmq-health":
+            raise errors.pop()
+        return original(self)
+
+    monkeypatch.setattr(owner, method, fail_once)
+    with health.Health(lambda: None):
+        until(lambda: health.ask(os.getpid(), health.ALIVE) == health.ALIVE)
+    assert not errors
