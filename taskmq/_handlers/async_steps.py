@@ -17,9 +17,10 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
 from taskmq._async import run_in_thread, under_async_to_sync
-from taskmq._handlers.concurrency import Coordinator
+from taskmq._handlers.concurrency import UNRANKED, Coordinator
 from taskmq._handlers.journal import enclosing_steps
 from taskmq._handlers.long_task_runtime import in_own_thread
+from taskmq._handlers.step_failures import is_failure
 from taskmq._handlers.steps import NO_RESULT, Step
 
 
@@ -40,24 +41,40 @@ class AsyncStep:
         """Return the stored result, or call the function until it returns or its retries are used up."""
         step, coordinator = self._step, self._coordinator
         await coordinator.call_journal(step.reserve)
+        is_concurrent = coordinator.is_in_branch()
+        if is_concurrent and self._connection is None:
+            step.rank = UNRANKED
         try:
-            if (earlier_try := coordinator.step_tasks.get(step.key)) is not None:  # its caller was cancelled
-                await asyncio.wait([earlier_try])
-            result = step.recall()
-            while result is NO_RESULT:
-                if (backoff := await coordinator.call_journal(step.backoff)) is not None:
-                    await coordinator.finish_wait(backoff)
-                result = await self._try()
-                if result is NO_RESULT:
-                    await self._pause()
-                else:
-                    await coordinator.hand_back_if_due()
+            try:
+                result = await self._recall_or_call()
+            except Exception as error:
+                if is_concurrent and is_failure(error):
+                    await coordinator.finish_failed_step(step.key)
+                raise
+            if is_concurrent:
+                await coordinator.finish_step(step.key)
         except BaseException:
             self._journal.release(step.key)
+            self._journal.release_nested(step)
             raise
         finally:
             self._journal.end_call(step.key)
             coordinator.note_activity()
+        return result
+
+    async def _recall_or_call(self) -> Any:
+        step, coordinator = self._step, self._coordinator
+        if (earlier_try := coordinator.step_tasks.get(step.key)) is not None:  # its caller was cancelled
+            await asyncio.wait([earlier_try])
+        result = step.recall()
+        while result is NO_RESULT:
+            if (backoff := await coordinator.call_journal(step.backoff)) is not None:
+                await coordinator.finish_wait(backoff)
+            result = await self._try()
+            if result is NO_RESULT:
+                await self._pause()
+            else:
+                await coordinator.hand_back_if_due()
         return result
 
     async def _pause(self) -> None:
@@ -76,14 +93,14 @@ class AsyncStep:
             journal.check_active()
             await coordinator.call_journal(journal.stop_if_asked)
             await coordinator.hand_back_if_due()
-            failures_before, self._has_started = journal.failures.count, False
+            failures_before, self._has_started = coordinator.failure_count, False
             journal.running.add(step)
             task = coordinator.step_tasks[step.key] = coordinator.loop.create_task(self._call_and_store())
             task.add_done_callback(self._forget)
             try:
                 result, error = await asyncio.shield(task)
             except asyncio.CancelledError:
-                await self._leave(task, sibling_failed=journal.failures.count > failures_before)
+                await self._leave(task, sibling_failed=coordinator.failure_count > failures_before)
                 raise
         if error is None:
             return result
@@ -96,7 +113,7 @@ class AsyncStep:
     async def _leave(self, task: asyncio.Task[Any], *, sibling_failed: bool) -> None:
         """Handle the cancellation of the caller.
 
-        A ``TaskGroup`` cancels the siblings of a failed step, and these finish first. Any other cancellation interrupts
+        A ``TaskGroup`` cancels the siblings of a failed step, and these keep running. Any other cancellation interrupts
         a coroutine function. The caller's transaction must not end while the step uses its connection.
         """
         self._is_cancelled = True
@@ -158,5 +175,5 @@ class AsyncStep:
 
     async def _with_connection(self, call: Callable[[Any], Any]) -> Any:
         if self._connection is None:
-            return await self._coordinator.call_store(partial(call, None))
+            return await self._coordinator.write_step(partial(call, None))
         return await run_in_thread(call, self._connection)

@@ -56,7 +56,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     * ``until``: The end of a sleep or of the wait for a message, by the store's clock.
     * ``checked``: The result of a step matched its function's annotation when it was stored.
     * ``message``: The key of the topic's message that a wait has taken.
-    * ``rank``: The order in which concurrent waits have finished.
+    * ``rank``: The order in which concurrent waits and steps have finished (concurrency.py).
     * ``at``: When the handler first wrote the entry, by the worker's clock. Only timelines use it.
     """
 

@@ -4,8 +4,9 @@ A wait that cannot finish does not raise, because ``gather`` could return that e
 would cancel running steps. It *parks*. Once no step is running and no wait can finish, the handler's task is cancelled
 and the attempt is suspended on all parked waits.
 
-Waits outside the handler's own task finish one at a time, in the order in which they finished in earlier runs. A race
-between them therefore has the same winner in every run.
+Waits and steps outside the handler's own task finish one at a time, in the order in which they finished in earlier
+runs. That order is stored as their *rank*. A race between them therefore has the same winner in every run. A step with
+the rank 0 returns immediately: it was called with a connection or outside a branch, or stored by version 1.0.
 
 A *step* is the function of a checkpoint (async_steps.py), and a *wait* is a sleep, a receive or a wait for children
 (waits.py). A *branch* is an asyncio task that the handler has started. To *suspend* is to end the attempt so that the
@@ -15,6 +16,7 @@ task waits in the store. The handler later runs again from the top.
 from __future__ import annotations
 
 import asyncio
+import heapq
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -43,6 +45,8 @@ TICK = 0.005
 """Seconds between two checks of the parked waits."""
 LOOP_TURNS = 10
 """Iterations of the event loop in which the result of one wait reaches the code that awaits it."""
+UNRANKED = -1
+"""The rank of a concurrent step whose result or failure has not reached its caller yet."""
 
 
 @dataclass(eq=False)
@@ -64,6 +68,15 @@ class _Parked:
     future: asyncio.Future[None] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
 
 
+@dataclass(order=True)
+class _FinishedStep:
+    """A step whose caller is blocked on ``future`` until the calls with a smaller rank have finished."""
+
+    rank: float
+    arrival: int
+    future: asyncio.Future[None] = field(compare=False)
+
+
 class Coordinator:
     """The concurrent calls of one attempt on one event loop.
 
@@ -81,7 +94,9 @@ class Coordinator:
         self._journal = journal
         self._handler_task = handler_task
         self._store_slots = asyncio.Semaphore(MAX_STORE_CALLS)
-        self._store_calls = self._finished_waits = 0
+        self._store_calls = self._step_writes = self._ranked_calls = self._arrivals = self._delayed_failures = 0
+        self._finished_steps: list[_FinishedStep] = []
+        """A heap whose first step is the next to return."""
         self._parked: list[_Parked] = []
         self._supervisor: asyncio.Task[None] | None = None
         self._quiet_at = self._polled_at = 0.0
@@ -92,6 +107,16 @@ class Coordinator:
     def is_active(self) -> bool:
         """Whether a step is running, or a wait is parked."""
         return bool(self._journal.running) or not (self._supervisor is None or self._supervisor.done())
+
+    @property
+    def failure_count(self) -> int:
+        """A number that grows when a call fails, and when a delayed failure reaches its caller."""
+        return self._journal.failures.count + self._delayed_failures
+
+    def is_in_branch(self) -> bool:
+        """Return whether the caller is neither the handler's own task nor that of the enclosing step."""
+        task = asyncio.current_task()
+        return task is not self._handler_task() and task not in self.interruptible
 
     def note_caller(self) -> None:
         """Record whether the handler makes its calls from several asyncio tasks."""
@@ -111,6 +136,14 @@ class Coordinator:
         finally:
             self._store_calls -= 1
             self.note_activity()
+
+    async def write_step(self, call: Callable[[], T]) -> T:
+        """Run a write of a running step in a thread. Finished steps do not wait for it."""
+        self._step_writes += 1
+        try:
+            return await self.call_store(call)
+        finally:
+            self._step_writes -= 1
 
     async def call_journal(self, call: Callable[[], T]) -> T:
         """Run a call of the journal that blocks only if the journal has to read from the store."""
@@ -142,12 +175,49 @@ class Coordinator:
                 return result
 
     def _record_order(self, wait: Wait) -> None:
-        """Store the wait's rank, which sorts by the claim in which it finished and then by its order in that claim."""
         entry = self._journal.get(wait.key)
         if entry is not None and not entry.rank:
-            self._finished_waits += 1
-            rank = self._journal.delivery.epoch * MAX_CHECKPOINTS + self._finished_waits
-            self._journal.defer(wait.key, replace(entry, rank=rank))
+            self._journal.defer(wait.key, replace(entry, rank=self._next_rank()))
+
+    def _next_rank(self) -> int:
+        """Return a rank that sorts by the claim in which a call finished, and then by its order in that claim."""
+        self._ranked_calls += 1
+        return self._journal.delivery.epoch * MAX_CHECKPOINTS + self._ranked_calls
+
+    async def finish_step(self, key: str) -> None:
+        """Wait until a concurrent step may return its result, and store its rank."""
+        entry = self._journal.get(key)
+        if entry is None or self._journal.awaits_commit(key):  # a deferred entry would survive a rollback
+            return
+        if await self._wait_for_turn(entry.rank) and entry.rank == UNRANKED:
+            self._journal.defer(key, replace(entry, rank=self._next_rank()))
+
+    async def finish_failed_step(self, key: str) -> None:
+        """Wait until a concurrent step may raise its exception, and store its rank."""
+        failures = self._journal.failures
+        rank = failures.rank_of(key)
+        if await self._wait_for_turn(rank):
+            self._delayed_failures += 1
+            if rank == UNRANKED:
+                with self._journal.lock:
+                    failures.set_rank(key, self._next_rank())
+
+    async def _wait_for_turn(self, rank: int) -> bool:
+        """Wait for the calls with a smaller rank. Return False if there is no rank or the attempt is ending."""
+        if not rank or not self._journal.is_active:
+            return False
+        self._arrivals += 1
+        step = _FinishedStep(math.inf if rank == UNRANKED else rank, self._arrivals, self.loop.create_future())
+        heapq.heappush(self._finished_steps, step)
+        self._start_supervisor()
+        await step.future
+        return self._journal.is_active
+
+    def _is_step_next(self, ready: list[_Parked]) -> bool:
+        """Return whether a finished step goes first. A call that is reading from the store may have a smaller rank."""
+        if not self._finished_steps or self._store_calls > self._step_writes:
+            return False
+        return all(self._finished_steps[0].rank <= parked.order[0] for parked in ready)
 
     async def _park(self, wait: Wait | None, pending: Pending | None) -> None:
         self._journal.check_active()
@@ -159,25 +229,32 @@ class Coordinator:
         )
         parked = _Parked(wait, pending, order)
         self._parked.append(parked)
-        if self._supervisor is None or self._supervisor.done():
-            self._polled_at = monotonic()
-            self._supervisor = self.loop.create_task(self._supervise())
+        self._start_supervisor()
         await parked.future
         self.note_activity()
 
+    def _start_supervisor(self) -> None:
+        if self._supervisor is None or self._supervisor.done():
+            self._polled_at = monotonic()
+            self._supervisor = self.loop.create_task(self._supervise())
+
     async def _supervise(self) -> None:
-        """Let parked waits finish one at a time, and suspend the attempt when nothing else can happen."""
+        """Let waits and steps finish one at a time, and suspend the attempt when nothing else can happen."""
         while True:
             for _ in range(LOOP_TURNS):
                 await asyncio.sleep(0)
             self._parked = [parked for parked in self._parked if not parked.future.done()]
-            if not self._parked:
+            while self._finished_steps and self._finished_steps[0].future.done():  # its caller was cancelled
+                heapq.heappop(self._finished_steps)
+            if not (self._parked or self._finished_steps):
                 return
             is_alone = not self._has_branches and self._first_caller is self._handler_task()
             is_quiet = is_alone or monotonic() >= self._quiet_at
             ready = [parked for parked in self._parked if parked.pending is None]
             ready = list(filter(self._is_awaited, ready)) or (ready if is_quiet else [])
-            if self._store_calls:
+            if self._is_step_next(ready):
+                heapq.heappop(self._finished_steps).future.set_result(None)
+            elif self._store_calls:
                 await asyncio.sleep(TICK / 5)
             elif ready:
                 min(ready, key=lambda parked: parked.order).future.set_result(None)
@@ -221,9 +298,12 @@ class Coordinator:
             handler_task.cancel()
 
     def cancel_waits(self) -> None:
-        """Cancel the waits that the handler has left behind."""
+        """Cancel the waits that the handler has left behind, and let its finished steps return."""
         for parked in self._parked:
             parked.future.cancel()
+        for step in self._finished_steps:
+            if not step.future.done():
+                step.future.set_result(None)
         if self._supervisor is not None:
             self._supervisor.cancel()
 

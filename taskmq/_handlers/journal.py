@@ -113,6 +113,8 @@ class Journal:
         self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
         self._entry_count = self._entry_bytes = self._last_position = self._forgiven_attempts = 0
         self._used_keys: set[str] = set()
+        self._nested_keys: dict[object, set[str]] = {}
+        """For each step, the keys of the calls that its function has made."""
         self._deferred: dict[str, str] = {}
         self._uncommitted_steps: dict[str, Callable[[], bool]] = {}
         """For each step that belongs to a transaction, a function that returns whether the transaction is open."""
@@ -124,6 +126,11 @@ class Journal:
         """Held during a write, so that an older cursor value never overwrites a newer one."""
 
     # ── calls ──
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the handler may still make calls."""
+        return not (self.closed or self.ending or self.lost or self.suspension) and (self.fatal or self.outage) is None
 
     def check_active(self) -> None:
         """Raise if the attempt must not do more work."""
@@ -155,11 +162,18 @@ class Journal:
                 )
                 raise permanent(InvalidArgument(message))
             self._used_keys.add(key)
+            for step in enclosing_steps.get():
+                self._nested_keys.setdefault(step, set()).add(key)
             self.failures.confirm(except_key=key)
 
     def release(self, key: str) -> None:
         """Allow a key to be used again, because its call has failed."""
         self._used_keys.discard(key)
+
+    def release_nested(self, step: object) -> None:
+        """Allow the next try of a step's function to repeat the calls that it has made."""
+        with self.lock:
+            self._used_keys -= self._nested_keys.pop(step, set())
 
     def end_call(self, key: str, position: msgspec.Raw | None = None) -> None:
         """Record that a call has ended in this context, which identifies the events that follow it."""
@@ -448,6 +462,10 @@ class Journal:
         return (
             next(filter(self._is_uncommitted, list(self._uncommitted_steps)), None) if self._uncommitted_steps else None
         )
+
+    def awaits_commit(self, key: str) -> bool:
+        """Return whether a step belongs to a transaction that is not known to have ended."""
+        return key in self._uncommitted_steps
 
     def settle_transactions(self) -> None:
         """Find out which of the steps in transactions have been committed."""

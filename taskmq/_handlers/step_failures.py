@@ -65,6 +65,7 @@ class Failures:
     def __init__(self, read: Callable[[str], Entry | None], write: Callable[[str, Entry], None]) -> None:
         self._read, self._write = read, write
         self._history: dict[str, list[Failure]] = {}
+        self._ranks: dict[str, int] = {}
         self._calls: dict[str, int] = {}
         self._raised: dict[str, list[BaseException]] = {}
         self._unconfirmed: set[str] = set()
@@ -82,7 +83,7 @@ class Failures:
                 self._note(key, error)
                 raise error
 
-    def add(self, key: str, error: BaseException) -> None:
+    def add(self, key: str, error: BaseException, rank: int = 0) -> None:
         """Record an exception that is about to reach the handler."""
         if not is_failure(error):
             return
@@ -90,14 +91,29 @@ class Failures:
         if history and (len(history) >= MAX_DISTINCT or replace(history[-1], count=1) == failure):
             failure = replace(failure, count=history.pop().count + 1)
         history.append(failure)
+        self._ranks[key] = rank
         self._unconfirmed.add(key)
         self._note(key, error)
+
+    def rank_of(self, key: str) -> int:
+        """Return the rank (concurrency.py) of a call's last failure, or 0 if it has none."""
+        return self._ranks.get(key, 0)
+
+    def set_rank(self, key: str, rank: int) -> None:
+        """Record the rank of a call's last failure."""
+        self._ranks[key] = rank
+        if key not in self._unconfirmed:
+            self._store(key)
 
     def confirm(self, *, except_key: str | None = None) -> None:
         """Have the new failures stored. Calling the same name again does not confirm its failure."""
         for key in self._unconfirmed - {except_key} if self._unconfirmed else ():
             self._unconfirmed.discard(key)
-            self._write(failure_key(key), Entry(msgspec.Raw(msgspec.json.encode(self._history[key]))))
+            self._store(key)
+
+    def _store(self, key: str) -> None:
+        history = msgspec.Raw(msgspec.json.encode(self._history[key]))
+        self._write(failure_key(key), Entry(history, rank=self.rank_of(key)))
 
     def forget_causes_of(self, error: BaseException) -> None:
         """Forget the failures of the calls whose exception ends the attempt, so that its retry makes them again."""
@@ -114,7 +130,7 @@ class Failures:
 
     def _history_of(self, key: str) -> list[Failure]:
         if key not in self._history and (entry := self._read(failure_key(key))) is not None:
-            self._history[key] = parse_failures(entry.value)
+            self._history[key], self._ranks[key] = parse_failures(entry.value), entry.rank
         return self._history.get(key, [])
 
     def _note(self, key: str, error: BaseException) -> None:

@@ -44,6 +44,7 @@ class Step:
 
     * ``has_returned``: Whether the function has returned. Any later error is the store's and not the step's.
     * ``pause``: The seconds to wait in the worker slot before the next try.
+    * ``rank``: The rank with which the result is stored (concurrency.py).
     """
 
     def __init__(self, journal: Journal, name: str, function: Callable[..., Any], retry: Retry | None) -> None:
@@ -60,6 +61,7 @@ class Step:
         self.name = name
         self.has_returned = False
         self.pause = 0.0
+        self.rank = 0
         self._converter = values.result_converter(function)
         self._retry = retry
         self.has_retries = retry is not None
@@ -118,7 +120,8 @@ class Step:
                 result, is_checked = self._converter.decode(plaintext), True
             except Exception:  # the annotation is wrong, which is no reason to lose the result
                 result, is_checked = decode_value(plaintext), False
-            self.journal.put(self.key, Entry(data, checked=is_checked), self.journal.transaction(connection))
+            entry = Entry(data, checked=is_checked, rank=self.rank)
+            self.journal.put(self.key, entry, self.journal.transaction(connection))
         except (InvalidArgument, ConfigError) as error:
             self.journal.fail(error)
         except TransportError as error:
@@ -129,6 +132,7 @@ class Step:
 
     def will_retry(self, error: BaseException) -> bool:
         """Return whether to call the function again after this exception. If not, record it as the step's failure."""
+        self.journal.release_nested(self)
         if self.has_returned or not is_failure(error):
             return False
         if self._retry is not None:
@@ -143,7 +147,7 @@ class Step:
                 return True
             if tries > 1:
                 journal.defer(key, Entry(msgspec.Raw(b"0")))
-        self.journal.failures.add(self.key, error)
+        self.journal.failures.add(self.key, error, self.rank)
         return False
 
     def run(self, call: Callable[[], Any], connection: Any) -> Any:

@@ -285,6 +285,33 @@ def test_step_is_retried_without_consuming_an_attempt(app, failures, result, tri
         assert (handle.result(), len(calls)) == (result, tries)
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("backoff", [0.001, "1m"])
+def test_retried_step_repeats_its_nested_calls(app, backoff, is_async):
+    charges, retry = [], Retry(max_attempts=3, base=backoff)
+    ship = failing([OSError()], [])
+
+    def order():
+        current().checkpoint("charge", charges.append, 1)
+        return ship()
+
+    async def async_order():
+        await current().acheckpoint("charge", charges.append, 1)
+        return ship()
+
+    def handler():
+        return current().using(retry=retry).checkpoint("order", order)
+
+    async def async_handler():
+        return await current().using(retry=retry).acheckpoint("order", async_order)
+
+    task = app.task(async_handler if is_async else handler)
+    with Sandbox(app) as tasks:
+        handle = task.enqueue()
+        tasks.run("1h")
+        assert (handle.result(), charges) == ("done", [1])
+
+
 # ── concurrency ──
 
 
