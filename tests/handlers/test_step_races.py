@@ -40,11 +40,12 @@ def test_race_with_a_step_has_the_same_winner_in_every_run(app, winner, loser_fa
             gate.set()
         slow_call = task.acheckpoint("slow", finish, gate, ValueError() if loser_fails else None)
         branches = [asyncio.create_task(slow_call, name="slow"), asyncio.create_task(fast_call, name="fast")]
+        outcomes = asyncio.gather(*branches, return_exceptions=True)  # also retrieves errors after a hand-back
         done, _ = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
         name = done.pop().get_name()
         await task.acheckpoint(f"pay-{name}", payments.append, name)
         gate.set()
-        await asyncio.gather(*branches, return_exceptions=True)
+        await outcomes
         await task.asleep("first", "1h")
         await task.asleep("second", "1h")
 
