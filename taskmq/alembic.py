@@ -96,9 +96,10 @@ class _RevisionBackend:
     def fill(self, fill: Fill) -> None:
         self.together([fill.statement])
 
-    def alone(self, statement: str) -> None:
-        with self._op.get_context().autocommit_block() if self.engine == "postgresql" else nullcontext():
-            self.together([statement])
+    def alone(self, statements: Sequence[str]) -> None:
+        for statement in statements:
+            with self._op.get_context().autocommit_block() if self.engine == "postgresql" else nullcontext():
+                self.together([statement])
 
 
 __all__ = ["downgrade", "include_name", "upgrade"]

@@ -92,6 +92,33 @@ def test_a_database_without_the_newest_tables_works(server: Server, empty: str) 
         assert len(work_off(store)) == 3
 
 
+@pytest.mark.parametrize("side", ["postgresql"], indirect=True)
+def test_index_build_is_retried_after_a_deadlock(server: Server, empty: str) -> None:
+    schema = open_schema(server.url(empty) + "%20-cdeadlock_timeout%3D10ms")
+    schema.up()
+    server.execute("DROP INDEX ix_taskmq_history_died", empty)
+    options = f"-csearch_path={empty} -cdeadlock_timeout=1h"  # the migration detects the deadlock, and is aborted
+
+    def is_waiting(statement: str) -> bool:
+        waiting = "SELECT query FROM pg_stat_activity WHERE wait_event_type='Lock'"
+        return any(query.startswith(statement) for (query,) in server.execute(waiting))
+
+    with (
+        psycopg.connect(server.dsn(), options=options, autocommit=True) as administrator,
+        ThreadPoolExecutor() as threads,
+        psycopg.connect(server.dsn(), options=options) as writer,
+    ):
+        writer.execute("LOCK taskmq_history IN ROW EXCLUSIVE MODE")
+        migration = threads.submit(schema.up)
+        until(lambda: is_waiting("CREATE INDEX"))
+        analysis = threads.submit(administrator.execute, "ANALYZE taskmq_history")
+        until(lambda: is_waiting("ANALYZE"))
+        writer.commit()
+        assert migration.result() == ["add index ix_taskmq_history_died"]
+        analysis.result()
+    assert schema.status().steps == []
+
+
 def test_an_older_file_gets_the_newest_tables_when_it_is_opened(tmp_path: Path) -> None:
     """A SQLite file keeps its tasks and its schema's number, by which an older taskmq would refuse it."""
     file = tmp_path / "q.db"

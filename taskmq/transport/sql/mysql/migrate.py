@@ -61,9 +61,10 @@ class MysqlBackend:
         for statement in statements:
             self._execute_with_retries(statement)
 
-    def alone(self, statement: str) -> None:
-        """Run a statement with retries. An online index build still locks the table at its start and end."""
-        self._execute_with_retries(statement)
+    def alone(self, statements: Sequence[str]) -> None:
+        """Run each statement with retries. An online index build still locks the table at its start and end."""
+        for statement in statements:
+            self._execute_with_retries(statement)
 
     def fill(self, fill: Fill) -> None:
         """Run a backfill. The server detects deadlocks immediately, and the statement is then retried."""

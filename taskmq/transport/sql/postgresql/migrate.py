@@ -80,10 +80,21 @@ class PgBackend:
             time.sleep(PAUSE)
         raise TransportUnavailable(f"rows of {fill.table} were locked for {PASSES * PAUSE:.0f} s: {_LEFT_OPEN}")
 
-    def alone(self, statement: str) -> None:
-        """Run a statement outside a transaction, without a lock timeout."""
+    def alone(self, statements: Sequence[str]) -> None:
+        """Run statements outside a transaction, without a lock timeout, and start again after a deadlock.
+
+        A concurrent index build waits for older snapshots, so it deadlocks with an ANALYZE that waits for its table.
+        It then leaves an invalid index, which an earlier statement drops.
+        """
         self._wait_at_most(0)
-        self._connection.execute(statement, prepare=False)
+        for _ in range(TRIES):
+            with suppress(psycopg.errors.DeadlockDetected):
+                for statement in statements:
+                    self._connection.execute(statement, prepare=False)
+                return
+        raise TransportUnavailable(
+            f"the migration was in a deadlock {TRIES} times (see the server's log); try again, completed steps are kept"
+        )
 
     def _wait_at_most(self, seconds: float) -> None:
         """Set the lock timeout. 0 disables it."""

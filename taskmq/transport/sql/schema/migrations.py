@@ -175,8 +175,8 @@ class MigrationBackend(Protocol):
         """Run a backfill, with one transaction for each page."""
         ...
 
-    def alone(self, statement: str) -> None:
-        """Run a statement outside a transaction."""
+    def alone(self, statements: Sequence[str]) -> None:
+        """Run statements outside a transaction. A retry may start again with the first one."""
         ...
 
 
@@ -237,16 +237,14 @@ class Migrator:
                 for name in backend.lacks(plan.added):
                     backend.together(plan.make([name]))
                 for name in backend.lacks(plan.indexes):
-                    for statement in plan.indexes[name]:
-                        backend.alone(statement)
+                    backend.alone(plan.indexes[name])
         return [*status.steps]
 
     def _take(self, backend: MigrationBackend, step: Step) -> None:
         backend.together([*self._plan.make(step.tables), *step.statements])
         for fill in step.fills:
             backend.fill(fill)
-        for statement in step.alone:
-            backend.alone(statement)
+        backend.alone(step.alone)
         backend.together([self._plan.done(step)])
 
     def down(self, to: int) -> None:

@@ -40,8 +40,9 @@ class SqliteBackend:
                 if "duplicate column name" not in str(error):
                     raise
 
-    def alone(self, statement: str) -> None:
-        self.together([statement])
+    def alone(self, statements: Sequence[str]) -> None:
+        for statement in statements:
+            self.together([statement])
 
     def fill(self, fill: Fill) -> None:
         self.together([fill.statement])
