@@ -406,3 +406,29 @@ def test_release_during_task_update_requeues_whole_run(shared_db: SharedDatabase
     with meeting(shared_db, run[2].id, partial(shared_db.store.settle, retry)) as answers:
         assert answers == [[True]]
     assert [task.id for task in claim(shared_db.store, 3)] == [task.id for task in run]
+
+
+@pytest.mark.parametrize("shared_db", [level for level in LEVELS if "postgresql" in level], indirect=True)
+@pytest.mark.parametrize("new_argument", [1, 2])
+def test_key_released_after_the_snapshot_is_taken_again(shared_db: SharedDatabase, new_argument: int) -> None:
+    released = shared_db.send.using(key="released", key_until="finished")
+    other = shared_db.send.using(key="other")
+    released.enqueue(1)
+    with shared_db.user() as connection:
+        work_off(shared_db.store)
+        other.using(connection=connection).enqueue()
+        handles = shared_db.app.enqueue_many([other.message(), released.message(new_argument)], connection=connection)
+        assert [handle.duplicate for handle in handles] == [True, False]
+        assert released.using(connection=connection).enqueue(new_argument).id == handles[1].id
+        connection.commit()
+    assert len(work_off(shared_db.store)) == 2
+
+
+@pytest.mark.parametrize("shared_db", ["postgresql, serializable"], indirect=True)
+def test_transactions_with_different_keys_both_commit(shared_db: SharedDatabase) -> None:
+    with shared_db.user() as first, shared_db.user() as second:
+        for key, connection in enumerate([first, second, first, second]):
+            shared_db.send.using(key=key, connection=connection).enqueue()
+        first.commit()
+        second.commit()
+    assert len(work_off(shared_db.store)) == 4

@@ -333,10 +333,12 @@ MOVE = "UPDATE taskmq_tasks SET state=%s WHERE seq = ANY(%s::bigint[])"
 
 # One lookup for each key. If ANALYZE or vacuum last saw only deleted or uncommitted rows, the table is estimated at one
 # row. A plain join is then reversed, and each enqueue reads the keys of all queues.
+# A caller's snapshot can show a key twice: the row that another transaction has deleted since, and the caller's own.
+# The order prefers the caller's row, which has no deleting transaction and is newer.
 FIND_KEYS = """
 SELECT k.* FROM unnest(%s::bigint[], %s::text[]) r(queue_id, key)
 CROSS JOIN LATERAL (SELECT queue_id, idem_key, task_id, digest, expires_at FROM taskmq_keys
-  WHERE queue_id=r.queue_id AND idem_key=r.key LIMIT 1) k
+  WHERE queue_id=r.queue_id AND idem_key=r.key ORDER BY xmax='0' DESC, age(xmin) LIMIT 1) k
 """
 WRITE_KEYS = """
 INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)

@@ -45,8 +45,10 @@ SELECT set_config('taskmq.transaction', CASE WHEN {keys_are_free} AND (
   THEN pg_current_xact_id()::text ELSE '' END, true)"""
 """Checks that no queue was deleted before its guard was locked. An older snapshot cannot show that."""
 _KEYS = "json_to_recordset({keys}) r(queue_id bigint, idem_key text, task_id text, digest text, expires_at bigint)"
-_KEYS_ARE_FREE = f"""NOT EXISTS (SELECT FROM {_KEYS} CROSS JOIN LATERAL (SELECT FROM {{schema}}.taskmq_keys k
-  WHERE k.queue_id=r.queue_id AND k.idem_key=r.idem_key LIMIT 1) k)"""
+_KEYS_ARE_FREE = f"""CASE WHEN current_setting('transaction_isolation')='serializable' THEN false
+  ELSE NOT EXISTS (SELECT FROM {_KEYS} CROSS JOIN LATERAL (SELECT FROM {{schema}}.taskmq_keys k
+  WHERE k.queue_id=r.queue_id AND k.idem_key=r.idem_key LIMIT 1) k) END"""
+"""At SERIALIZABLE, this read would conflict with inserts of other keys, so separate statements take the keys."""
 _ADD_KEYS = f"""INSERT INTO {{schema}}.taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
 SELECT * FROM {_KEYS} WHERE {_RESULT}<>''"""
 _ADD_TASKS = f"""INSERT INTO {{schema}}.taskmq_tasks({statements.NEW_COLUMNS})
