@@ -134,3 +134,17 @@ def test_worker_that_waits_for_the_hook_of_a_crashed_task_is_not_ready(app, tmp_
         finally:
             (tmp_path / "block-hook").unlink()
         until(lambda: health.ask(worker.pid, "ready") == "ready", timeout=60)
+
+
+def test_worker_whose_child_is_frozen_is_not_ready(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "1") as worker:
+        pid = call(app, "describe")["pid"]
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            until(lambda: all(") T" in path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/stat")))
+            handle = app.ref("describe").enqueue()
+            until(lambda: f"child process {pid} does not respond" in health.ask(worker.pid, "ready"), timeout=60)
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        handle.result(timeout=60)
+        until(lambda: health.ask(worker.pid, "ready") == "ready", timeout=60)

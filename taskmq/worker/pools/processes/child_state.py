@@ -11,6 +11,7 @@ from typing import NamedTuple
 from taskmq._utils.clock import monotonic
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.core.jobs import Job
+from taskmq.worker.core.problems import Problem
 from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.shared_status import ProgressReport
 
@@ -75,6 +76,15 @@ class ChildState:
     def idle(self) -> bool:
         """Whether the child has no job in flight and none that is being marked for it."""
         return not self.in_flight and self.marking is None
+
+    def problem(self) -> Problem | None:
+        """Return the problem that the child has a job but is running none, if so. Safe from any thread."""
+        flights = self.in_flight.copy()
+        if not flights or self.running in flights:
+            return None
+        job, sent = flights[min(flights)]
+        text = f"cannot start task {job.delivery.id}: its child process {self.process.pid} does not respond"
+        return Problem(text, max(sent, self.last_message_at))
 
 
 class Slot:

@@ -192,7 +192,10 @@ class ProcessesPool(Pool):
 
     def problem(self) -> Problem | None:
         """Return the reason why the pool cannot run tasks, if there is one."""
-        return self._enforcement.problem or self._supervisor.problem()
+        children = [slot.child for slot in self._supervisor.slots]
+        child_problems = filter(None, (child.problem() for child in children if child is not None))
+        oldest_problem = min(child_problems, key=lambda problem: problem.since, default=None)
+        return self._enforcement.problem or self._supervisor.problem() or oldest_problem
 
     def withdraw(self) -> None:
         """Ask all children to return their unstarted jobs."""
