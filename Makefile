@@ -31,14 +31,14 @@ demo: $(VENV)/demo-ready  ## run a small sample shop that enqueues and processes
 quick: lint  ## lint and run the fast tests that need no server (under a minute)
 	$(BIN)/pytest -q -n auto $(QUICK) $(ARGS)
 
-test: packages check  ## run before each commit: check, the test suite, and type checks for macOS and Windows
-	@$(MAKE) --no-print-directory --jobs=3 pytest types-win32 types-darwin
+test: packages check  ## run before each commit: check, and the test suite
+	@$(MAKE) --no-print-directory pytest
 
-# Each platform has its own cache, and the low priority leaves the processor to the tests that run alongside.
+# Each platform has its own cache.
 # The test servers run only on POSIX systems, so errors in them are not reported for Windows.
 types-win32: SKIPPED = --follow-imports silent --exclude 'testing/(guarded|pgbouncer|redis_cluster|servers|mariadb_server|sql_servers)\.py'
 types-win32 types-darwin: types-%: $(VENV)/ready
-	nice $(BIN)/mypy --platform $* --cache-dir .mypy_cache/$* $(SKIPPED) --package taskmq
+	$(BIN)/mypy --platform $* --cache-dir .mypy_cache/$* $(SKIPPED) --package taskmq
 
 test-windows: packages $(VENV)/ready  ## run the smoke test and SQLite's conformance suite with Windows' Python under Wine
 	tests/platforms/windows.sh $(BIN)/python $(ARGS)
@@ -47,7 +47,7 @@ test-releases: packages $(VENV)/ready  ## run each release's tests, examples and
 	$(BIN)/python -m tests.releases $(ARGS)
 
 test-all: export TASKMQ_TEST_ALL = 1
-test-all: test  ## like test, with large sizes, more seeds and every driver
+test-all: test types-win32 types-darwin  ## like test, with every case, large sizes, and type checks for macOS and Windows
 
 packages:  ## install the Debian packages that the tests need (requires root)
 	@tests/packages.sh

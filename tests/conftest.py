@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.sizes import TEST_ALL
+from tests.sizes import TEST_ALL, repetitions
 
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -26,8 +26,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if not item.get_closest_marker("xdist_group"):
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition(".py")[0].replace("/", "-")))
     if not TEST_ALL:
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("exhaustive")])
-        items[:] = [item for item in items if not item.get_closest_marker("exhaustive")]
+        deselected = dict.fromkeys(repetitions(items))
+        config.hook.pytest_deselected(items=list(deselected))
+        items[:] = [item for item in items if item not in deselected]
 
 
 def pytest_collection_finish() -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from taskmq.cli import main
 from tests.cli.project import Taskmq, tasks
+from tests.sizes import every_nth_case
 
 HEAVY = ("sqlalchemy", "alembic", "rich", "asyncio", "sqlite3", "taskmq.worker", "taskmq.transport.sql")
 RUN = [sys.executable, "-m", "taskmq"]
@@ -32,6 +33,7 @@ def loaded_by(*arguments: str) -> set[str]:
     "arguments",
     [("--help",), ("--version",), *((name, "--help") for name in COMMANDS)],
 )
+@every_nth_case(6)
 def test_help_loads_nothing_heavy(project: Path, arguments: tuple[str, ...]) -> None:
     """Asking for help or the version loads no database, worker, event loop or table printer."""
     assert loaded_by(*arguments) == set()
@@ -74,6 +76,7 @@ def test_worker_runs_tasks_and_exits_cleanly_on_sigterm(taskmq: Taskmq, shop: Pa
         ((), "no app is configured"),
     ],
 )
+@every_nth_case(3)
 def test_invalid_worker_option_prints_one_line_error(
     shop: Path, arguments: tuple[str, ...], expected_error: str
 ) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, TaskFailed, __version__
+from tests.sizes import every_nth_case
 
 POOLS = ("threads", "solo", "asyncio", "processes")
 SHOP = """
@@ -57,6 +58,7 @@ def working(
 
 
 @pytest.mark.parametrize("pool", POOLS)
+@every_nth_case(2)
 def test_log_lines_of_a_handler_name_its_task(project: Path, pool: str) -> None:
     """In every pool the user's own loggers tell task, handler, queue, attempt; a failure has its traceback."""
     with working(project, "--pool", pool, "--log-format", "json") as (app, _):

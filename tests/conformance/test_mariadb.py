@@ -1,6 +1,7 @@
-"""Run the conformance suite on MariaDB."""
+"""Run the conformance suite on MariaDB. ``make test`` runs every second family."""
 
-from taskmq.testing.conformance import conformance
+from taskmq.testing.conformance import FAMILIES, conformance
+from tests.sizes import size
 from tests.stores import STORES
 
-globals().update(conformance(STORES["mariadb"]))
+globals().update(conformance(STORES["mariadb"], size(FAMILIES[1::2], FAMILIES)))

@@ -1,7 +1,13 @@
-"""Run the conformance suite on Redis Cluster, except for its declared limitations."""
+"""Run the conformance suite on Redis Cluster, except for its declared limitations.
 
-from taskmq.testing.conformance import conformance
+``make test`` runs every second family.
+"""
+
+from taskmq.testing.conformance import FAMILIES, conformance
 from taskmq.transport.redis.cluster.transport import RedisClusterTransport
+from tests.sizes import size
 from tests.stores import STORES
 
-globals().update(conformance(STORES["redis-cluster"], limited=RedisClusterTransport.limitations))
+globals().update(
+    conformance(STORES["redis-cluster"], size(FAMILIES[::2], FAMILIES), limited=RedisClusterTransport.limitations)
+)

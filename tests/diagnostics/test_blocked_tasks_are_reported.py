@@ -43,7 +43,7 @@ from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.base import Extend, Finding, Renewal, Reserve, Settle, Settlement, Wait, WorkerInfo
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
-from tests.sizes import size
+from tests.sizes import every_nth_case, size
 from tests.stores import STORES, rabbitmq_with_state
 
 EXAMPLES = int(os.environ.get("TASKMQ_EXAMPLES", "0"))
@@ -436,6 +436,7 @@ def run_programs(
     ("store", "count"),
     [("memory", 20), ("sqlite", 4), ("postgresql", 2), ("mariadb", 2), ("redis", 4), ("redis-cluster", 3)],
 )
+@every_nth_case(2)
 def test_every_task_finishes_or_doctor_names_its_blocker(
     store: str, count: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

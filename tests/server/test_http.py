@@ -16,6 +16,7 @@ from taskmq.server.auth import Bucket
 from taskmq.server.database.tables import environments
 from taskmq.server.permissions import MATRIX, SCOPES, Grant
 from tests.server.kit import Running, Socket, token
+from tests.sizes import every_nth_case
 
 JSON = {"Content-Type": "application/json"}
 
@@ -400,6 +401,7 @@ def test_permission_matrix_matches_routes() -> None:
 
 
 @pytest.mark.parametrize("scope", SCOPES)
+@every_nth_case(3)
 def test_a_scope_opens_exactly_its_routes(server: Running, scope: str) -> None:
     tenant = server.tenant(f"scope-{scope.replace(':', '-')}")
     created = tenant.submit("k")

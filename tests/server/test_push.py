@@ -30,6 +30,7 @@ from tests.server.databases import database
 from tests.server.kit import Running, running
 from tests.server.receiver import OK, Answer, Request, receiving, say
 from tests.server.test_command_line import ROOT
+from tests.sizes import every_nth_case
 from tests.support.waiting import until
 
 HOSTS = ("http://127.0.0.1:*", "https://127.0.0.1:*", "http://localhost:*", "http://hooks.test:*=127.0.0.1")
@@ -381,6 +382,7 @@ def test_missing_targets_table_is_reported(alone: Running) -> None:
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
+@every_nth_case(2)
 def test_other_node_takes_over_delivery(kind: str, tmp_path: Path) -> None:
     is_finished = threading.Event()
 

@@ -20,7 +20,7 @@ from tests.server import databases
 from tests.server.kit import Running, running
 from tests.server.targets import Target, encoded, message, worker_row
 from tests.server.test_generated_input import ODD
-from tests.sizes import size
+from tests.sizes import every_nth_case, size
 
 JSON = {"Content-Type": "application/json"}
 VALUES = [
@@ -136,6 +136,7 @@ def send(server: Running, operation: str, body: Any) -> httpx2.Response:
 
 
 @pytest.mark.parametrize("operation", [route.handler.__name__ for route in ROUTES])
+@every_nth_case(3)
 def test_mutated_request_succeeds_or_names_the_field(target: Target, operation: str) -> None:
     """Replace each field with odd values. What was accepted must not break the listings or the claims of others."""
     rng, server = random.Random(operation), target.admin

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sizes import exhaustive
+from tests.sizes import every_nth_case, exhaustive
 from tests.torture.cell import stage_incident, torment
 
 
@@ -36,6 +36,7 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
         pytest.param("sqlite", "crashing-task", marks=exhaustive),
     ],
 )
+@every_nth_case(2)
 def test_workers_recover_from_incident(tmp_path: Path, store: str, incident: str) -> None:
     verdict = stage_incident(store, incident, tmp_path)
     assert verdict.passed, verdict

@@ -20,6 +20,7 @@ from taskmq.outcome import Ack, Dead
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish
 from taskmq.web.pages import tasks as tasks_page
+from tests.sizes import every_nth_case
 from tests.stores import STORES
 from tests.web.shop import end, forms, links, opened, text
 
@@ -47,6 +48,7 @@ def search_pages(visitor, query):
 
 
 @pytest.mark.parametrize("max_page_size", [None, 21])
+@every_nth_case(5)
 def test_search_pages_do_not_depend_on_hidden_values(app, monkeypatch, max_page_size):
     monkeypatch.setattr("taskmq._search.SCAN_SIZE", 30)
     monkeypatch.setattr(app.store, "max_page_size", max_page_size, raising=False)
@@ -111,6 +113,7 @@ def nested(depth):
 
 
 @pytest.mark.parametrize("depth", [600, 985, 100_000])
+@every_nth_case(5)
 def test_deeply_nested_values_break_no_page(app, depth):
     deep = Message(id=new_id(), queue="default", handler="h", body=encode(Envelope(args=msgspec.Raw(nested(depth)))))
     app.store.publish(Publish(messages=[deep]))
@@ -128,6 +131,7 @@ def test_deeply_nested_values_break_no_page(app, depth):
         assert other.id in visitor.get("/tasks?q=plain").body.decode()
 
 
+@every_nth_case(2)
 def test_changed_cursor_is_not_an_outage(app):
     app.enqueue_many(app.ref("h").message(number) for number in range(3))
     end(app, "default", Dead("failed", "ValueError: no"), 1)

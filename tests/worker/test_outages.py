@@ -24,6 +24,7 @@ from taskmq.errors import ConfigError
 from taskmq.testing.servers import free_port
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.worker.services import health
+from tests.sizes import every_nth_case
 from tests.transport.redis.helpers import admin, documented_rules, own_server
 from tests.transport.sql.server_faults import Mariadb, Postgres, private_server
 
@@ -181,6 +182,7 @@ def _until(process: Any, expected_text: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", PLACES)
+@every_nth_case(3)
 def test_worker_survives_recoverable_config_errors(name: str, tmp_path: Path) -> None:
     """A worker that is rejected at startup waits, and stops promptly on request. While its server is down it is alive
     but not ready. It logs each later fault and recovery once, and then resumes work.

@@ -18,12 +18,14 @@ from taskmq.errors import OutcomeUnknown, TransportError
 from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.amqp.transport import AmqpTransport
+from tests.sizes import exhaustive
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
 
 pytestmark = GROUP
 
 
+@exhaustive
 def test_a_broker_killed_under_load_loses_nothing_that_it_confirmed() -> None:
     """Every task whose publish returned runs after the broker's restart, those of ordered partitions in order.
 

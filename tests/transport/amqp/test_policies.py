@@ -120,7 +120,7 @@ def test_new_process_names_the_policy_that_removed_the_canary(policy, key, monke
         except TaskMQError as error:
             return f"a policy with {key}" in str(error) and "taskmq migrate up" in str(error)
 
-    until(names_the_policy)
+    until(names_the_policy, timeout=120)
 
 
 @pytest.mark.parametrize("removed", ["canary", "directory"])

@@ -22,6 +22,7 @@ from taskmq.message import Message
 from taskmq.testing.redis_cluster import Node, RedisCluster, wait_until
 from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.registry import open_store
+from tests.sizes import every_nth_case
 from tests.transport.redis.cluster_load import (
     LEASE,
     QUEUES,
@@ -87,6 +88,7 @@ def _until_told(crew: Crew, codes: Sequence[str]) -> None:
 
 
 @pytest.mark.parametrize("lua", ["on", "off"])
+@every_nth_case(2)
 def test_slots_move_under_load(start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path, lua: str) -> None:
     """While four claimers work, the slots of all queues move: nothing is lost, doubled or out of order."""
     crew = start_crew(six.url(f"{tmp_path.name}:", lua=lua))

@@ -11,6 +11,7 @@ import pytest
 from taskmq.errors import ConfigError, TransportUnavailable
 from taskmq.testing.servers import free_port
 from taskmq.transport.registry import open_store
+from tests.sizes import every_nth_case
 from tests.transport.redis.cluster_load import nothing_is_wrong
 from tests.transport.redis.helpers import certificates, publish, work_off
 from tests.transport.redis.promotions import CASES, promotion
@@ -26,6 +27,7 @@ def watched() -> Iterator[Watched]:
 
 
 @pytest.mark.parametrize(("address", "failure"), CASES)
+@every_nth_case(3)
 def test_work_continues_after_a_promotion(address: str, failure: str) -> None:
     """With min_replicas, nothing confirmed is lost, repeated or reordered. The old primary returns as a replica and is
     treated as one.

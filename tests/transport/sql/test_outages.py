@@ -22,6 +22,7 @@ from taskmq.message import Message
 from taskmq.state import TaskState
 from taskmq.transport.base import Finding, Publish, Store, WorkerInfo
 from taskmq.transport.registry import open_schema, open_store
+from tests.sizes import every_nth_case
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, work_off
 from tests.transport.sql.server_faults import (
@@ -291,6 +292,7 @@ def _old(store: Store) -> list[Finding]:
 # ── fills up ──
 
 
+@every_nth_case(2)
 def test_a_full_disk_refuses_publishes_whole_and_loses_nothing(apart: FaultableServer) -> None:
     """A publish that finds no room stores nothing and says so; with room again all that was accepted is done.
 
