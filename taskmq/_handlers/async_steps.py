@@ -41,8 +41,8 @@ class AsyncStep:
         """Return the stored result, or call the function until it returns or its retries are used up."""
         step, coordinator = self._step, self._coordinator
         await coordinator.call_journal(step.reserve)
-        is_concurrent = coordinator.is_in_branch()
-        if is_concurrent and self._connection is None:
+        is_concurrent = coordinator.is_in_branch() and self._connection is None
+        if is_concurrent:
             step.rank = UNRANKED
         try:
             try:

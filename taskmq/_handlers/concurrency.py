@@ -5,8 +5,8 @@ would cancel running steps. It *parks*. Once no step is running and no wait can 
 and the attempt is suspended on all parked waits.
 
 Waits and steps outside the handler's own task finish one at a time, in the order in which they finished in earlier
-runs. That order is stored as their *rank*. A race between them therefore has the same winner in every run. A step with
-the rank 0 returns immediately: it was called with a connection or outside a branch, or stored by version 1.0.
+runs. That order is stored as their *rank*. A race between them therefore has the same winner in every run. Version 1.0
+stored no ranks, so its steps finish in the order of their entries. A step with a connection returns immediately.
 
 A *step* is the function of a checkpoint (async_steps.py), and a *wait* is a sleep, a receive or a wait for children
 (waits.py). A *branch* is an asyncio task that the handler has started. To *suspend* is to end the attempt so that the
@@ -189,7 +189,8 @@ class Coordinator:
         entry = self._journal.get(key)
         if entry is None or self._journal.awaits_commit(key):  # a deferred entry would survive a rollback
             return
-        if await self._wait_for_turn(entry.rank) and entry.rank == UNRANKED:
+        # A position is smaller than any rank, so the steps of version 1.0 go before those that finished later.
+        if await self._wait_for_turn(entry.rank or entry.position) and entry.rank == UNRANKED:
             self._journal.defer(key, replace(entry, rank=self._next_rank()))
 
     async def finish_failed_step(self, key: str) -> None:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+from taskmq import App, current
+from taskmq.outcome import Defer
+from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
+from taskmq.transport.base import Reserve, Settle, Settlement
 from tests.handlers.suspended_by_1_0 import run_due_tasks, shop
 
 
@@ -27,3 +32,36 @@ def test_suspended_tasks_continue_without_repeating_a_step(tmp_path):
             run_due_tasks(app)
             assert handles[name].result(0) == result
     assert calls == []
+
+
+def test_concurrent_steps_without_a_rank_replay_in_their_stored_order():
+    values_of_1_0 = {
+        "step:fast": '{"value":"fast","position":1}',
+        "step:pay-fast": '{"value":"pay-fast","position":2}',
+        "step:slow": '{"value":"slow","position":3}',
+    }
+    calls = []
+
+    async def call(name):
+        calls.append(name)
+        return name
+
+    with App("memory://") as app:
+
+        @app.task
+        async def race():
+            task = current()
+            await task.asleep("upgrade", "1h")
+            branches = [asyncio.create_task(task.acheckpoint(name, call, name)) for name in ("new", "slow", "fast")]
+            order = [await branch for branch in asyncio.as_completed(branches)]
+            await task.acheckpoint(f"pay-{order[0]}", call, f"pay-{order[0]}")
+            await task.asleep("later", "1h")
+            return order
+
+        with Sandbox(app) as tasks:
+            handle = race.enqueue()
+            (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="old")).deliveries
+            app.store.save_checkpoints(delivery, values_of_1_0)
+            app.store.settle(Settle(items=[Settlement(delivery, Defer(0), 0)]))
+            tasks.run("3h")
+            assert (handle.result(), calls) == (["fast", "slow", "new"], ["new"])
