@@ -10,6 +10,7 @@ and finds the results of earlier calls here, by key (checkpoint_values.py). A *s
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import threading
 import time
@@ -63,10 +64,14 @@ HAND_BACK = Pending((), 0)
 
 
 class Renewal(msgspec.Struct, frozen=True):
-    """The value of ``RENEWED``: the last epoch that made progress, and the attempts that no longer count."""
+    """The value of ``RENEWED``: the last epoch that made progress, and the attempts that no longer count.
+
+    If that progress began with a cursor, ``cursors`` is a digest of the positions from which the run started.
+    """
 
     epoch: int = 0
     forgiven: int = 0
+    cursors: str | None = None
 
 
 def renewal_in(values: Mapping[str, str]) -> Renewal:
@@ -122,6 +127,8 @@ class Journal:
         """For each cursor, the values set in transactions, each with such a function."""
         self._cursor_marks: set[str] = set()
         """The marks (streams.py) of the events that were emitted since a cursor last moved."""
+        self._initial_cursors: str | None = None
+        """A digest of the positions from which this run started, or None until a cursor moves."""
         self._write_lock = threading.Lock()
         """Held during a write, so that an older cursor value never overwrites a newer one."""
 
@@ -352,13 +359,14 @@ class Journal:
             self.outage = error
             raise
 
-    def _note_progress(self) -> None:
+    def _note_progress(self, initial_cursors: str | None = None) -> None:
         """Seal the events so far. At the first progress of a later run, also renew the task's retry budget."""
         self.stream.seal()
         if not self.has_progressed:
             self.has_progressed = True
             if self.delivery.epoch > 1:
-                renewal = Renewal(self.delivery.epoch, self._forgiven_attempts + self.delivery.attempt - 1)
+                forgiven = self._forgiven_attempts + self.delivery.attempt - 1
+                renewal = Renewal(self.delivery.epoch, forgiven, initial_cursors)
                 self.defer(RENEWED, Entry(msgspec.Raw(msgspec.json.encode(renewal))))
 
     @property
@@ -370,7 +378,8 @@ class Journal:
     def may_write_at_end(self) -> bool:
         """Whether ending the attempt may call the store."""
         has_decisions = self.suspension or self.rejections or self.failures.count or self.completion is not None
-        return bool(has_decisions or self.running or self._uncommitted_steps) or self.has_unsaved
+        may_renew = self._initial_cursors is not None and not self.has_progressed
+        return bool(has_decisions or may_renew or self.running or self._uncommitted_steps) or self.has_unsaved
 
     def flush(self, transaction: Transaction | None = None) -> None:
         """Store the deferred values, unless they are only cursors or the transaction would block the write."""
@@ -509,10 +518,28 @@ class Journal:
         with self.lock:
             self.failures.confirm()
             if entry is None or entry.value != value:
+                is_first_move = self._initial_cursors is None
+                self._initial_cursors = self._initial_cursors or self._cursor_digest()
                 self.defer(key, Entry(value))
                 while self._cursor_marks:
                     self.stream.discard_unsealed(self._cursor_marks.pop())
-                self._note_progress()
+                self.stream.seal()
+                # If the last renewed run came back to its initial positions, this run may do the same. A renewal
+                # cannot be undone, so ``settle_cursors`` decides when the run ends.
+                if is_first_move and self._initial_cursors != renewal_in(self.load()).cursors:
+                    self._note_progress(self._initial_cursors)
+
+    def _cursor_digest(self) -> str:
+        positions = {key: entry.value for key, entry in sorted(self.entries(CURSOR).items())}
+        return hashlib.blake2b(msgspec.json.encode(positions), digest_size=8).hexdigest()
+
+    def settle_cursors(self, *, failed: bool) -> None:
+        """Count the run's cursor moves as progress, unless it has ``failed`` at the positions from which it started."""
+        if self._initial_cursors is None or self.has_progressed:
+            return
+        if not failed or self._cursor_digest() != self._initial_cursors:
+            with self.lock:
+                self._note_progress(self._initial_cursors)
 
     def emit(self, value: msgspec.Raw) -> None:
         """Add an event to the stream, and have it stored soon."""

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from taskmq._handlers import control_flow
 from taskmq._handlers.checkpoint_values import LAST_PROGRESS, Entry
 from taskmq._handlers.child_outcomes import ChildOutcome, children_of, report
 from taskmq._handlers.children import Children
@@ -175,6 +176,7 @@ def _store_last_values(
         for name, rejection in journal.rejections.items():
             if any(leaf is rejection for leaf in _leaves(error)):
                 journal.write({REJECTED + name: IS_REJECTED})
+    journal.settle_cursors(failed=not (error is None or is_suspended or isinstance(error, control_flow.Defer)))
     if journal.has_unsaved:
         journal.write({})
     if attempt.context._children is not None and attempt.context._children.has_spawned:
