@@ -134,7 +134,10 @@ class Heartbeat:
         """Renew leases, including those of finished but unsettled jobs, whose outcomes must survive a full store."""
         if not jobs:
             return
-        items = [Renewal(job.delivery, job.started > 0, reports.get(id(job.delivery))) for job in jobs]
+        items = [
+            Renewal(job.delivery, job.started > 0 and not job.is_never_marked, reports.get(id(job.delivery)))
+            for job in jobs
+        ]
         results = renew(self._store, items)
         for job, item, renewed in zip(jobs, items, results, strict=True):
             if item.progress is not None:

@@ -40,8 +40,18 @@ def interruption_error(note: str = "") -> Interrupted:
     return Interrupted(_with(note, "cancelled by the worker"))
 
 
+def is_collecting(delivery: Delivery) -> bool:
+    """Return whether a delivery only collects the steps that its handler has returned, which is safe to repeat."""
+    try:
+        return b'"returned"' in delivery.body and envelope.decode(delivery.body).returned is not None
+    except InvalidArgument:
+        return False
+
+
 def after_shutdown(delivery: Delivery) -> Outcome:
     """Return the outcome of an attempt that its worker's shutdown has interrupted."""
+    if is_collecting(delivery):
+        return Defer(0)
     extra = _extra_attempts(delivery)  # they must not make a task that never runs twice repeatable
     attempt, max_attempts, epoch = delivery.attempt - extra, delivery.max_attempts - extra, delivery.epoch - extra
     if shutdown_is_free(attempt=attempt, max_attempts=max_attempts, epoch=epoch):

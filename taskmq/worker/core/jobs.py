@@ -15,6 +15,7 @@ import msgspec
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome, Yield
 from taskmq.transport.base import Settlement
+from taskmq.worker.core.failure import is_collecting
 
 YIELD = Yield()
 """The outcome that hands a job back."""
@@ -45,6 +46,7 @@ class Job(msgspec.Struct, eq=False, gc=False):
     * ``start_by``: The part of ``usable_until`` that a heartbeat cannot extend.
     * ``started``, ``ended``: When the handler started and finished, or 0.0 until then.
     * ``cleared``: Whether it may start. A last attempt is cleared only once the store has marked it as started.
+    * ``is_never_marked``: Whether it is a last attempt that only collects returned steps, so a crash must not count.
     * ``mark_sent``: When its mark was requested, or 0.0. Its slot is occupied from then on.
     * ``gate``: The waiter to release when it is cleared.
     * ``progress_sent_at``: When its progress was last sent to the store.
@@ -71,6 +73,7 @@ class Job(msgspec.Struct, eq=False, gc=False):
     settle_unconfirmed: bool = False
     call: Job | None = None
     mark_sent: float = 0.0
+    is_never_marked: bool = False
 
     def startable(self, now: float) -> bool:
         """Return whether the handler may still be started."""
@@ -95,6 +98,8 @@ def jobs_of(deliveries: Iterable[Delivery], sent: float, received: float) -> lis
             at, usable_until = until - lease, sent + lease / 1e6
         band = 0 if delivery.aging else delivery.priority
         job = Job(delivery, band, at, received, usable_until, FOREVER, delivery.attempt < delivery.max_attempts)
+        if not job.cleared and is_collecting(delivery):
+            job.cleared = job.is_never_marked = True
         if delivery.expires_at is not None:
             job.start_by = sent + (delivery.expires_at - at) / 1e6
             job.usable_until = min(usable_until, job.start_by)

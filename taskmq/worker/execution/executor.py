@@ -43,6 +43,7 @@ from taskmq._workflows.runtime import ROOT, STEPS, WorkflowsUnsupported
 from taskmq.errors import ConfigError, EncryptionError, InvalidArgument, PayloadTooLarge, TaskMQError, TransportError
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Outcome
+from taskmq.policy.lease import MAX_EXPIRIES
 from taskmq.policy.retry import Retry
 from taskmq.task import Publisher, Task
 from taskmq.worker.core.attempt import Execution, Pause, Stop
@@ -193,6 +194,9 @@ class Executor:
         attempt = self._prepare(delivery)
         if type(attempt) is not Execution:
             return attempt  # type: ignore[return-value]
+        if attempt.envelope.returned is not None and delivery.epoch < MAX_EXPIRIES:
+            log.warning("task %s is deferred for 1 s: its process died while it collected its steps", delivery.id)
+            return outcome.Defer(SECOND)
         enter(attempt.context)
         killed_after.set(monotonic() - started)
         attempt.stop = stop
