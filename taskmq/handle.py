@@ -102,14 +102,18 @@ class Handle(StoreUser, Generic[R]):
         return find_task(self._store, self.id)
 
     def _visible_info(self) -> TaskInfo | None:
-        """Return the task's record, or None while it is waiting in a store that cannot show waiting tasks."""
+        """Return the task's record, or None while it is waiting in a store that cannot show waiting tasks.
+
+        Unlike ``info``, raise TaskNotFound if the result needs a step that was deleted.
+        """
         store = self._store
-        if store.capabilities.waiting:
-            return self.info()
-        info = store.get([self.id])[0]
-        if info is None and not store.watch(self.id, 0.0):
-            return None
-        return self.info() if info is None else with_step_results(store, info)
+        if not store.capabilities.waiting:
+            if (info := store.get([self.id])[0]) is not None:
+                return with_step_results(store, info)
+            if not store.watch(self.id, 0.0):
+                return None
+        info = self.info()
+        return with_step_results(store, info) if info.result is None else info
 
     def state(self) -> TaskState:
         """Return the task's current state."""
@@ -408,8 +412,9 @@ class StreamFollower:
     * ``substitute``: The store of a sandbox or an eager app, which runs the task while it is watched.
     """
 
-    def __init__(self, handle: Handle[Any], after: int) -> None:
+    def __init__(self, handle: Handle[Any], after: int, *, decrypt: bool = True) -> None:
         self._handle = handle
+        self._decrypt = decrypt
         self._reader = streams.StreamReader(handle.id, check_int("after", after, 0, 2**53))
         self._outage = _Outage(handle.id, math.inf)
         self._is_finished = False
@@ -434,8 +439,9 @@ class StreamFollower:
             self._event_at = now if events else self._event_at
             is_idle = now - self._event_at > streams.IDLE_AFTER
             self.pause = streams.MAX_POLL_INTERVAL if is_idle else streams.POLL_INTERVAL
-            decrypt = self._handle._keyring.decrypt_value
-            events = [replace(event, value=decrypt(event.value)) for event in events]
+            if self._decrypt:
+                keyring = self._handle._keyring
+                events = [replace(event, value=keyring.decrypt_value(event.value)) for event in events]
             return None if self._is_finished and not events else events
         return []
 
@@ -493,12 +499,18 @@ def _of_result(decode: Callable[[Any], Any]) -> Callable[[TaskInfo], Any]:
 
 
 def find_task(store: Store, task_id: str | UUID) -> TaskInfo:
-    """Return the task's record. Raise TaskNotFound if there is none, and InvalidArgument for an invalid id."""
+    """Return the task's record. Raise TaskNotFound if there is none, and InvalidArgument for an invalid id.
+
+    The result of a workflow is None if it needs a step that was deleted.
+    """
     task_id = check_id(task_id)
     info = store.get([task_id])[0]
     if info is None:
         _not_found(task_id)
-    return with_step_results(store, info)
+    try:
+        return with_step_results(store, info)
+    except TaskNotFound:
+        return replace(info, result=None)
 
 
 def _not_found(task_id: str) -> NoReturn:

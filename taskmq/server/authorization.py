@@ -4,6 +4,7 @@
 
 * A task belongs to its queue, however it is named: by id, in a list, as a step or through a worker's session.
 * Cancelling or replaying a task that waits for steps changes those steps, so it needs the scope for all their queues.
+  The same applies to cancelling a task that has unfinished children.
 * Arguments, results and errors are shown only with ``tasks:read``, also in the response to another operation.
 
 Other environments are out of reach, because each has its own store. No other module interprets a token's grants for
@@ -18,6 +19,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from taskmq._diagnostics.blockers import WorkflowView
+from taskmq._handlers.child_outcomes import children_of
 from taskmq._utils.ids import is_step, workflow_of
 from taskmq._workflows.runtime import with_step_results
 from taskmq.errors import TaskNotFound
@@ -25,6 +27,7 @@ from taskmq.server.errors import ApiError, permission_denied
 from taskmq.server.permissions import Identity
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Workflows
+from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.markers import supports
 from taskmq.transport.server_store import ServingStore
 
@@ -90,6 +93,21 @@ class Authorizer:
             self.check_task(scopes, task)
         return tasks
 
+    def check_children(self, scopes: Scopes, tasks: Sequence[TaskInfo | None]) -> None:
+        """Require one of these scopes for the children that are cancelled with these tasks, at any depth. Blocking."""
+        if self.allows_all(scopes) or not has_checkpoints(self._store):
+            return
+        generation = _unfinished_tasks(tasks)
+        visited_ids = {task.id for task in generation}
+        while generation:
+            steps = [step for task in generation if task.returned for step in self._steps(task.returned.workflow)]
+            started_ids = [task.id for task in generation + _unfinished_tasks(steps) if task.epoch]
+            child_ids = sorted(set(children_of(self._store, started_ids)) - visited_ids)
+            visited_ids.update(child_ids)
+            generation = _unfinished_tasks(self._store.get(child_ids)) if child_ids else []
+            if not all(self.allows(scopes, child.queue) and self.allows_steps(scopes, child) for child in generation):
+                raise _scope_error(scopes, "the queues of the children that this would cancel")
+
     def check_cancellations(self, scopes: Scopes, operation: Callable[[ServingStore], object]) -> None:
         """Require one of these scopes for every task that an operation would cancel, without running it. Blocking."""
 
@@ -98,6 +116,7 @@ class Authorizer:
             for task in tasks:
                 if task is not None and not task.state.terminal:
                     self.check_queue(scopes, task.queue, "the queues of the workflow steps that this would cancel")
+            self.check_children(scopes, tasks)
             return [None if task is None else task.state for task in tasks]
 
         if not self.allows_all(scopes):
@@ -202,6 +221,10 @@ class Authorizer:
 
 def _scope_error(scopes: Scopes, subject: str) -> ApiError:
     return permission_denied(f"the token's scope does not cover {subject}: it needs {' or '.join(scopes)} there")
+
+
+def _unfinished_tasks(tasks: Sequence[TaskInfo | None]) -> list[TaskInfo]:
+    return [task for task in tasks if task is not None and not task.state.terminal]
 
 
 def _without_errors(task: TaskInfo) -> TaskInfo:

@@ -10,10 +10,12 @@ from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._handlers import early_start
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
+from taskmq._workflows.purge import ResultGuard
 from taskmq._workflows.runtime import cancel_tasks, retry_tasks
 from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import MAX_COUNT, MAX_WEIGHT, QueueConfig
+from taskmq.state import TaskState
 from taskmq.transport.base import Store
 from taskmq.transport.queue_config import delete_queue
 from taskmq.web.bulk import BULK_ACTIONS
@@ -100,6 +102,13 @@ def _run_schedule(context: PageContext, form: Mapping[str, str]) -> bool:
     return True
 
 
+def _delete_task(context: PageContext, form: Mapping[str, str]) -> bool:
+    (task,) = context.store.get(_task(form))
+    if task is not None and task.state is TaskState.SUCCEEDED and (root := ResultGuard(context.store).user_of(task)):
+        raise Refused(409, f"workflow {root.id} still needs this step's result: cancel or delete the workflow first")
+    return context.store.purge(_task(form)) > 0
+
+
 def _delete_queue(context: PageContext, form: Mapping[str, str]) -> bool:
     check_deletable(context.store, _queue(form))
     return delete_queue(context.store, _queue(form))
@@ -125,7 +134,7 @@ ACTIONS: Mapping[str, Do] = {
     ),
     "run_task": lambda context, form: early_start.run_now(context.store, _task(form))[0],
     "cancel_task": lambda context, form: cancel_tasks(context.store, _task(form))[0] is not None,
-    "delete_task": lambda context, form: context.store.purge(_task(form)) > 0,
+    "delete_task": _delete_task,
 }
 ACTIONS = {**ACTIONS, "retry_workflow": ACTIONS["retry_task"], "cancel_workflow": ACTIONS["cancel_task"]}
 NOTICES: Mapping[str, tuple[str, str | None]] = {

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+from dataclasses import dataclass
+from typing import Annotated
 
 import pytest
+from cryptography.fernet import Fernet
 
-from taskmq import App, Dead, MessageConflict, TaskFailed, current
+from taskmq import App, Dead, Encrypted, MessageConflict, TaskFailed, current
 from taskmq.client import Client
 from taskmq.client.errors import FailedPrecondition, InvalidArgument, NotFound, PayloadTooLarge
 from taskmq.server.permissions import Grant
@@ -14,6 +17,11 @@ from taskmq.testing.signals import TIMEOUT
 from tests.client.test_store import own_name
 from tests.server.kit import Running
 from tests.support.waiting import until
+
+
+@dataclass
+class Patient:
+    name: Annotated[str, Encrypted]
 
 
 def test_library_worker_is_resumed_by_a_message_over_http(tenant: Running) -> None:
@@ -129,3 +137,49 @@ def test_token_that_only_manages_tasks_can_run_a_delayed_task_now(tenant: Runnin
     with manager.http, App(tenant.url, credentials=manager.credentials()) as app:
         assert [app.handle(task_id).run_now() for _ in range(2)] == [True, False]
     assert tenant.task(task_id)["state"] == "QUEUED"
+
+
+def test_server_streams_encrypted_events_as_ciphertext(tenant: Running) -> None:
+    with App(tenant.url, credentials=tenant.credentials(), encryption_keys=[Fernet.generate_key()]) as app:
+        handle = app.task(name="admit")(lambda: current().emit(Patient("Ada Lovelace"))).enqueue()
+        with app.worker():
+            handle.result(TIMEOUT)
+        assert [event.value for event in handle.events()] == [{"name": "Ada Lovelace"}]
+    lines = tenant.http.get(f"/v1/tasks/{handle.id}/events").text.splitlines()
+    assert lines[2:] == ["", "event: end", "data: null", ""]
+    assert list(json.loads(lines[1].removeprefix("data: "))["value"]["name"]) == ["$encrypted"]
+
+
+@pytest.mark.parametrize("action", ["cancel", "store cancel", "purge queue", "purge partition"])
+def test_cancelling_a_parent_needs_the_scope_for_its_descendants(tenant: Running, action: str) -> None:
+    tenant.http.post("/v1/queues", json={"name": "other"}, headers={"Idempotency-Key": "other"}).raise_for_status()
+    with App(tenant.url, credentials=tenant.credentials()) as app:
+        grandchild = app.task(name="grandchild", queue="other")(lambda: None)
+
+        @app.task(queue="initial")
+        def child() -> None:
+            current().result(current().spawn("grandchild", grandchild.message()))
+
+        @app.task(queue="initial")
+        def parent() -> None:
+            current().result(current().spawn("child", child.message()))
+
+        handle = parent.using(partition="tenant").enqueue()
+        with app.worker(queues=["initial"]):
+            until(lambda: len(list(app.tasks(queue="initial", state="retrying"))) == 2)
+        queue_id = tenant.task(handle.id)["queue_id"]
+        path, body = {
+            "cancel": (f"/v1/tasks/{handle.id}/cancel", {}),
+            "store cancel": ("/v1/store/cancel", {"ids": [handle.id]}),
+            "purge queue": (f"/v1/queues/{queue_id}/purge", {"states": ["RETRYING"]}),
+            "purge partition": (f"/v1/queues/{queue_id}/partitions", {"partition": "tenant", "action": "purge"}),
+        }[action]
+        grants = [Grant(scope, [queue_id]) for scope in ("tasks:manage", "queues:manage")]
+        token, _ = tenant.grant(*grants, environment=own_name(tenant))
+
+        with tenant.client(token) as limited:
+            assert limited.post(path, json=body).status_code == 403
+        assert [task.state.terminal for task in app.tasks()] == [False] * 3
+
+        assert tenant.http.post(path, json=body).status_code == 200
+        assert [task.state for task in app.tasks()] == ["CANCELLED"] * 3

@@ -280,3 +280,15 @@ def test_the_examples_of_the_page_on_apps_work(
             assert app.handle(run["task_id"]).result(timeout=20) == {"order": 7}
         finally:
             started_worker.stop()
+
+
+def test_steps_of_a_cancelled_workflow_are_not_replayed(tenant: Running) -> None:
+    run = data(start(tenant, [step("pay", "break", max_attempts=1), step("ship", "unknown")], "ship"), 201)
+    with worker(tenant, ["yes"]):
+        assert ended(tenant, steps_of(tenant, run)[0])["state"] == "FAILED"
+    assert data(tenant.http.post(f"/v1/tasks/{run['task_id']}/cancel"))["state"] == "CANCELLED"
+
+    for item in steps_of(tenant, run):
+        assert error(tenant.http.post(f"/v1/tasks/{item['task_id']}/replay"))[:2] == (409, "FAILED_PRECONDITION")
+
+    assert [item["state"] for item in steps_of(tenant, run)] == ["FAILED", "CANCELLED"]

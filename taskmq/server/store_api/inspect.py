@@ -115,6 +115,7 @@ async def cancel(call: Call) -> Reply:
 
     def work() -> tuple[list[TaskInfo | None], list[TaskState | None]]:
         infos = call.access.get(CANCEL, ids)
+        call.access.check_children(CANCEL, infos)
         states = cancel_tasks(store, ids)
         for task_id, state in zip(ids, states, strict=True):
             if state is TaskState.RUNNING:

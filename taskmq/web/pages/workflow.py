@@ -17,8 +17,8 @@ from typing import NamedTuple
 from taskmq._diagnostics.explain import why
 from taskmq._diagnostics.state_names import describe_state
 from taskmq._handlers.checkpoint_listing import activities
-from taskmq._utils.ids import number_of
-from taskmq._workflows.runtime import ROOT, names_of, root_of, tasks_of, workflows_in
+from taskmq._utils.ids import number_of, step_id
+from taskmq._workflows.runtime import ROOT, names_of, root_of, workflows_in
 from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskInfo, TaskState
@@ -55,7 +55,8 @@ class StageSummary(NamedTuple):
     """The texts for a stage's table row and its box in the graph.
 
     * ``numbers``, ``counts``: Such as "steps 2 to 9", and "7 succeeded, 1 failed".
-    * ``worst_step``: The step that most needs attention. The stage has its color, and links to it.
+    * ``worst_step``: The step that most needs attention. The stage has its color, and links to it. If all
+      sampled steps are missing, this is the root.
     * ``wait_reason``: Why the first waiting step waits, if there is one.
     """
 
@@ -79,10 +80,13 @@ def workflow(context: PageContext, task_id: str) -> Page:
         step_count = max((stage.last for stage in stages), default=0)
         shown_stages = stages[:MAX_STAGES]
         samples = _sample_stages(context, workflow_id, shown_stages)
-        summaries = [_summarize(context, stage, steps) for stage, steps in zip(shown_stages, samples, strict=True)]
+        summaries = [
+            _summarize(context, root, stage, sample) for stage, sample in zip(shown_stages, samples, strict=True)
+        ]
         failed_ids, has_all_failed = _find_failed_steps(context, workflow_id, list(chain(*samples)), step_count)
         failed_steps = [step for step in store.get(failed_ids[:MAX_FAILED_STEPS]) if step is not None]
-        timeline_steps = _read_steps(context, workflow_id, range(first, min(step_count + 1, first + TIMELINE_STEPS)))
+        timeline_numbers = range(first, min(step_count + 1, first + TIMELINE_STEPS))
+        timeline_steps = [step for step in _read_steps(context, workflow_id, timeline_numbers) if step is not None]
         step_counts = count_steps(store, root, len(failed_ids))
     except (TaskNotFound, ConfigError) as error:
         raise Refused(404, str(error)) from None
@@ -114,13 +118,13 @@ def _step_label(step: TaskInfo) -> str:
     return f"{number_of(step.id):,}. {step.handler.rpartition('.')[2]}"
 
 
-def _read_steps(context: PageContext, workflow_id: str, numbers: Sequence[int]) -> list[TaskInfo]:
-    """Read steps in small pages, so that no call occupies the store for long."""
+def _read_steps(context: PageContext, workflow_id: str, numbers: Sequence[int]) -> list[TaskInfo | None]:
+    """Read steps in small pages, so that no call occupies the store for long. A missing step is None."""
     pages = (numbers[start : start + MAX_PAGE_SIZE] for start in range(0, len(numbers), MAX_PAGE_SIZE))
-    return [step for page in pages for step in tasks_of(context.store, workflow_id, page)]
+    return [step for page in pages for step in context.store.get([step_id(workflow_id, number) for number in page])]
 
 
-def _sample_stages(context: PageContext, workflow_id: str, stages: Sequence[Stage]) -> list[list[TaskInfo]]:
+def _sample_stages(context: PageContext, workflow_id: str, stages: Sequence[Stage]) -> list[list[TaskInfo | None]]:
     """Return the first steps of each stage. They are read together, to save round trips, and then split by stage."""
     large_stage_count = sum(len(stage.numbers) > SMALL_STAGE for stage in stages)
     steps_per_stage = max(SMALL_STAGE, SAMPLE_SIZE // max(1, large_stage_count))
@@ -130,14 +134,14 @@ def _sample_stages(context: PageContext, workflow_id: str, stages: Sequence[Stag
 
 
 def _find_failed_steps(
-    context: PageContext, workflow_id: str, sample: Sequence[TaskInfo], step_count: int
+    context: PageContext, workflow_id: str, sample: Sequence[TaskInfo | None], step_count: int
 ) -> tuple[list[str], bool]:
     """Return the sorted ids of failed steps, and whether these are certain to be all of them."""
-    ids = {step.id for step in sample if step.state is TaskState.FAILED}
+    ids = {step.id for step in sample if step is not None and step.state is TaskState.FAILED}
     if len(sample) == step_count:
         return sorted(ids), True
     # Search the queues of the sampled steps first, and then those with the most failures.
-    sampled_queues = {step.queue for step in sample}
+    sampled_queues = {step.queue for step in sample if step is not None}
     queues = [queue for queue in context.snapshot.queues if queue.dead]
     queues.sort(key=lambda queue: (queue.name not in sampled_queues, -queue.dead))
     is_complete = len(queues) <= MAX_FAILED_QUEUES
@@ -149,17 +153,19 @@ def _find_failed_steps(
     return sorted(ids), is_complete
 
 
-def _summarize(context: PageContext, stage: Stage, steps: Sequence[TaskInfo]) -> StageSummary:
+def _summarize(context: PageContext, root: TaskInfo, stage: Stage, sample: Sequence[TaskInfo | None]) -> StageSummary:
     """Describe a stage by its sampled steps."""
+    steps = [step for step in sample if step is not None]
     activity_of = activities(context.store, steps)
     state_counts = Counter(activity_of.get(step.id) or describe_state(step) for step in steps)
+    state_counts += Counter(missing=len(sample) - len(steps))
     counts = ", ".join(f"{count:,} {state}" for state, count in state_counts.most_common())
     waiting = next((step for step in steps if not step.state.terminal and step.state is not TaskState.RUNNING), None)
-    handler, *other_handlers = sorted({step.handler for step in steps})
+    handler, *other_handlers = sorted({step.handler for step in steps}) or ["unknown"]
     return StageSummary(
         handlers=f"{handler} and {len(other_handlers)} more" if other_handlers else handler,
         numbers=f"step {stage.first:,}" if stage.first == stage.last else f"steps {stage.first:,} to {stage.last:,}",
-        counts=counts if len(steps) == len(stage.numbers) else f"{counts} of the first {len(steps):,}",
-        worst_step=min(steps, key=lambda step: _STATES_WORST_FIRST.index(step.state)),
+        counts=counts if len(sample) == len(stage.numbers) else f"{counts} of the first {len(sample):,}",
+        worst_step=min(steps, key=lambda step: _STATES_WORST_FIRST.index(step.state), default=root),
         wait_reason=None if waiting is None else why(context.store, waiting),
     )

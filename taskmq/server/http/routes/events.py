@@ -30,7 +30,8 @@ async def follow(call: Call) -> Reply:
     if not (last_id.isascii() and last_id.isdigit() and len(last_id) <= len(str(MAX_OFFSET))):
         raise invalid("must be the id of an event", "Last-Event-ID")
     info = await find(call, READ)
-    follower = StreamFollower(Handle(call.node.store_of(call.identity), info.id, info.queue, False), int(last_id))
+    handle: Handle[object] = Handle(call.node.store_of(call.identity), info.id, info.queue, False)
+    follower = StreamFollower(handle, int(last_id), decrypt=False)  # a server has no encryption keys
     headers = {"X-Accel-Buffering": "no"}
     return Reply(headers=headers, raw=b"", content_type="text/event-stream", stream=_parts(call, follower, info.queue))
 

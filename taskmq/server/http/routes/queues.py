@@ -11,9 +11,12 @@ import msgspec
 from msgspec import UNSET
 from sqlalchemy import Connection
 
+from taskmq._diagnostics.blockers import waiting_tasks
+from taskmq._handlers.child_outcomes import children_of
 from taskmq._protocol.queues import QueueRate, QueueSettings
 from taskmq._utils.validation import check_code
 from taskmq._workflows import purge as purging
+from taskmq._workflows.runtime import cancel_tasks
 from taskmq.server.auth import unauthenticated_error
 from taskmq.server.authorization import CANCEL, MANAGE_QUEUE, READ, Scopes
 from taskmq.server.database import queues as queue_rows
@@ -27,6 +30,7 @@ from taskmq.server.http.serializers import partition_object, queue_object, state
 from taskmq.server.permissions import MATRIX
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, PartitionInfo
+from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.server_store import Search, ServingStore
 
 ANY = tuple(MATRIX["GET /v1/queues"])
@@ -258,16 +262,27 @@ async def purge(call: Call) -> Reply:
     def selects(info: TaskInfo) -> bool:
         return info.queue == record.queue_id and state_of(info) in states
 
-    cancelled = await call.on_thread(_purge, call, selects, work)
+    cancelled = await call.on_thread(_purge, call, record.queue_id, None, selects, work)
     call.node.task_waiters.notify_all()
     await call.note_done("queue.purge", record.queue_id, {"name": record.name, "cancelled": cancelled})
     return Reply({"cancelled": cancelled})
 
 
-def _purge(call: Call, selects: purging.Selector, cancel_selected: Callable[[], int]) -> int:
-    """Purge, if the caller may also cancel the workflow steps in other queues that go with it. Blocking."""
-    call.access.check_cancellations((*MANAGE, *CANCEL), lambda store: purging.purge(store, selects, lambda: 0))
-    return purging.purge(call.node.store_of(call.identity), selects, cancel_selected)
+def _purge(
+    call: Call, queue: str, partition: str | None, selects: purging.Selector, cancel_selected: Callable[[], int]
+) -> int:
+    """Purge, if the caller may also cancel the steps and children in other queues that go with it. Blocking."""
+    store, scopes = call.node.store_of(call.identity), (*MANAGE, *CANCEL)
+    call.access.check_cancellations(scopes, lambda read_only: purging.purge(read_only, selects, lambda: 0))
+    child_ids: list[str] = []
+    if has_checkpoints(store):
+        for page in waiting_tasks(store, queue, partition, TaskState.RETRYING):
+            parents = [task for task in page if selects(task)]
+            call.access.check_children(scopes, parents)
+            child_ids += children_of(store, [task.id for task in parents])
+    cancelled = purging.purge(store, selects, cancel_selected)
+    cancel_tasks(store, child_ids)
+    return cancelled
 
 
 # ── partitions ──
@@ -320,7 +335,7 @@ def _purge_partition(call: Call, queue: str, code: str) -> int:
             cancelled += len(store.withdraw([info.id for info in tasks]))
         return cancelled
 
-    return _purge(call, selects, cancel_selected)
+    return _purge(call, queue, code, selects, cancel_selected)
 
 
 async def partition_action(call: Call) -> Reply:

@@ -189,6 +189,8 @@ async def cancel(call: Call) -> Reply:
         return await _reply(call, info)
     if info.state.terminal:
         raise ApiError("FAILED_PRECONDITION", "the task has already finished", details={"state": info.state.value})
+    if not call.access.allows_all(CANCEL):
+        await call.on_thread(call.access.check_children, CANCEL, [info])
     if reason or (info.state is TaskState.RUNNING and not is_reserved(info)):
         await call.on_thread(note_cancel, call, info.id, reason or None)
     (state,) = await call.on_thread(cancel_tasks, store, [info.id], store.withdraw)
@@ -230,6 +232,9 @@ async def replay(call: Call) -> Reply:
     )
     if info.state not in REPLAYABLE or (expected is not None and info.replays != expected):
         raise not_replayable
+    if is_step(info.id) and info.id in await call.on_thread(stopped_steps, store, [info.id]):
+        message = "the step's workflow was cancelled or has expired: start a new workflow"
+        raise ApiError("FAILED_PRECONDITION", message, details=details)
     try:
         await call.node.queue(call.identity.environment_id, queue_id=info.queue)
     except ApiError:
