@@ -97,7 +97,9 @@ class Declarations:
         if _filters_weekdays(when) or self._needs_celery(entry, route):
             if TICK_HANDLER not in self._app.handlers:
                 self._app.task(name=TICK_HANDLER, queue=queue, retry=Retry(max_attempts=1))(self.send)
-            message = self._app.handlers[TICK_HANDLER].using(queue=queue).message(name)
+            expires = route.get("expires")  # otherwise all ticks that have waited for a worker would send their tasks
+            expires = expires if isinstance(expires, int | float | timedelta) and expires else None
+            message = self._app.handlers[TICK_HANDLER].using(queue=queue, expires=expires).message(name)
         else:
             message = self._message(entry, route)
         self._app.declare(valid_name(name), message, overlap="allow", **trigger)

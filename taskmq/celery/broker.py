@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NoReturn
 from uuid import UUID
 
 import celery
 import kombu
+from celery import exceptions, states
+from celery.app.task import Context as Request
+from celery.backends.base import DisabledBackend
 from celery.backends.rpc import RPCBackend
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
@@ -22,7 +26,7 @@ from taskmq._utils.ids import new_id
 from taskmq.app import App
 from taskmq.celery import transactions
 from taskmq.celery.apps import app_for, uses_taskmq
-from taskmq.celery.messages import CeleryMessage, TaskBuilder
+from taskmq.celery.messages import CeleryMessage, TaskBuilder, decode_body
 from taskmq.errors import ConfigError, IdempotencyConflict, InvalidArgument, TransportError
 from taskmq.message import Message
 from taskmq.state import TaskInfo
@@ -37,6 +41,8 @@ class _Call:
     """One call of ``send_task``. ``original_id`` is set if its idempotency key belongs to an earlier task."""
 
     celery_app: Any
+    has_preset_id: bool
+    """Whether the caller has chosen the task's id, as a chain, group or chord does, and so may wait for it."""
     original_id: str | None = None
 
 
@@ -47,6 +53,9 @@ class Retries:
     task_id: str
     count: int
     sent: list[tuple[CeleryMessage, Message]] = field(default_factory=list)
+    is_replacing: bool = False
+    replacements: list[Callable[[], None]] = field(default_factory=list)
+    """Functions that store the tasks that ``replace`` has sent inside a transaction."""
 
 
 _call: ContextVar[_Call | None] = ContextVar("taskmq.celery.call", default=None)
@@ -57,13 +66,25 @@ def send_task(original: Callable[..., Any], celery_app: Any, /, *args: Any, **kw
     """Call ``Celery.send_task``, and tell the channel which app is sending. Connections are shared between apps."""
     if not any(kwargs.get(name) for name in ("producer", "publisher", "connection")) and len(args) < _PRODUCER_ARGUMENT:
         kwargs["producer"] = _producer_for(celery_app)
-    call = _Call(celery_app)
+    call = _Call(celery_app, has_preset_id=kwargs.get("task_id") is not None)
     token = _call.set(call)
     try:
         result = original(celery_app, *args, **kwargs)
     finally:
         _call.reset(token)
     return result if call.original_id is None else celery_app.AsyncResult(call.original_id)
+
+
+def replace_task(original: Callable[..., Any], task: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Call ``Task.replace``, whose exception rolls back an open transaction. The tasks that it sends must survive."""
+    running = retries.get()
+    if running is None:
+        return original(task, *args, **kwargs)
+    running.is_replacing = True
+    try:
+        return original(task, *args, **kwargs)
+    finally:
+        running.is_replacing = False
 
 
 class _Producer(kombu.Producer):  # type: ignore[misc]  # kombu has no types
@@ -115,6 +136,29 @@ def enqueue(app: App, task: Message) -> TaskInfo | None:
     except TransportError as error:
         raise OperationalError(str(error)) from error
     return None
+
+
+def _store(call: _Call, app: App, message: CeleryMessage, task: Message) -> None:
+    """Store the task of a call, or record the earlier task that has its idempotency key."""
+    original = enqueue(app, task)
+    if original is not None:
+        call.original_id = celery_id(original.id, original.external_id)
+        if call.has_preset_id and call.original_id != message.headers["id"]:
+            _fail_duplicate(call, message)
+
+
+def _fail_duplicate(call: _Call, message: CeleryMessage) -> None:
+    """Fail the result of a task that a key has suppressed, so that its chain, group or chord does not wait forever."""
+    name, task_id = message.headers["task"], message.headers["id"]
+    backend = call.celery_app._tasks.get(name, call.celery_app).backend
+    if isinstance(backend, DisabledBackend) or backend.get_state(task_id) != states.PENDING:
+        return
+    args, kwargs, embed = decode_body(message, [message.content_type])
+    request = Request({**message.headers, **embed, "args": args, "kwargs": kwargs})
+    try:
+        raise exceptions.TaskRevokedError(f"{name} was not sent, because its key belongs to task {call.original_id}")
+    except exceptions.TaskRevokedError as error:  # error links could undo the work of the earlier task
+        backend.mark_as_failure(task_id, error, request=request, call_errbacks=False)
 
 
 def _same_opaque_body(task: Message, holder: TaskInfo) -> bool:
@@ -197,7 +241,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
         body, headers, encoding = message["body"], message["headers"], message["content-encoding"]
         # The delivery tag distinguishes two calls with the same id and arguments from one call that was sent twice.
         delivery = {"delivery_info": {"exchange": exchange, "routing_key": routing_key}, "delivery_tag": new_id()}
-        if transactions.open_transaction(builder.app) is not None:
+        in_transaction = transactions.open_transaction(builder.app) is not None
+        if in_transaction:
             delivery[transactions.PROPERTY] = "1"
         data = body.encode(encoding or "utf-8") if isinstance(body, str) else bytes(body)
         sent = CeleryMessage(data, message["content-type"], encoding, headers, message["properties"] | delivery)
@@ -205,8 +250,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
         running = retries.get()
         if running is not None and (headers["id"], headers.get("retries")) == (running.task_id, running.count + 1):
             running.sent.append((sent, task))
-        elif (original := enqueue(builder.app, task)) is not None:
-            call.original_id = celery_id(original.id, original.external_id)
+        elif running is not None and running.is_replacing and in_transaction:
+            running.replacements.append(partial(_store, call, builder.app, sent, task))
+        else:
+            _store(call, builder.app, sent, task)
 
     def _purge(self, queue: str) -> int:
         """Cancel the waiting tasks of a queue for ``celery purge``, and return their number."""

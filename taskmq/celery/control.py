@@ -2,7 +2,7 @@
 
 Celery also revokes tasks that are not sent yet, such as the later tasks of a chain. For such an id, ``revoke`` stores a
 cancelled *marker* task. A task that is sent later cannot have the first slot of that external id, so a handler checks
-for a marker only if its task is in another slot or is a retry.
+for a marker only if its task is in another slot, is a retry or is redelivered.
 """
 
 from __future__ import annotations

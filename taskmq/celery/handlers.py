@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import socket
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import Any, NoReturn
@@ -40,7 +41,7 @@ from taskmq.celery.messages import (
     may_repeat,
     valid_name,
 )
-from taskmq.errors import ConfigError
+from taskmq.errors import ConfigError, TaskMQError
 from taskmq.message import Message
 from taskmq.options import TaskOptions
 from taskmq.outcome import Dead as DeadOutcome
@@ -161,8 +162,14 @@ class Handlers:
             info = self._tracers[task.name](request["id"], request["args"], request["kwargs"], request)[1]
         except exceptions.Reject as error:
             info = trace.TraceInfo(states.REJECTED, error)
+        except Exception:  # the result backend has failed, but a broker would already have the retry
+            if retries.sent:
+                self._retry(context, message, retries.sent, None)
+            raise
         finally:
             broker.retries.set(None)
+            for store_replacement in retries.replacements:
+                store_replacement()
         state = states.SUCCESS if info is None else info.state
         if retries.sent:
             self._retry(context, message, retries.sent, info.retval if state == states.RETRY else None)
@@ -197,7 +204,7 @@ class Handlers:
         return bool(expires and as_datetime(self._celery, expires) <= datetime.now(UTC))
 
     def _discard(self, task: Any, request: dict[str, Any], context: Context) -> bool:
-        """Revoke a task that has expired, or whose id was revoked before this task or this retry was stored.
+        """Revoke a task that has expired, or whose id was revoked before this delivery.
 
         Also skip a task of which a copy was sent before its transaction committed.
         """
@@ -207,16 +214,25 @@ class Handlers:
         if substitute is not None and substitute.handler != control.MARKER:
             return True
         expired = self._has_passed(request.get("expires"))
-        may_be_revoked = request.get("retries") or (
-            context.task_id != request["id"].replace("-", "") and context.task_id != slot_id(request["id"])
-        )
-        if substitute is None and not expired and not (may_be_revoked and control.is_revoked(self._app, request["id"])):
+        if substitute is None and not expired and not self._is_revoked(request, context):
             return False
         if reports_aborted(self._app):
             self._app.store.cancel([context.task_id])
             raise Defer(0)  # the task is now cancelled, and the aborted hook reports it
         self._announce_revoked(task, request, terminated=False)
         return True
+
+    def _is_revoked(self, request: dict[str, Any], context: Context) -> bool:
+        """Return whether the task's id has a marker. A task's first delivery in the id's first slot cannot have one."""
+        task_id = request["id"]
+        if request.get("retries") or (
+            context.task_id != task_id.replace("-", "") and context.task_id != slot_id(task_id)
+        ):
+            return control.is_revoked(self._app, task_id)
+        if context.epoch <= 1 or not control.is_revoked(self._app, task_id):
+            return False
+        (info,) = self._app.store.get([context.task_id])
+        return info is None or not info.replays  # `taskmq task retry` overrides a revocation
 
     def _retry(
         self, context: Context, old: CeleryMessage, sent: list[tuple[CeleryMessage, Message]], reason: Any
@@ -232,15 +248,25 @@ class Handlers:
             and (message.properties.get("priority") or 0) == (old.properties.get("priority") or 0)
             and list(message.headers["timelimit"]) == list(old.headers.get("timelimit") or message.headers["timelimit"])
         )
-        partition = None if context.partition is None else Partition(context.partition)
         for _, task in sent[:-1] if same_task else sent:
-            broker.enqueue(self._app, replace(task, partition=task.partition or partition))
+            broker.enqueue(self._app, self._as_successor(context, task))
         if same_task:
             due = 0.0 if new.run_after is None else new.run_after.us / 1e6 - datetime.now(UTC).timestamp()
             args, kwargs = decode_value(envelope.args), decode_value(envelope.kwargs)
             raise RetryLater(
                 max(0.0, due), args=args, kwargs=kwargs, attachment=envelope.attachment, extra_attempt=True
             ) from (reason.exc if isinstance(reason.exc, BaseException) else reason)
+
+    def _as_successor(self, context: Context, retry: Message) -> Message:
+        """Give a retry the running task's partition and limit. Remove any key, which the running task may hold."""
+        partition, limit = retry.partition, retry.limit
+        if partition is None and context.partition is not None:
+            partition = Partition(context.partition)
+        if limit is None:
+            with suppress(TaskMQError):  # the worker may be unable to read tasks, which must not lose the retry
+                (info,) = self._app.store.get([context.task_id])
+                limit = None if info is None else info.limit
+        return replace(retry, partition=partition, limit=limit, key=None, key_ttl=None, key_until="retention")
 
     def _fail(
         self, task: Any, request: dict[str, Any], error: Exception, reason: str, cause: Exception | None = None

@@ -132,3 +132,10 @@ def test_crontab_entries_follow_celerys_rules(app: Any) -> None:
         runs.clear()
         sandbox.run("14d")
     assert [runs.count(text) for text in ("monday", "weekend", "marked weekly")] == [1, 16, 2]
+
+
+def test_entry_that_celery_sends_expires_while_no_worker_runs(app):
+    define(app, "note", lambda text: None)
+    entry = {"task": "note", "schedule": 60, "args": [BeatLazyFunc(str, "tick")], "options": {"expires": 30}}
+    app.conf.beat_schedule = {"lazy": entry}
+    assert load(app).declared["lazy"]().task.expires.us == 30_000_000

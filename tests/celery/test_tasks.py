@@ -343,3 +343,81 @@ def test_retry_can_change_the_priority(app):
     with load(app).worker():
         get(result)
     assert stored(app, result).priority == 7
+
+
+def test_retry_that_becomes_a_new_task_keeps_its_limit_and_ignores_its_key(app):
+    app.conf.task_routes = {"job": {"key": "routed"}}
+
+    @app.task(bind=True, name="job")
+    def job(self):
+        if not self.request.retries:
+            raise self.retry(queue="slow", countdown=0)
+
+    result = job.apply_async(limit=Limit("api", 1))
+    with load(app).worker(queues="celery,slow"):
+        get(result)
+    assert (stored(app, result).queue, stored(app, result).limit) == ("slow", Limit("api", 1))
+
+
+def test_retry_runs_if_the_result_backend_fails(app, monkeypatch):
+    finished = threading.Event()
+
+    @app.task(bind=True)
+    def job(self):
+        if not self.request.retries:
+            raise self.retry(countdown=0)
+        finished.set()
+
+    def fail(*args, **kwargs):
+        raise ConnectionError("the result backend is down")
+
+    job.delay()
+    monkeypatch.setattr(type(app.backend), "store_result", fail)
+    with load(app).worker():
+        assert finished.wait(30)
+
+
+def test_task_that_was_revoked_while_running_is_not_redelivered(app):
+    runs = []
+
+    @app.task(bind=True, acks_late=True)
+    def job(self):
+        runs.append(1)
+        if len(runs) == 1:
+            app.control.revoke(self.request.id)
+            raise exceptions.Reject("not now", requeue=True)
+
+    result = job.delay()
+    with load(app).worker():
+        until(result.ready)
+    assert (runs, result.state) == ([1], "REVOKED")
+
+
+def test_failed_task_that_was_revoked_while_running_can_be_retried_by_hand(app):
+    @app.task(bind=True)
+    def job(self):
+        if not app_for(app).get(self.request.id).replays:
+            app.control.revoke(self.request.id)
+            raise OSError("down")
+
+    task_id = UUID(job.delay().id).hex
+    with load(app).worker():
+        until(lambda: app_for(app).get(task_id).state is TaskState.FAILED)
+        app_for(app).store.replay([task_id])
+        until(lambda: app_for(app).get(task_id).state is TaskState.SUCCEEDED)
+
+
+@pytest.mark.parametrize("canvas", ["chain", "group", "chord"])
+def test_canvas_fails_if_a_key_suppresses_one_of_its_tasks(app, add, canvas):
+    first = add.apply_async((1, 2), key="k")
+    duplicate = add.si(1, 2).set(key="k")
+    with load(app).worker():
+        if canvas == "chain":
+            result = (add.si(0) | duplicate | add.s(1)).delay()
+        elif canvas == "group":
+            result = group(add.si(0), duplicate).delay()
+        else:
+            result = chord([add.si(0), duplicate], add.si(0)).delay()
+        with pytest.raises((exceptions.TaskRevokedError, exceptions.ChordError), match=f"belongs to task {first.id}"):
+            get(result)
+        assert get(first) == 3

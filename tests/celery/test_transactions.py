@@ -23,12 +23,19 @@ def write(text):
     with open("log", "a") as log:
         print(text, file=log)
     return text
+
+@app.task(bind=True)
+def delegate(self):
+    from django.db import transaction
+
+    with transaction.atomic():
+        return self.replace(write.s("replacement"))
 """
 CALLER = """
 import django
 django.setup()
 from django.db import transaction
-from proj import app, write
+from proj import app, delegate, write
 from taskmq import ConfigError
 
 with transaction.atomic():
@@ -44,6 +51,7 @@ with transaction.atomic():
 with transaction.atomic():
     write.delay("rolled back")
     transaction.set_rollback(True)
+delegate.delay().get(timeout=30, interval=0.05)
 write.delay("last").get(timeout=60, interval=0.05)
 print(revoked.state)
 """
@@ -71,4 +79,4 @@ def test_revoked_task_never_runs_and_awaited_task_runs_once(tmp_path, vendor, re
         awaited_reply, revoked_state = project.script(CALLER).splitlines()
     assert awaited_reply.startswith(reply)
     assert revoked_state == "REVOKED"
-    assert sorted(project.lines()) == ["awaited", "committed", "last"]
+    assert sorted(project.lines()) == ["awaited", "committed", "last", "replacement"]
