@@ -13,7 +13,7 @@ from taskmq._handlers.resources import Resource, Scope
 from taskmq._utils.clock import SystemClock
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import short
-from taskmq._workflows.runtime import ROOT
+from taskmq._workflows.runtime import ROOT, recover_workflows
 from taskmq.app import App
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.handle import Handle
@@ -126,6 +126,7 @@ class Sandbox:
         self._take()
         end = self._clock.now() + _length(duration)
         ran = 0
+        is_maintained = False  # whether maintenance has run at the end time, and no task has run since
         while True:
             next_work = self._worker.next()
             if isinstance(next_work, Delivery):
@@ -133,11 +134,14 @@ class Sandbox:
                 ran += len(next_work.items) if isinstance(next_work, BatchDelivery) else next_work.handler != ROOT
                 if failure is not None and raise_errors:
                     raise failure
-            elif next_work is not None and next_work <= end:
-                self._advance_to(next_work)
-            else:
-                self._advance_to(end)
+                is_maintained = False
+            elif is_maintained:
                 return ran
+            else:
+                target = min(time for time in (next_work, self._store.next_expiry(), end) if time is not None)
+                self._advance_to(target)
+                recover_workflows(self._store)
+                is_maintained = target == end
 
     def advance(self, duration: Duration) -> None:
         """Advance the store's clock by ``duration`` without running any tasks."""

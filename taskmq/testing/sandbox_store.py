@@ -100,6 +100,11 @@ class SandboxStore(MemoryTransport):
         on_rollback(connection, drop)
         return receipts
 
+    def next_expiry(self) -> int | None:
+        """Return when the next waiting task expires, which can start the steps behind it or free a budget."""
+        with self._lock:
+            return min((queue.expiring[0][0] for queue in self._queues.values() if queue.expiring), default=None)
+
     def heartbeat(self, worker: WorkerInfo, ttl: int) -> None:
         if worker.pool == "processes":
             raise ConfigError("child processes would import the app with its real store: test with another pool")
