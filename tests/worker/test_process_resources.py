@@ -1,6 +1,7 @@
 """A worker's use of its process: subprocesses, output pipes, file descriptors and threads."""
 
 import errno
+import itertools
 import os
 import socket
 import subprocess
@@ -13,14 +14,18 @@ import pytest
 
 from taskmq import App, TaskMQError
 from taskmq.worker.core import problems
+from taskmq.worker.core.stats import Stats
+from taskmq.worker.lifecycle import logs
 from taskmq.worker.services import health
 from tests.support.waiting import until
 
 PROJECT = """
 import subprocess
+import threading
 from taskmq import App
 
 app = App("sqlite:///tasks.db")
+hook_finished = threading.Event()
 
 @app.task(name="convert")
 def convert():
@@ -30,9 +35,17 @@ def convert():
             print(process.pid, file=subprocesses)
         process.wait()
 
+@app.on("after_run")
+def report(context, outcome):
+    try:
+        subprocess.run(["touch", "reported"])
+    finally:
+        hook_finished.set()
+
 @app.on("worker_stop")
 def run_subprocess(worker):
-    subprocess.run(["sh", "-c", "sleep 0.3; touch stopped"])
+    hook_finished.wait(60)
+    subprocess.run(["sh", "-c", "touch stopped"])
 """
 
 
@@ -42,7 +55,7 @@ def is_running(pid):
     return False
 
 
-def test_interrupted_handler_starts_no_further_subprocess(tmp_path):
+def test_interrupted_handler_starts_no_further_subprocess_but_hooks_do(tmp_path):
     (tmp_path / "project.py").write_text(PROJECT)
     with App(f"sqlite:///{tmp_path}/tasks.db") as app:
         app.ref("convert").enqueue()
@@ -55,6 +68,7 @@ def test_interrupted_handler_starts_no_further_subprocess(tmp_path):
             worker.terminate()
     (pid,) = pid_file.read_text().split()
     until(lambda: not is_running(pid))
+    assert (tmp_path / "reported").exists()
     assert (tmp_path / "stopped").exists()
 
 
@@ -79,6 +93,16 @@ def test_worker_whose_output_is_full_is_not_ready(site, monkeypatch, name):
         worker._check_alive()
         reader.read(1 << 20)
         worker._check_ready()
+
+
+def test_full_output_is_not_reported_while_tasks_finish(monkeypatch):
+    clock, stats = itertools.count(1), Stats()
+    monkeypatch.setattr(logs, "monotonic", lambda: next(clock))
+    monkeypatch.setattr(logs, "_is_full", lambda stream: True)
+    monitor = logs.OutputMonitor(stats)
+    assert [monitor.problem().since, monitor.problem().since] == [1, 1]
+    stats.succeeded += 1
+    assert [monitor.problem().since, monitor.problem().since] == [2, 2]
 
 
 @pytest.mark.parametrize(

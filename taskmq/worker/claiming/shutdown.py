@@ -125,7 +125,7 @@ class Shutdown:
         self.abandoned += running
         if running and self.owns_process and self._pool.runs_in_process:
             # The subprocesses would otherwise keep running alongside the next attempts.
-            _forbid_subprocesses(running)
+            _forbid_subprocesses(running, self._pool)
             count = kill_subprocesses(started_after=min(job.started for job in running))
             if count:
                 log.warning("killed %s of unfinished tasks", counted(count, "subprocess", "subprocesses"))
@@ -139,15 +139,18 @@ class Shutdown:
                 log.error("task %s (%s) failed permanently (max_attempts): its last attempt is still running", *task)
 
 
-def _forbid_subprocesses(jobs: list[Job]) -> None:
+def _forbid_subprocesses(jobs: list[Job], pool: Pool) -> None:
     """Keep the handlers of abandoned jobs from starting subprocesses, which would outlive the worker.
 
     A handler continues until the process exits, and killing its subprocess lets it proceed to the next one.
+    Hooks may still start subprocesses, for example to report the failure.
     """
 
     def reject_spawn(event: str, arguments: tuple[object, ...]) -> None:
         context = current_context.get(None) if event in _SPAWN_EVENTS else None
-        if context is not None and context.cancelled and any(context._delivery is job.delivery for job in jobs):
+        if context is None or not context.cancelled:
+            return
+        if any(context._delivery is job.delivery and pool.is_handler_running(job) for job in jobs):
             raise RuntimeError("cannot start a subprocess: the worker is exiting and has interrupted this task")
 
     sys.addaudithook(reject_spawn)

@@ -218,6 +218,10 @@ class Executor:
             variables.run(enter, context)
             variables.run(self._hooks.fire, "dead", context, dead, run=run)
 
+    def is_running(self, delivery: Delivery) -> bool:
+        """Return whether the delivery's handler is running. The hooks around the handler do not count."""
+        return id(delivery) in self._running
+
     def _first_report(self, delivery: Delivery) -> bool:
         """Return True once per delivery: during a shutdown, the handler's thread and the worker may both report."""
         marker = object()

@@ -15,6 +15,7 @@ from taskmq._utils.clock import monotonic
 from taskmq._utils.escaping import sanitize
 from taskmq.logs import LOGGERS, JsonFormatter, TextFormatter
 from taskmq.worker.core.problems import Problem
+from taskmq.worker.core.stats import Stats
 
 log = logging.getLogger("taskmq.worker")
 
@@ -92,13 +93,21 @@ def format_in_use() -> str | None:
 
 
 class OutputMonitor:
-    """Detects a full pipe on stdout or stderr, which blocks every thread and child process that writes to it."""
+    """Detects a full pipe on stdout or stderr, which blocks every thread and child process that writes to it.
 
-    def __init__(self) -> None:
+    A slow reader also keeps the pipe full, so a full pipe is a problem only while the worker finishes no attempt.
+    """
+
+    def __init__(self, stats: Stats) -> None:
+        self._stats = stats
+        self._finished_count = 0
         self._full_since: float | None = None
 
     def problem(self) -> Problem | None:
         """Return the problem that the output has been full at every check for some time, if it is full now."""
+        finished_count = self._stats.succeeded + self._stats.failed + self._stats.deferred
+        if finished_count != self._finished_count:
+            self._finished_count, self._full_since = finished_count, None
         name = next((name for name in ("stderr", "stdout") if _is_full(getattr(sys, name))), None)
         full_since = self._full_since = None if name is None else self._full_since or monotonic()
         if full_since is None:

@@ -96,6 +96,10 @@ class Pool:
     def abandon(self) -> None:
         """Kill the running jobs if possible. Called after the grace period, just before they are handed back."""
 
+    def is_handler_running(self, job: Job) -> bool:
+        """Return whether the job's handler is running in this process."""
+        return self._executor.is_running(job.delivery)
+
     def report_abandoned(self, jobs: list[Job], run: Callable[[RemainingHooks], object]) -> None:
         """Call the ``dead`` hooks of the abandoned jobs that will not run again. ``run`` runs async hooks."""
         for job in jobs:
