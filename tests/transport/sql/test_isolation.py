@@ -432,3 +432,48 @@ def test_transactions_with_different_keys_both_commit(shared_db: SharedDatabase)
         first.commit()
         second.commit()
     assert len(work_off(shared_db.store)) == 4
+
+
+SNAPSHOT_LEVELS = ["mariadb", "mariadb, snapshot isolation", "postgresql, repeatable read"]
+
+
+@pytest.mark.parametrize("shared_db", SNAPSHOT_LEVELS, indirect=True)
+def test_key_released_after_the_snapshot_is_free_in_a_bounded_queue(shared_db: SharedDatabase) -> None:
+    shared_db.store.configure_queues({"small": QueueConfig(max_queued=3)}, overwrite=True)
+    send = shared_db.ref("small").using(key="k", key_until="finished")
+    first = send.enqueue(1)
+    shared_db.ref("small").enqueue()
+
+    def enqueue_after_release(connection: Any) -> Handle[Any]:
+        first.cancel()
+        return send.using(connection=connection).enqueue(2)
+
+    assert shared_db.transact(enqueue_after_release).id in work_off(shared_db.store, "small")
+
+
+@pytest.mark.parametrize("shared_db", SNAPSHOT_LEVELS, indirect=True)
+@pytest.mark.parametrize("change", ["deleted", "redefined"])
+def test_schedule_changed_after_the_snapshot_is_stored_again(shared_db: SharedDatabase, change: str) -> None:
+    app, message = shared_db.app, shared_db.send.message()
+    schedule = app.schedule("a", message, every=60)
+    changes = [schedule.delete if change == "deleted" else partial(app.schedule, "a", message, every=90)]
+
+    def schedule_after_change(connection: Any) -> Any:
+        if changes:
+            changes.pop()()
+        return app.schedule("a", message, every=60, connection=connection)
+
+    shared_db.transact(schedule_after_change)
+    first, second = app.schedule("a").next(2)
+    assert (second - first).total_seconds() == 60
+
+
+@pytest.mark.parametrize("shared_db", SNAPSHOT_LEVELS, indirect=True)
+def test_unchanged_schedule_does_not_conflict_with_a_newer_state(shared_db: SharedDatabase) -> None:
+    app, message = shared_db.app, shared_db.send.message()
+    schedule = app.schedule("a", message, every=60)
+    with shared_db.user() as connection:
+        schedule.pause()
+        app.schedule("a", message, every=60, connection=connection)
+        schedule.resume()  # would wait if the transaction had locked the schedule
+        connection.commit()

@@ -90,8 +90,11 @@ def _publish_stepwise(
 def _reject_if_full(caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState) -> None:
     """Reject what the committed state rules out, before taking a lock that would keep workers from making room."""
     queue_ids = _ids(seen.queues)
-    own_keys = caller.find_keys(wanted_keys(messages, queue_ids))
-    batch = check_batch(messages, queue_ids, seen.existing_ids, holders_of(own_keys + seen.keys, seen.now), seen.now)
+    holders = holders_of(seen.keys, seen.now)
+    # A key that only the caller sees is either its own or was released after its snapshot. ``_take_keys`` decides.
+    undecided_keys = holders_of(caller.find_keys(wanted_keys(messages, queue_ids)), seen.now).keys() - holders.keys()
+    decidable = [message for message in messages if (queue_ids[message.queue], message.key) not in undecided_keys]
+    batch = check_batch(decidable, queue_ids, seen.existing_ids, holders, seen.now)
     for name, count in Counter(message.queue for message in batch.accepted).items():
         check_room(name, seen.queues[name].max_queued, seen.queues[name].queued, count)
 

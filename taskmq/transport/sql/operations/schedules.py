@@ -119,10 +119,27 @@ class _CallerSchedules:
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
         def read(session: Session) -> list[ScheduleRow]:
-            lock = session.dialect.lock if self._has_written else ""  # after a conflict, read the newest revision
-            return _decode(session.query(BY_NAMES + lock, names=names) if names else session.query(ALL + lock))
+            if not self._has_written:  # a read after a write follows a conflict
+                rows = _read_schedules(session, names)
+                if _matches_committed_definitions(session, rows):
+                    return rows
+            # A locking read returns the newest revision, or makes the server report a conflict with the snapshot.
+            return _read_schedules(session, names, session.dialect.lock)
 
         return self._engine.within(self._connection, (), read)
+
+
+def _read_schedules(session: Session, names: Sequence[str], lock: str = "") -> list[ScheduleRow]:
+    return _decode(session.query(BY_NAMES + lock, names=names) if names else session.query(ALL + lock))
+
+
+def _matches_committed_definitions(session: Session, rows: Sequence[ScheduleRow]) -> bool:
+    """Return whether these schedules are committed with the same definitions. Ticks change only the revision."""
+    if session.caller is None or not rows:
+        return True
+    versions = {row.name: row.versions for row in rows}
+    committed_rows = session.caller.own_transactions.read_committed(lambda own: _read_schedules(own, list(versions)))
+    return versions == {row.name: row.versions for row in committed_rows}
 
 
 def _lock(session: Session, names: Sequence[str]) -> dict[str, int]:
