@@ -8,6 +8,7 @@ Writes are compare-and-set: ``WriteSchedule.seen`` is the revision that the writ
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from functools import partial
 from typing import Any
 
 from taskmq.message import Message
@@ -138,7 +139,7 @@ def _matches_committed_definitions(session: Session, rows: Sequence[ScheduleRow]
     if session.caller is None or not rows:
         return True
     versions = {row.name: row.versions for row in rows}
-    committed_rows = session.caller.own_transactions.read_committed(lambda own: _read_schedules(own, list(versions)))
+    committed_rows = session.caller.own_transactions.read_committed(partial(_read_schedules, names=list(versions)))
     return versions == {row.name: row.versions for row in committed_rows}
 
 
