@@ -160,7 +160,7 @@ class Spending(msgspec.Struct, array_like=True):
         return ahead
 
     def _has_room(self, demand: Demand, own_reserved: int, now: int) -> bool:
-        """Return whether a task fits with the spending, the reservations ahead of it, and that of its own list."""
+        """Return whether a task fits alongside the spent cost, the reservations ahead of it and ``own_reserved``."""
         reserved = sum(reservation.cost for reservation in self._reservations_ahead(demand.owner, demand.priority))
         return self.spent(demand.budget.period_us, now) + reserved + own_reserved + demand.cost <= demand.budget.amount
 
