@@ -51,6 +51,7 @@ from taskmq.transport.sql.transport import SqlTransport
 T = TypeVar("T")
 POLL_INTERVAL = 0.04
 VERSION = "SELECT max(version) FROM taskmq_schema"
+MAX_PACKET = "SELECT @@max_allowed_packet"
 BEGIN = "START TRANSACTION"
 SETUP = (
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
@@ -76,6 +77,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         self.settings = settings
         self.driver = settings.driver
         self.error = self.driver.error
+        self._max_packet: int | None = None
         self._failover_detector = FailoverDetector(self._is_silent)
         super().__init__(
             settings.server_name, namespace, settings.pool, settings.pool_timeout, settings.read_timeout, clock
@@ -83,6 +85,8 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
 
     def _connect(self) -> MysqlConnection:
         connection = connect(self.settings, self.settings.read_timeout)
+        with map_errors(self.error):
+            self._max_packet = int(self._rows(connection, MAX_PACKET, {})[0][0])
         self.driver.watch(connection, self._failover_detector)
         return connection
 
@@ -100,6 +104,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
     def _transaction(self, connection: MysqlConnection) -> MysqlSession:
         session = MysqlSession(self.driver.cursor(connection), self.namespace, [BEGIN], self._test_time())
         session.own_transactions = self
+        session.max_packet = self._max_packet
         return session
 
     def _autocommit_session(self, connection: MysqlConnection) -> MysqlSession:

@@ -4,7 +4,23 @@ from __future__ import annotations
 
 from typing import Any
 
+from taskmq.errors import RequestRejected
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
+
+
+def check_size(text: str, max_packet: int) -> None:
+    """Reject statements that exceed ``max_allowed_packet``.
+
+    The server would close the connection, usually before the driver reads the error, which looks like an outage.
+    """
+    if 4 * len(text) + 1 < max_packet:  # a character has at most four bytes, and the command has one
+        return
+    size = len(text.encode(errors="replace")) + 1
+    if size >= max_packet:
+        raise RequestRejected(
+            f"the request has {size:,} bytes, and the server's limit is {max_packet:,}: "
+            "raise max_allowed_packet, or publish fewer tasks at a time; nothing was stored"
+        )
 
 
 class Sent:

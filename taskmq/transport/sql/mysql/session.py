@@ -30,7 +30,7 @@ from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedP
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
-from taskmq.transport.sql.mysql.packet import Sent
+from taskmq.transport.sql.mysql.packet import Sent, check_size
 from taskmq.transport.sql.networked.session import NetworkedSession, Statements
 from taskmq.transport.sql.operations.checkpoint_values import read_values
 from taskmq.transport.sql.operations.publish import publish_plain
@@ -68,6 +68,8 @@ class MysqlSession(NetworkedSession):
     statements: ClassVar[Statements] = statements
     own_transactions: OwnTransactions
     """Runs other transactions on the same server."""
+    max_packet: int | None = None
+    """The server's ``max_allowed_packet``, if it is known."""
 
     def __init__(
         self, cursor: MysqlCursor, namespace: str, begin: Sequence[str], fixed_time: int | None = None
@@ -98,7 +100,10 @@ class MysqlSession(NetworkedSession):
 
     def _exchange(self, pending: Sequence[Sent]) -> None:
         cursor = self._cursor
-        cursor.execute(";".join([sent.text for sent in pending]))
+        text = ";".join([sent.text for sent in pending])
+        if self.max_packet is not None:
+            check_size(text, self.max_packet)
+        cursor.execute(text)
         for sent in pending:
             sent.take(cursor)
             cursor.nextset()

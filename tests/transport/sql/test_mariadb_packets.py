@@ -1,0 +1,38 @@
+"""Requests that exceed the server's ``max_allowed_packet``."""
+
+import pytest
+
+from taskmq import App, RequestRejected, TaskFailed
+from taskmq.testing.mariadb_server import mariadb_server
+
+
+@pytest.fixture
+def app(tmp_path):
+    server = mariadb_server()
+    url = server.url(server.place(str(tmp_path)))
+    ((original_limit,),) = server.execute("SELECT @@max_allowed_packet")
+    server.execute("SET GLOBAL max_allowed_packet=65536")
+    try:
+        with App(url) as app:
+            yield app
+    finally:
+        server.execute(f"SET GLOBAL max_allowed_packet={original_limit}")
+
+
+def test_oversized_result_fails_only_its_own_task(app):
+    @app.task(name="render")
+    def render(size):
+        return "x" * size
+
+    oversized = render.enqueue(250_000)
+    handles = [render.enqueue(20_000) for _ in range(6)]
+    with app.worker():
+        assert [len(handle.result(timeout=60)) for handle in handles] == [20_000] * 6
+        with pytest.raises(TaskFailed, match="max_allowed_packet"):
+            oversized.result(timeout=60)
+
+
+def test_oversized_enqueue_is_rejected(app):
+    with pytest.raises(RequestRejected, match="limit is 65,536"):
+        app.ref("render").enqueue("é" * 50_000)
+    app.ref("render").enqueue("small")
