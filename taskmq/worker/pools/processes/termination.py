@@ -110,6 +110,7 @@ class Enforcement:
         self.problem = Problem(
             f"cannot run tasks: it waits for the hooks of task {job.delivery.id}, whose process has died", monotonic()
         )
-        outcome = self._executor.on_child_died(job.delivery, kill_reason.error, kill_reason.stop, job.started)
-        self.problem = None
-        return outcome
+        try:
+            return self._executor.on_child_died(job.delivery, kill_reason.error, kill_reason.stop, job.started)
+        finally:
+            self.problem = None
