@@ -52,6 +52,7 @@ class Retries:
 
     task_id: str
     count: int
+    stored_id: str
     sent: list[tuple[CeleryMessage, Message]] = field(default_factory=list)
     is_replacing: bool = False
     replacements: list[Callable[[], None]] = field(default_factory=list)
@@ -117,7 +118,7 @@ def celery_id(task_id: str, external_id: str | None) -> str:
     return external_id or str(UUID(task_id))
 
 
-def enqueue(app: App, task: Message) -> TaskInfo | None:
+def enqueue(app: App, task: Message, replaced: Retries | None = None) -> TaskInfo | None:
     """Store a task. Return the earlier task that has its idempotency key and arguments, if there is one."""
     try:
         if hasattr(app, "defers") and app.defers():
@@ -130,6 +131,8 @@ def enqueue(app: App, task: Message) -> TaskInfo | None:
                 connection.on_commit(transactions.SentTask(replace(task, id=handle.id), sent_id), robust=True)
     except IdempotencyConflict as conflict:  # no two Celery messages are equal, because their ids differ
         holder = app.get(conflict.task_id)
+        if replaced is not None and _is_same_or_predecessor(app, holder, replaced):
+            return enqueue(app, without_key(task))
         if {"handler", "arguments"}.intersection(conflict.differs) or not _same_opaque_body(task, holder):
             raise
         return holder
@@ -138,9 +141,24 @@ def enqueue(app: App, task: Message) -> TaskInfo | None:
     return None
 
 
-def _store(call: _Call, app: App, message: CeleryMessage, task: Message) -> None:
+def without_key(task: Message) -> Message:
+    """Return a copy of a task that has no idempotency key."""
+    return replace(task, key=None, key_ttl=None, key_until="retention")
+
+
+def _is_same_or_predecessor(app: App, holder: TaskInfo, running: Retries) -> bool:
+    """Return whether a key's holder is the running task, or an earlier task with the same Celery id.
+
+    A later task with that id is the replacement that an earlier delivery has sent, and must not be sent again.
+    """
+    if celery_id(holder.id, holder.external_id) != running.task_id:
+        return False
+    return holder.created_at <= app.get(running.stored_id).created_at
+
+
+def _store(call: _Call, app: App, message: CeleryMessage, task: Message, replaced: Retries | None = None) -> None:
     """Store the task of a call, or record the earlier task that has its idempotency key."""
-    original = enqueue(app, task)
+    original = enqueue(app, task, replaced)
     if original is not None:
         call.original_id = celery_id(original.id, original.external_id)
         if call.has_preset_id and call.original_id != message.headers["id"]:
@@ -251,7 +269,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
         if running is not None and (headers["id"], headers.get("retries")) == (running.task_id, running.count + 1):
             running.sent.append((sent, task))
         elif running is not None and running.is_replacing and in_transaction:
-            running.replacements.append(partial(_store, call, builder.app, sent, task))
+            running.replacements.append(partial(_store, call, builder.app, sent, task, replaced=running))
+        elif running is not None and running.is_replacing:
+            _store(call, builder.app, sent, task, replaced=running)
         else:
             _store(call, builder.app, sent, task)
 

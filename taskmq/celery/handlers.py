@@ -156,7 +156,7 @@ class Handlers:
             signals.task_received.send(sender=self, request=Request(request, **aliases))
         if task.name not in self._tracers:
             self._tracers[task.name] = trace.build_tracer(task.name, task, hostname=self.hostname, app=self._celery)
-        retries = broker.Retries(request["id"], request.get("retries") or 0)
+        retries = broker.Retries(request["id"], request.get("retries") or 0, context.task_id)
         broker.retries.set(retries)
         try:
             info = self._tracers[task.name](request["id"], request["args"], request["kwargs"], request)[1]
@@ -266,7 +266,7 @@ class Handlers:
             with suppress(TaskMQError):  # the worker may be unable to read tasks, which must not lose the retry
                 (info,) = self._app.store.get([context.task_id])
                 limit = None if info is None else info.limit
-        return replace(retry, partition=partition, limit=limit, key=None, key_ttl=None, key_until="retention")
+        return broker.without_key(replace(retry, partition=partition, limit=limit))
 
     def _fail(
         self, task: Any, request: dict[str, Any], error: Exception, reason: str, cause: Exception | None = None

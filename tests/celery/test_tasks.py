@@ -421,3 +421,39 @@ def test_canvas_fails_if_a_key_suppresses_one_of_its_tasks(app, add, canvas):
         with pytest.raises((exceptions.TaskRevokedError, exceptions.ChordError), match=f"belongs to task {first.id}"):
             get(result)
         assert get(first) == 3
+
+
+@pytest.mark.parametrize("same_arguments", [True, False])
+def test_replacement_is_not_suppressed_by_the_key_of_the_replaced_task(app, same_arguments):
+    app.conf.task_routes = {"job": {"key": "routed"}}
+    runs = []
+
+    @app.task(bind=True, name="job")
+    def job(self, page):
+        runs.append(page)
+        if len(runs) < 3:
+            raise self.replace(job.si(page if same_arguments else page + 1))
+        return len(runs)
+
+    result = job.delay(0)
+    with load(app).worker():
+        assert get(result) == 3
+
+
+def test_redelivered_task_does_not_repeat_a_replacement_that_has_a_key(app, add):
+    runs = []
+
+    @app.task(bind=True, acks_late=True)
+    def job(self):
+        runs.append(1)
+        try:
+            self.replace(add.si(1, 2).set(key="k", countdown=3600))
+        except exceptions.Ignore:
+            if len(runs) == 1:
+                raise exceptions.Reject("again", requeue=True) from None
+            raise
+
+    result = job.delay()
+    with load(app).worker():
+        until(lambda: app_for(app).store.get([UUID(result.id).hex])[0].state is TaskState.SUCCEEDED)
+    assert (len(runs), len(app_for(app).by_external_id(result.id))) == (2, 2)
