@@ -183,3 +183,32 @@ def test_cancelling_a_parent_needs_the_scope_for_its_descendants(tenant: Running
 
         assert tenant.http.post(path, json=body).status_code == 200
         assert [task.state for task in app.tasks()] == ["CANCELLED"] * 3
+
+
+@pytest.mark.parametrize("target", ["queue", "partition"])
+def test_purge_cancels_the_children_of_a_woken_parent(tenant: Running, target: str) -> None:
+    tenant.http.post("/v1/queues", json={"name": "other"}, headers={"Idempotency-Key": "other"}).raise_for_status()
+    with App(tenant.url, credentials=tenant.credentials()) as app:
+        child = app.task(name="child", queue="other")(lambda: None)
+
+        @app.task(queue="initial")
+        def parent() -> None:
+            current().spawn("child", child.message())
+            current().receive("approval")
+
+        handle = parent.using(partition="tenant").enqueue()
+        with app.worker(queues=["initial"]):
+            until(lambda: handle.state() == "RETRYING")
+        handle.send("approval", True)
+        until(lambda: handle.state() == "QUEUED")
+        queue_id = tenant.task(handle.id)["queue_id"]
+        path, body = {
+            "queue": (f"/v1/queues/{queue_id}/purge", {"states": ["QUEUED", "RETRYING"]}),
+            "partition": (f"/v1/queues/{queue_id}/partitions", {"partition": "tenant", "action": "purge"}),
+        }[target]
+        token, _ = tenant.grant(Grant("queues:manage", [queue_id]), environment=own_name(tenant))
+
+        with tenant.client(token) as limited:
+            assert limited.post(path, json=body).status_code == 403
+        assert tenant.http.post(path, json=body).status_code == 200
+        assert [task.state for task in app.tasks()] == ["CANCELLED"] * 2

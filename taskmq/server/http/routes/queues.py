@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
@@ -11,7 +11,6 @@ import msgspec
 from msgspec import UNSET
 from sqlalchemy import Connection
 
-from taskmq._diagnostics.blockers import waiting_tasks
 from taskmq._handlers.child_outcomes import children_of
 from taskmq._protocol.queues import QueueRate, QueueSettings
 from taskmq._utils.validation import check_code
@@ -276,13 +275,23 @@ def _purge(
     call.access.check_cancellations(scopes, lambda read_only: purging.purge(read_only, selects, lambda: 0))
     child_ids: list[str] = []
     if has_checkpoints(store):
-        for page in waiting_tasks(store, queue, partition, TaskState.RETRYING):
-            parents = [task for task in page if selects(task)]
+        for page in _waiting_pages(store, queue, partition):
+            parents = [task for task in page if task.epoch and selects(task)]
             call.access.check_children(scopes, parents)
             child_ids += children_of(store, [task.id for task in parents])
     cancelled = purging.purge(store, selects, cancel_selected)
     cancel_tasks(store, child_ids)
     return cancelled
+
+
+def _waiting_pages(store: ServingStore, queue: str, partition: str | None) -> Iterator[Sequence[TaskInfo]]:
+    """Yield the waiting tasks in pages. A parent is QUEUED between its wake-up and its next run."""
+    states, after = [TaskState.QUEUED, TaskState.SCHEDULED, TaskState.RETRYING], None
+    while True:
+        page = store.search(Search(queues=[queue], states=states, partition=partition, after=after, limit=_PAGE))
+        yield page.tasks
+        if (after := page.cursor) is None:
+            return
 
 
 # ── partitions ──
