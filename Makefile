@@ -31,8 +31,8 @@ demo: $(VENV)/demo-ready  ## run a small sample shop that enqueues and processes
 quick: lint  ## lint and run the fast tests that need no server (under a minute)
 	$(BIN)/pytest -q -n auto $(QUICK) $(ARGS)
 
-test: packages check  ## run before each commit: check, and the test suite
-	@$(MAKE) --no-print-directory pytest
+test: packages $(VENV)/ready  ## run before each commit: check and the test suite, side by side
+	@$(MAKE) --no-print-directory --jobs=2 check pytest
 
 # Each platform has its own cache.
 # The test servers run only on POSIX systems, so errors in them are not reported for Windows.

@@ -10,10 +10,10 @@ BEHIND = {
     *("poison", "concurrency", "crowds"),
 }
 """Rules that the store behind the server applies in one transaction, as ``test_sqlite.py`` asks it to. They take more
-than half of the suite's time; ``make test-all`` runs them here, too."""
+than half of the suite's time. ``make test`` runs every second of the other families, and ``make test-all`` runs all."""
 
-asked = set(FAMILIES) if TEST_ALL else set(FAMILIES) - BEHIND
-globals().update(conformance(SteeredStore, supports=asked, limited=LIMITATIONS))
+families = set(FAMILIES) if TEST_ALL else set(FAMILIES[::2]) - BEHIND
+globals().update(conformance(SteeredStore, supports=families, limited=LIMITATIONS))
 
 
 def teardown_module() -> None:

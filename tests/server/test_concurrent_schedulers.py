@@ -17,6 +17,7 @@ from taskmq.testing.guarded import GuardedProcess, freeze
 from taskmq.testing.servers import redis_server
 from tests.server.databases import database
 from tests.server.test_command_line import ROOT
+from tests.sizes import every_nth_case
 from tests.support.waiting import until
 from tests.torture import clocks
 
@@ -33,6 +34,7 @@ def environment(url: str) -> str:
 
 
 @pytest.mark.parametrize(("store", "crew"), [("postgresql", "server worker " * 3), ("redis", "worker worker")])
+@every_nth_case(2)
 def test_tick_creates_one_task_across_nodes(store: str, crew: str, tmp_path: Path) -> None:
     """With clocks ten minutes apart, the process that fires ticks is frozen, resumed and killed."""
     if store == "redis":

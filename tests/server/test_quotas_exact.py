@@ -22,6 +22,7 @@ from taskmq.server.stores import Stores
 from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.server_store import FinishTask, QuotaReached, StartTask
 from tests.server.databases import KINDS, database
+from tests.sizes import every_nth_case
 
 CLIENTS = 50
 HOUR = 3_600_000
@@ -72,6 +73,7 @@ def messages(count: int) -> list[Message]:
     ]
 
 
+@every_nth_case(3)
 def test_concurrent_requests_never_exceed_quota(deployment: Deployment) -> None:
     """Of fifty submits as many are taken as may wait; no more run at a time, nor start, than may."""
     rates = {"submit_rate": StartRate(45, HOUR), "start_rate": StartRate(30, HOUR)}

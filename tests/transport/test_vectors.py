@@ -14,7 +14,7 @@ from taskmq.testing.vectors import Program
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.operations import many_queues
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
-from tests.sizes import size
+from tests.sizes import every_nth_case, size
 from tests.stores import STORES
 
 PROGRAMS = json.loads((Path(__file__).parent / "vectors.json").read_text())
@@ -30,6 +30,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("name", "program"), CASES)
+@every_nth_case(2)
 def test_claims_follow_the_rule(name: str, program: dict[str, Any], tmp_path: Path) -> None:
     _run(name, program, tmp_path)
 

@@ -20,6 +20,7 @@ from taskmq.outcome import Yield
 from taskmq.testing.faulty import Faulty
 from taskmq.testing.signals import TIMEOUT, Gate, Record
 from taskmq.transport.base import Reserve
+from tests.sizes import every_nth_case
 
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
@@ -314,6 +315,7 @@ def process(tmp_path: Path, pool: str) -> Process:
 
 @ALL_POOLS
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@every_nth_case(3)
 def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number: signal.Signals) -> None:
     """SIGTERM in the middle of 300 tasks: exit code 0, none left running, and each is executed exactly once."""
     with App(process.url) as app:

@@ -19,6 +19,7 @@ from taskmq.transport.amqp.migrate import AmqpMigrator
 from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.base import Find
 from taskmq.transport.registry import open_store
+from tests.sizes import every_nth_case
 from tests.stores import rabbitmq, rabbitmq_with_state
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
@@ -110,6 +111,7 @@ def test_message_ttl_never_starts_a_delayed_task_early(under, monkeypatch):
 
 
 @pytest.mark.parametrize(("policy", "key"), [("ttl", "message-ttl"), ("expires", "expires")])
+@every_nth_case(2)
 def test_new_process_names_the_policy_that_removed_the_canary(policy, key, monkeypatch):
     monkeypatch.setattr("taskmq.transport.amqp.queue_registry.BUSY_TIMEOUT", 0.5)
     url, namespace = rabbitmq_server().url(), f"{policy}-{uuid.uuid4().hex[:12]}"

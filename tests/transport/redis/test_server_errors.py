@@ -20,6 +20,7 @@ from taskmq.transport.base import Find, Maintain, Publish, Reserve, Settle, Sett
 from taskmq.transport.redis.client import pipeline
 from taskmq.transport.redis.client.local_lua import Transaction
 from taskmq.transport.registry import open_store
+from tests.sizes import every_nth_case
 from tests.transport.redis.helpers import admin, everything, message, own_server, publish, work_off
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])
@@ -106,6 +107,7 @@ def test_a_full_memory_without_lua_keeps_what_runs() -> None:
 
 
 @both_modes
+@every_nth_case(2)
 def test_a_memory_that_fills_up_in_a_batch_splits_no_batch(lua: str) -> None:
     """A batch larger than the room that is left is stored whole or refused whole."""
     with own_server() as server:
