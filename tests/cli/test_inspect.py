@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -96,7 +98,8 @@ def test_status_watch_refreshes_until_interrupted(taskmq: Taskmq, shop: Path, mo
         if len(pauses) == 3:
             raise KeyboardInterrupt
 
-    monkeypatch.setattr("taskmq.cli.status.time.sleep", pause)
+    # Replace the command's reference to the module, because other threads of this process call time.sleep too.
+    monkeypatch.setattr("taskmq.cli.status.time", SimpleNamespace(sleep=pause, time_ns=time.time_ns))
     taskmq("queue", "pause", "q", *IN_SHOP)
     ran = taskmq("status", *IN_SHOP, "--watch", "--interval", "0.5", "--json")
     assert (ran.code, pauses, len(ran.json)) == (130, [0.5] * 3, 3)
