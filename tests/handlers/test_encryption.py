@@ -331,7 +331,7 @@ def test_a_handler_with_an_encrypted_result_cannot_return_a_plain_step(app):
         return "public"
 
     @app.task
-    def whole() -> Secret:
+    def single() -> Secret:
         return plain.step()
 
     @app.task
@@ -343,7 +343,7 @@ def test_a_handler_with_an_encrypted_result_cannot_return_a_plain_step(app):
         return secret.step(), plain.step()
 
     with Sandbox(app) as sandbox:
-        rejected, accepted = [whole.enqueue(), group.enqueue()], pair.enqueue()
+        rejected, accepted = [single.enqueue(), group.enqueue()], pair.enqueue()
         sandbox.run(raise_errors=False)
         assert all("plain would be stored as plaintext" in handle.info().error for handle in rejected)
         assert accepted.result() == (SECRET, "public")

@@ -337,7 +337,7 @@ def _mark_running(
         is_in_run = partition.ordered and partition.taken > 1
         run_lane = partition.ref.flow_id if is_in_run else None
         lease = params.lease if params.reservation else queue.ref.row.lease_us or params.lease
-        # A batch handler starts all tasks of a run at once, which the reaper must know.
+        # A batch handler starts all tasks of a run in one call, so the reaper must treat all as started.
         group = claim_id + STARTS_TOGETHER if is_in_run and params.batches else claim_id
         picks_by_statement.setdefault((worker, lease, group), []).append((key[SEQ], run_lane))
     queues: dict[int, QueueRow] = {queue.ref.row.queue_id: queue.ref.row for queue, _, _ in picks}
