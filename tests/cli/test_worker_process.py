@@ -15,6 +15,7 @@ import pytest
 from taskmq import App, TaskState
 from taskmq._diagnostics.doctor import find_blocked_queues
 from taskmq.transport.base import Reserve
+from tests.support.processes import is_running
 from tests.support.waiting import until
 
 SHOP = """
@@ -72,13 +73,6 @@ def process_states(parent):
         if int(parent_id) == parent:
             states[int(path.parent.name)] = state
     return states
-
-
-def is_running(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
 
 
 def test_burst_runs_what_is_due_and_exits(app):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from taskmq.testing.guarded import GuardedProcess
 from taskmq.testing.redis_cluster import wait_until
+from tests.support.processes import is_running
 
 STARTER = """
 import subprocess, sys, threading
@@ -24,14 +25,6 @@ sys.stdin.read()
 """
 
 
-def runs(pid: int) -> bool:
-    """Return whether the process is running. A zombie is not."""
-    try:
-        return Path(f"/proc/{pid}/cmdline").read_bytes() != b""
-    except OSError:
-        return False
-
-
 def test_process_exits_when_parent_is_killed(tmp_path: Path) -> None:
     """Its folder goes, too; the end of the thread that started it is not the end."""
     folder = tmp_path / "data"
@@ -40,10 +33,10 @@ def test_process_exits_when_parent_is_killed(tmp_path: Path) -> None:
     with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as starter:
         assert starter.stdout is not None
         pid = int(starter.stdout.readline())
-        assert runs(pid)
+        assert is_running(pid)
         assert folder.exists()
         starter.send_signal(signal.SIGKILL)
-    wait_until(lambda: not runs(pid), "it is still there")
+    wait_until(lambda: not is_running(pid), "it is still there")
     wait_until(lambda: not folder.exists(), "its folder is still there")
 
 

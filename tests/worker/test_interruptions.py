@@ -80,7 +80,7 @@ def test_exit_timer_uses_sleep_patched_after_import(monkeypatch: pytest.MonkeyPa
     codes: list[int] = []
     with monkeypatch.context() as patch:
         patch.delitem(sys.modules, "multiprocessing", raising=False)
-        patch.setattr("time.sleep", slept.append)
+        patch.setattr(process_exit, "time", SimpleNamespace(sleep=slept.append))
         patch.setattr(os, "_exit", codes.append)
         process_exit._leave(0.0, 3)
     assert {0.0, process_exit.TERMINATE_DELAY} <= set(slept)

@@ -8,7 +8,6 @@ import subprocess
 import sys
 import threading
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
@@ -17,6 +16,7 @@ from taskmq.worker.core import problems
 from taskmq.worker.core.stats import Stats
 from taskmq.worker.lifecycle import logs
 from taskmq.worker.services import health
+from tests.support.processes import is_running
 from tests.support.waiting import until
 
 PROJECT = """
@@ -47,12 +47,6 @@ def run_subprocess(worker):
     hook_finished.wait(60)
     subprocess.run(["sh", "-c", "touch stopped"])
 """
-
-
-def is_running(pid):
-    with suppress(OSError):
-        return ") Z" not in Path(f"/proc/{pid}/stat").read_text()
-    return False
 
 
 def test_interrupted_handler_starts_no_further_subprocess_but_hooks_do(tmp_path):

@@ -66,8 +66,8 @@ def test_reserve_tells_when_a_blocked_partition_goes_on(kit: RealTime) -> None:
 def test_retry_runs_again_after_the_delay(kit: RealTime) -> None:
     kit.publish("A")
     kit.claim()
-    kit.retry("A", delay=0.3)
     begun = time.monotonic()
+    kit.retry("A", delay=0.3)
     assert kit.soon(1) == ["A"]
     assert time.monotonic() - begun > 0.28
     assert kit.delivery("A").attempt == 2
@@ -167,15 +167,15 @@ def test_defer_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:
 def test_defer_runs_again_after_the_delay(kit: RealTime) -> None:
     kit.publish("A")
     kit.claim()
-    kit.defer("A", delay=0.3)
     begun = time.monotonic()
+    kit.defer("A", delay=0.3)
     assert kit.soon(1) == ["A"]
     assert time.monotonic() - begun > 0.28
 
 
 def test_delay_can_exceed_longest_delay_queue(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(delay_queues, "MAX_DELAY", 200_000)
-    kit.publish("A", delay=0.7)
     begun = time.monotonic()
+    kit.publish("A", delay=0.7)
     assert kit.soon(1) == ["A"]
     assert time.monotonic() - begun > 0.65

@@ -11,6 +11,7 @@ import pytest
 
 from taskmq import App, TaskFailed
 from taskmq.worker.services import health
+from tests.support.processes import is_running
 from tests.support.waiting import until
 
 PROJECT = """
@@ -78,11 +79,6 @@ def run_worker(folder, *options):
 
 def call(app, name):
     return app.ref(name).enqueue().result(timeout=60)
-
-
-def is_running(pid):
-    path = Path(f"/proc/{pid}/stat")
-    return path.exists() and ") Z" not in path.read_text()
 
 
 def test_replaced_children_keep_their_indexes_and_do_not_import_the_app(app, tmp_path):

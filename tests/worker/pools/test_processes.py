@@ -36,6 +36,7 @@ from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.termination import Enforcement
 from taskmq.worker.worker import Worker
 from tests.sizes import every_nth_case
+from tests.support.processes import is_running
 from tests.support.waiting import until
 
 LONG = 3 * TIMEOUT
@@ -90,14 +91,6 @@ def crew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MakeCrew]:
         rig.wire.close()
 
 
-def gone(pid: int) -> bool:
-    """Whether this process has ended, waited for or not."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] == "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return True
-
-
 OF_A_CHILD = 1 + hasattr(os, "pidfd_open") + hasattr(os, "memfd_create")  # some builds of Python lack them
 
 
@@ -113,14 +106,7 @@ def of_children() -> list[str]:
 
 
 def wait_until_gone(pid: int) -> None:
-
-    def has_exited() -> bool:
-        try:
-            return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
-        except (FileNotFoundError, ProcessLookupError):
-            return True
-
-    until(has_exited, f"process {pid} lives on", TIMEOUT)
+    until(lambda: not is_running(pid), f"process {pid} is still running", TIMEOUT)
 
 
 # ── running ──
@@ -136,7 +122,7 @@ def test_handlers_run_in_other_processes(crew: MakeCrew) -> None:
     assert len(published) == 3
     assert os.getpid() not in pids
     assert 1 <= len(pids) <= 2
-    assert all(gone(pid) for pid in pids)
+    assert not any(is_running(pid) for pid in pids)
 
 
 def test_children_run_at_the_same_time(crew: MakeCrew) -> None:
@@ -487,7 +473,7 @@ def test_task_exceeding_grace_is_killed_and_released(crew: MakeCrew) -> None:
     worker.start()
     ((_, pid),) = rig.wire.wait()
     worker.stop(grace=0)
-    assert gone(int(pid))
+    assert not is_running(int(pid))
     task = rig.app.get(handle.id)
     assert (task.state, task.attempt) == (TaskState.QUEUED, 0)
 
@@ -738,7 +724,7 @@ def test_subprocesses_end_with_their_handler(crew: MakeCrew, end: str) -> None:
         ((_, pid),) = rig.wire.wait()
         if end != "shutdown":
             until(lambda: handle.info().state.terminal)
-    until(lambda: gone(int(pid)))
+    until(lambda: not is_running(int(pid)))
 
 
 def test_child_over_the_memory_limit_starts_no_further_task(crew: MakeCrew) -> None:
