@@ -58,6 +58,8 @@ T = TypeVar("T")
 
 MAX_STEPS = 1_000_000
 MAX_FOLLOWERS = 1000
+MAX_TRIGGERS = 100
+"""The most steps of a ``failed(…)`` condition that are checked again when the step behind them starts."""
 STEP_RETENTION = round(TEN_YEARS * 1e6)
 """The retention of a step, in microseconds. Its record is deleted together with the workflow's."""
 ROOT_ATTEMPTS = 10
@@ -127,14 +129,22 @@ class Call:
         depth = max((call.depth + 1 for _, call in edges), default=0)
         return cls(name, signature, fields, *wire, gaps, list(edges), depth, next(_created))  # type: ignore[arg-type]
 
-    def message(self, workflow: str, *, gated: bool, guards: Sequence[str] = ()) -> Message:
-        """Build the task. ``gated`` makes it WAITING even if it waits for no step; see ``Envelope.guards``."""
+    @property
+    def triggers(self) -> list[int]:
+        """The numbers of the steps whose failure it waits for."""
+        return [call.number for when, call in self.edges if when == "failed"][:MAX_TRIGGERS]
+
+    def message(
+        self, workflow: str, *, gated: bool, guards: Sequence[str] = (), triggers: Sequence[int] = ()
+    ) -> Message:
+        """Build the task. ``gated`` makes it WAITING even if it waits for no step; ``Envelope`` explains the rest."""
         envelope = Envelope(
             args=self.args,
             kwargs=self.kwargs,
             places=_placeholders_of(self.gaps),
             optional=tuple(_optional(self.gaps)),
             guards=tuple(guards),
+            triggers=tuple(triggers),
             **self.fields.envelope,
         )
         fields = {**self.fields.message, "retention": STEP_RETENTION}
@@ -481,7 +491,7 @@ class Plan:
                 *opening,
                 *(
                     inherit(
-                        call.message(workflow, gated=gated, guards=guards),
+                        call.message(workflow, gated=gated, guards=guards, triggers=call.triggers),
                         self.heritage,
                         sets_priority=call.sets_priority,
                     )

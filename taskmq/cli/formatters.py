@@ -313,6 +313,9 @@ def replay_outcomes(
             yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE
         elif task.state is TaskState.FAILED and stopped_steps(store, [task_id]):
             yield task_id, FAILED, "is a step of a workflow that was cancelled or has expired: start a new workflow"
+        elif task.state is TaskState.WAITING and task.returned is not None:
+            advice = "to retry a failed step before the others have finished, run taskmq task retry with the step's id"
+            yield task_id, FAILED, f"is not a failed task: {task.state}; {advice}"
         else:
             yield task_id, FAILED, f"is not a failed task: {task.state}; only a failed task can be retried"
 

@@ -12,7 +12,8 @@ The root. The root's stage counts the steps that are running or may run. When th
 due. Any step that is still waiting will never run, unless a failed step is replayed.
 
 Replays. A replayed step is counted for the root again, and the edges that its failure satisfied are reset for stages
-that still wait. A stage that has been opened stays open.
+that still wait. A stage that has been opened stays open, so a step after ``failed`` checks its condition again when it
+is claimed (``worker/execution/workflows.py``).
 
 The transaction that finishes a step also updates the counters, so a crash can neither lose nor repeat a callback.
 
@@ -208,6 +209,15 @@ def triggered_by(stages: Sequence[Stage], firsts: Iterable[int]) -> list[Stage]:
             affected.update(first for _, first in stage.opens if first in waiting)
             triggered.update(first for when, first in stage.opens if when != "ok")
     return [stage for stage in stages[1:] if stage.first in triggered and stage.waits and stage.size]
+
+
+def skipped_with(stages: Sequence[Stage], number: int) -> list[Stage]:
+    """Return the stages that need the success or failure of this step, directly or through other stages."""
+    skipped_firsts: set[int] = set()
+    for stage in stages[1:]:
+        if number in stage.numbers or stage.first in skipped_firsts:
+            skipped_firsts.update(first for when, first in stage.opens if when != "ended")
+    return [stage for stage in stages[1:] if stage.first in skipped_firsts]
 
 
 # ── counting ──

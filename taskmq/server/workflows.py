@@ -75,7 +75,9 @@ def _resolve(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
         log.warning("task %s is deferred by 1 s: cannot read the results of its steps: %s", delivery.id, error)
         return Defer(SECOND)
     body = encode_envelope(
-        msgspec.structs.replace(envelope, args=resolution.args, kwargs=resolution.kwargs, places=[], optional=())
+        msgspec.structs.replace(
+            envelope, args=resolution.args, kwargs=resolution.kwargs, places=[], optional=(), triggers=()
+        )
     )
     return msgspec.structs.replace(delivery, body=body)
 

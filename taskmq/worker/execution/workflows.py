@@ -30,7 +30,7 @@ from taskmq._handlers.inheritance import Heritage
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Returned
 from taskmq._utils.envelope import encode as encode_envelope
-from taskmq._utils.ids import new_workflow, step_id, workflow_of
+from taskmq._utils.ids import new_workflow, number_of, step_id, workflow_of
 from taskmq._utils.text import counted, failure_text
 from taskmq._workflows.builder import Plan, reject_old_workers
 from taskmq._workflows.runtime import (
@@ -46,12 +46,13 @@ from taskmq._workflows.runtime import (
     withdraw,
     workflows_in,
 )
-from taskmq.errors import InvalidArgument, QueueFull, TaskNotFound, TransportError
+from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound, TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Await, Dead, Defer
-from taskmq.policy.workflow import recheck_delay
+from taskmq.policy.workflow import recheck_delay, skipped_with
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Store, Unblocking
+from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.markers import supports
 from taskmq.worker.core.backoff import Outage
 
@@ -64,6 +65,8 @@ MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 2.0
 """The minimum and maximum seconds between attempts to store the steps that a handler returned."""
 MAX_GUARDS = 8
 """Deadlines of enclosing tasks that a step checks: the outermost and the innermost. Maintenance enforces the rest."""
+MAX_DOUBLINGS = 16
+"""How often the delay of a step that waits for a retried step doubles: from one second to about 18 hours."""
 
 
 class Arguments(NamedTuple):
@@ -100,7 +103,45 @@ def resolve_step(store: Store, delivery: Delivery, envelope: Envelope) -> Argume
         return Defer(0)  # with the cancel request, the store ends it as CANCELLED
     if envelope.returned is not None:
         return conclude(store, delivery, envelope, envelope.returned)
+    if envelope.triggers and (outcome := _check_triggers(store, delivery, envelope.triggers)) is not None:
+        return outcome
     return arguments(store, delivery, envelope)
+
+
+def _check_triggers(store: Store, delivery: Delivery, triggers: Sequence[int]) -> Defer | Dead | None:
+    """Postpone or cancel a step after ``failed(…)`` if a failed step was retried. Return None if the step may run."""
+    workflow = workflow_of(delivery.id)
+    try:
+        tasks = store.get([step_id(workflow, number) for number in triggers])
+    except ConfigError:  # a server does not show the steps of other queues to every token
+        return None
+    states = {task.state for task in tasks if task is not None and not awaits_turn(task)}  # blocked counts as failed
+    has_succeeded = TaskState.SUCCEEDED in states
+    # A deferred task blocks its ordered partition, in which the retried step may be waiting.
+    if not has_succeeded and (delivery.ordered or all(state.terminal for state in states)):
+        return None
+    if stored_values(store, [delivery.id])[0]:  # a long task that has begun must not stop halfway
+        return None
+    return _skip(store, delivery) if has_succeeded else _postpone(store, delivery)
+
+
+def _postpone(store: Store, delivery: Delivery) -> Defer:
+    """Defer a step by a delay that doubles, because every claim takes a rate token that the retried step may need."""
+    attempts = delivery.attempt + _replays(store, delivery) * delivery.max_attempts  # an upper bound
+    deferrals = max(0, delivery.epoch - attempts)
+    return Defer(SECOND * 2 ** min(deferrals, MAX_DOUBLINGS))
+
+
+def _skip(store: Store, delivery: Delivery) -> Defer | Dead:
+    """Cancel a step whose ``failed(…)`` condition no longer holds, and the steps that are skipped with it."""
+    workflow, cause = workflow_of(delivery.id), "a retry of the step whose failure it handles has succeeded"
+    try:
+        cancel_waiting(store, workflow, skipped_with(workflows_in(store).stages(workflow), number_of(delivery.id)))
+        store.cancel([delivery.id])
+    except ConfigError as error:  # a server does not let every token cancel tasks
+        return Dead("skipped", f"{cause}, but this worker cannot cancel it: {error}")
+    log.info("task %s (%s) is cancelled: %s", delivery.id, delivery.handler, cause)
+    return Defer(0)  # with the cancel request, the store ends it as CANCELLED
 
 
 def _has_expired(store: Store, task_ids: Sequence[str]) -> bool:

@@ -1,0 +1,26 @@
+"""A fixed prefetch does not hold tasks that count toward a rate from their claim."""
+
+import pytest
+
+from taskmq import App, Limit, QueueConfig
+from taskmq.testing.signals import Gate
+from tests.support.waiting import until
+
+
+@pytest.mark.parametrize("limited_by", ["key", "queue"])
+def test_busy_worker_hands_back_limited_tasks(limited_by):
+    app = App("memory://", queues={"default": QueueConfig(rate="100/h" if limited_by == "queue" else None)})
+    gate = Gate()
+
+    @app.task(limit=Limit("api", rate="100/h") if limited_by == "key" else None)
+    def call() -> None:
+        gate.pass_through()
+
+    handles = app.enqueue_many([call.message() for _ in range(4)])
+    with app.worker(concurrency=1, prefetch=8) as worker:
+        try:
+            until(lambda: worker.stats.handed_back >= 3, "the held tasks are not handed back")
+        finally:
+            gate.open()
+        assert [handle.result(timeout=30) for handle in handles] == [None] * 4
+    app.close()
