@@ -248,9 +248,10 @@ def decide_due(store: Store, min_lateness: int = 0) -> PollResult:
     schedules = scheduling(store)
     due = schedules.due_schedules(LookForDue(late=min_lateness, horizon=_HORIZON, limit=BATCH))
     writes = _decide_rows(store, due.rows, due.now) if due.rows else []
-    fired = _write_each(store, writes, due.now) if writes else 0
-    has_more = len(due.rows) >= BATCH and bool(writes)
-    return PollResult(has_more, fired, None if due.next_at is None else due.next_at - due.now, bool(due.rows))
+    task_counts = _write_each(store, writes, due.now) if writes else []
+    has_more = len(due.rows) >= BATCH and bool(task_counts)  # if nothing was written, the same rows are still due
+    pause = None if due.next_at is None else due.next_at - due.now
+    return PollResult(has_more, sum(task_counts), pause, bool(due.rows))
 
 
 def _decide_rows(
@@ -323,13 +324,15 @@ def _may_overlap(schedule: policy.Schedule) -> bool:
     return schedule.versions[-1].definition.overlap != "allow" or len(schedule.versions) > 1
 
 
-def _write_each(store: Store, writes: Sequence[tuple[Stored | None, WriteSchedule]], now: int) -> int:
-    """Write in one call, splitting in half if the batch is too large or a queue is full. Return the task count."""
+def _write_each(store: Store, writes: Sequence[tuple[Stored | None, WriteSchedule]], now: int) -> list[int]:
+    """Write in one call, splitting in half if the batch is too large or a queue is full.
+
+    Return the task count of each write that was applied.
+    """
     half = len(writes) // 2
     if not half or batching.fits(store, [message for _, write in writes for message in write.messages]):
         try:
-            done = scheduling(store).write_schedules([write for _, write in writes])
-            return sum(len(write.messages) for (_, write), fresh in zip(writes, done, strict=True) if fresh)
+            return _write_unless_locked(store, [write for _, write in writes])
         except QueueFull as full:
             if not half:
                 ((stored, write),) = writes
@@ -338,20 +341,28 @@ def _write_each(store: Store, writes: Sequence[tuple[Stored | None, WriteSchedul
     return _write_each(store, writes[:half], now) + _write_each(store, writes[half:], now)
 
 
-def _write_what_fits(store: Store, stored: Stored, count: int, now: int, full: QueueFull) -> int:
+def _write_unless_locked(store: Store, writes: Sequence[WriteSchedule]) -> list[int]:
+    """Apply the writes, and return the task count of each one that was applied.
+
+    A schedule that a user's transaction has locked stays due for the next poll, so that it does not delay the others.
+    """
+    results = scheduling(store).write_schedules([replace(write, skip_locked=True) for write in writes])
+    return [len(write.messages) for write, is_applied in zip(writes, results, strict=True) if is_applied]
+
+
+def _write_what_fits(store: Store, stored: Stored, count: int, now: int, full: QueueFull) -> list[int]:
     """Enqueue as many of the oldest ``count`` ticks as the queue accepts. The rest are retried in a second."""
-    schedule, schedules = stored.schedule, scheduling(store)
+    schedule = stored.schedule
     if schedule.state.refused_at is None:
         log.warning("schedule %s: its tick waits, and is retried every second: %s", schedule.name, full)
         schedule = schedule._replace(state=replace(schedule.state, refused_at=now))
     while count := count // 2:
         ((_, write),) = _decide_rows(store, [stored.row], now, count)
         try:
-            return len(write.messages) if schedules.write_schedules([write]) == [True] else 0
+            return _write_unless_locked(store, [write])
         except QueueFull:
             pass
-    schedules.write_schedules([build_write(stored, schedule.name, schedule, now + FULL_QUEUE_DELAY, ())])
-    return 0
+    return _write_unless_locked(store, [build_write(stored, schedule.name, schedule, now + FULL_QUEUE_DELAY, ())])
 
 
 def made_by_hand(name: str, version: Version, now: int, at: int | None = None, generation: int = 0) -> Message:

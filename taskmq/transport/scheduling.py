@@ -41,6 +41,8 @@ class WriteSchedule(msgspec.Struct, frozen=True, kw_only=True):
 
     ``seen=None`` requires that no row has this name. ``row=None`` deletes the row. An empty ``row.versions`` keeps the
     stored versions. ``queue`` is the queue of the row that was read.
+
+    With ``skip_locked``, the store may skip the write instead of waiting for a transaction that has locked the row.
     """
 
     name: str
@@ -48,6 +50,7 @@ class WriteSchedule(msgspec.Struct, frozen=True, kw_only=True):
     queue: str = ""
     row: ScheduleRow | None
     messages: Sequence[Message] = ()
+    skip_locked: bool = False
 
 
 class LookForDue(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,7 +76,7 @@ class ScheduleTable(Protocol):
     """The operations that change a schedule. Each may raise TransportError."""
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
-        """Apply writes to distinct schedules. Return False for each write skipped because the revision differed.
+        """Apply writes to distinct schedules. Return False for each one whose revision differed or that was skipped.
 
         Each write is atomic. If QueueFull is raised, any of the writes may have been applied, and the caller must retry
         them one by one.

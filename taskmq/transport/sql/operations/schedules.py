@@ -47,13 +47,14 @@ FAR = f"SELECT {COLUMNS} FROM {_DUE}>:far ORDER BY due_at DESC LIMIT :limit"
 def write_schedules(session: Session, writes: Sequence[WriteSchedule], enforced: Collection[str] = ()) -> list[bool]:
     """Apply the writes whose revision still matches, and enqueue their messages within the ``enforced`` quotas."""
     quota = of_submits(session, enforced) if any(write.messages for write in writes) else None
+    lock = session.dialect.skip if all(write.skip_locked for write in writes) else session.dialect.lock
     # Locking a missing row would lock a gap in MySQL's REPEATABLE READ, and two such transactions would deadlock.
-    stored = _lock(session, sorted(write.name for write in writes if write.seen is not None))
+    stored = _lock(session, sorted(write.name for write in writes if write.seen is not None), lock)
     new = {write.name: write.row for write in writes if write.seen is None and write.row}
     insert = NEW if session.dialect.supports_on_conflict else NEW_MYSQL
     for added_row in new.values():
         session.execute(insert, versions=added_row.versions, **_values(added_row))
-    added = _lock(session, sorted(new))
+    added = _lock(session, sorted(new), session.dialect.lock)
     results: list[bool] = []
     messages: list[Message] = []
     for write in writes:
@@ -143,9 +144,9 @@ def _matches_committed_definitions(session: Session, rows: Sequence[ScheduleRow]
     return versions == {row.name: row.versions for row in committed_rows}
 
 
-def _lock(session: Session, names: Sequence[str]) -> dict[str, int]:
+def _lock(session: Session, names: Sequence[str], lock: str) -> dict[str, int]:
     """Lock the existing schedules with these names, and return their revisions."""
-    return dict(session.query(REVISIONS + session.dialect.lock, names=names)) if names else {}
+    return dict(session.query(REVISIONS + lock, names=names)) if names else {}
 
 
 def _update(session: Session, row: ScheduleRow) -> None:

@@ -151,15 +151,21 @@ class _Asyncpg:
                 return [], int(self.connection.execute(text, *values).rpartition(" ")[2])
             rows = [tuple(row) for row in self.connection.fetch(text, *values)]
         except self._errors as error:
-            raise _psycopg_error(getattr(error, "sqlstate", None), str(error), self.closed) from error
+            raise self._convert(error) from error
         return rows, len(rows)
 
     def execute_script(self, script: str, query: str) -> Rows:
         try:
             self.connection.execute(script)  # asyncpg discards the rows of a script
         except self._errors as error:
-            raise _psycopg_error(getattr(error, "sqlstate", None), str(error), self.closed) from error
+            raise self._convert(error) from error
         return self.execute(query)[0]
+
+    def _convert(self, error: Exception) -> psycopg.Error:
+        message = str(error)
+        if isinstance(error, TimeoutError) and not message:  # the statement may have finished before it was cancelled
+            message = "your connection's command_timeout has expired: roll back, and run that transaction again"
+        return _psycopg_error(getattr(error, "sqlstate", None), message, self.closed)
 
 
 _DRIVERS: dict[str, Callable[[Any], CallerConnection]] = {

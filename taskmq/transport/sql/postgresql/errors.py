@@ -84,6 +84,11 @@ def translate_for_caller(error: psycopg.Error) -> TaskMQError:
             "a statement of your transaction has failed before, so the server rejects further statements: "
             "roll it back, and run that transaction again"
         )
+    if error.sqlstate == READ_ONLY:
+        return TransportError(
+            "your transaction is read-only, or its connection is to a replica: "
+            "pass a connection to the primary whose transaction may write"
+        )
     if error.sqlstate in CONFLICTS:
         return TransportUnavailable(
             f"your transaction conflicted with another one ({detail}): roll it back, and run that transaction again"
