@@ -1,5 +1,6 @@
 """Requests that exceed the server's ``max_allowed_packet``."""
 
+import pymysql
 import pytest
 
 from taskmq import App, RequestRejected, TaskFailed
@@ -36,3 +37,14 @@ def test_oversized_enqueue_is_rejected(app):
     with pytest.raises(RequestRejected, match="limit is 65,536"):
         app.ref("render").enqueue("é" * 50_000)
     app.ref("render").enqueue("small")
+
+
+def test_oversized_enqueue_leaves_the_callers_transaction_usable(app, tmp_path):
+    server, render = mariadb_server(), app.ref("render")
+    with pymysql.connect(unix_socket=server.socket, user="root", database=server.place(str(tmp_path))) as connection:
+        render.using(connection=connection).enqueue("before")
+        with pytest.raises(RequestRejected, match="limit is 65,536"):
+            render.using(connection=connection, key="report").enqueue("é" * 50_000)
+        render.using(connection=connection, key="report").enqueue("after")
+        connection.commit()
+    assert sorted(task.args for task in app.tasks()) == [["after"], ["before"]]

@@ -168,6 +168,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
             within(driver.cursor(user), self.settings),
         ):
             session = CallerSession(driver.cursor(user), self.namespace, separate_transactions(user, self))
+            session.max_packet = self._max_packet
             session.keep_queues(queues)
             result = work(session)
             session.send()
