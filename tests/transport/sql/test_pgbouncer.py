@@ -7,14 +7,14 @@ import time
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import psycopg
 import pytest
 
 from taskmq import App, Config
-from taskmq.errors import ConfigError
+from taskmq.errors import ConfigError, TransportUnavailable
 from taskmq.testing.pgbouncer import POOL, Pgbouncer, pgbouncer
 from taskmq.testing.sql_servers import PostgresServer
 from taskmq.transport.base import Wait
@@ -159,3 +159,12 @@ def test_enqueue_waits_for_a_server_that_restarts_behind_the_pooler():
     finally:
         pooler.stop()
         server.stop()
+
+
+def test_new_connection_times_out_while_the_pooler_has_no_free_session(pooler, schema_name):
+    with ExitStack() as stack:
+        conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={schema_name}"
+        for _ in range(POOL):
+            stack.enter_context(psycopg.connect(conninfo)).execute("SELECT 1")
+        with pytest.raises(TransportUnavailable, match="no answer for"):
+            open_store(pooler.url(schema_name, prepared="off", read_timeout="1"))

@@ -104,7 +104,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         connection = plain_connection(self.settings, PipelineConnection, options)
         try:
             with map_errors():
-                advance_sequences(connection)
+                advance_sequences(connection, self.settings.read_timeout)
         except BaseException:
             connection.close()
             raise

@@ -7,11 +7,11 @@ ones, and new queues would collide with existing ones. Every new connection ther
 from __future__ import annotations
 
 import logging
-from typing import Any
 
 import psycopg
 
 from taskmq.transport.reconnect import RecoverableConfigError
+from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnection, Sent
 
 log = logging.getLogger("taskmq")
 
@@ -30,12 +30,15 @@ SELECT name::text, highest FROM (VALUES
 LOCK = "SELECT pg_advisory_xact_lock(hashtext('taskmq sequences'))"
 
 
-def advance_sequences(connection: psycopg.Connection[Any]) -> None:
+def advance_sequences(connection: PipelineConnection, read_timeout: float) -> None:
     """Advance each sequence to the highest value in use. Raise RecoverableConfigError if this user may not."""
+    exchanger, query = Exchanger(connection, prepared=False), Sent(BEHIND, ())
+    exchanger.limit = read_timeout  # a pooler accepts the login even if it has no server connection for this query
     try:
-        lagging = connection.execute(BEHIND, prepare=False).fetchall()
+        exchanger.run([query])
     except psycopg.ProgrammingError:  # the schema or a privilege is missing, which the first operation reports
         return
+    lagging = query.rows
     if not lagging:
         return
     try:
