@@ -8,13 +8,14 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
+from itertools import chain
 from re import Pattern
 from types import EllipsisType
 from typing import Any
 
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
 from taskmq._diagnostics.blockers import waiting_tasks
-from taskmq._handlers.child_outcomes import children_of
+from taskmq._handlers.child_outcomes import children_by_parent, children_of_purged
 from taskmq._handlers.replay import replay
 from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
@@ -23,7 +24,7 @@ from taskmq._utils.redaction import HIDE
 from taskmq._utils.validation import check_code, check_id, check_int, check_key, check_name, short
 from taskmq._workflows import purge as purging
 from taskmq._workflows.runtime import cancel_tasks
-from taskmq.errors import InvalidArgument
+from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.options import refuse_unknown
 from taskmq.queue import Partition, QueueConfig
 from taskmq.state import TaskInfo, TaskState
@@ -399,13 +400,45 @@ def _cancel_waiting(store: Store, queue: str, partition: str | None = None) -> i
     def selects(task: TaskInfo) -> bool:
         return task.state in WAITING and task.queue == queue and partition in (None, task.partition)
 
-    children: list[str] = []
+    children: dict[str, list[str]] = {}
     if has_checkpoints(store) and not is_remote(store):
-        for page in waiting_tasks(store, queue, partition, TaskState.RETRYING):
-            children += children_of(store, [task.id for task in page])
+        for page in _possible_parents(store, queue, partition):
+            children |= children_by_parent(store, page)
     cancelled = purging.purge(store, selects, cancel_selected)
-    cancel_tasks(store, children)
+    cancel_tasks(store, children_of_purged(store, children))
     return cancelled
+
+
+def _possible_parents(store: Store, queue: str, partition: str | None) -> Iterator[list[TaskInfo]]:
+    """Yield pages of the waiting tasks that may have run before. A task may appear twice.
+
+    A parent is QUEUED between its wake-up and its next run, and WAITING after it has returned steps.
+    """
+    for state in (TaskState.WAITING, TaskState.RETRYING):
+        yield from waiting_tasks(store, queue, partition, state)
+    for code in [partition] if partition is not None else chain([None], _partition_codes(store, queue)):
+        yield from waiting_tasks(store, queue, code, TaskState.QUEUED)
+    if _may_have_parked_tasks(store, queue):  # only a search finds these, and it may also read other queues
+        yield from task_query(store, queue=queue, partition=partition, state=TaskState.QUEUED).pages()
+
+
+def _partition_codes(store: Store, queue: str) -> Iterator[str]:
+    after = None
+    while partitions := store.partitions(queue, after=after, limit=PAGE):
+        yield from (partition.code for partition in partitions)
+        after = partitions[-1].code
+
+
+def _may_have_parked_tasks(store: Store, queue: str) -> bool:
+    after = ""
+    try:
+        while supports(store, ControlsLimits) and (limits := store.busy_limits(after=after, limit=MAX_LIMIT_KEYS)):
+            if any(backlog.queue == queue for info in limits for backlog in info.backlogs):
+                return True
+            after = limits[-1].key
+    except ConfigError:  # an older database without the rates table
+        return True
+    return False
 
 
 def _target(queue: str | None) -> str | None:

@@ -7,7 +7,8 @@ finishes a child instead, the parent finds the outcome in the child's record (``
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from itertools import compress
 
 import msgspec
 from msgspec.structs import replace
@@ -73,6 +74,23 @@ def children_of(store: object, task_ids: Sequence[str]) -> list[str]:
         for key, text in stored_values(store, [task_id])[0].items()
         if key.startswith(CHILD)
     ]
+
+
+def children_by_parent(store: object, tasks: Sequence[TaskInfo]) -> dict[str, list[str]]:
+    """Return the ids of the children of each of these tasks that has any."""
+    started = [task.id for task in tasks if task.epoch]
+    child_flags = stored_values(store, started, HAS_CHILDREN) if started else []
+    return {task_id: children_of(store, [task_id]) for task_id in compress(started, child_flags)}
+
+
+def children_of_purged(store: Inspect, children: Mapping[str, list[str]]) -> list[str]:
+    """Return the children of the parents that a purge has cancelled. A worker may have claimed the others first."""
+    child_ids: list[str] = []
+    for parent_id, spawned_ids in children.items():
+        (parent,) = store.get([parent_id])
+        if parent is None or parent.state is TaskState.CANCELLED:  # a retention of 0 deletes the record
+            child_ids += spawned_ids
+    return child_ids
 
 
 def cancel_generation(

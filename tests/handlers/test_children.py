@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from taskmq import App, Dead, Debounce, InvalidArgument, Partition, Retry, TaskFailed, TaskState, current
+from taskmq import App, Dead, Debounce, InvalidArgument, Partition, Retry, TaskFailed, TaskState, control, current
 from taskmq._handlers import children
 from taskmq.testing import Sandbox
 
@@ -180,6 +180,30 @@ def test_cancelling_a_parent_cancels_its_descendants(app, quote, scenario):
             scenario, handle.cancel
         )()
         assert {task.state for task in app.tasks()} == {TaskState.CANCELLED}
+
+
+@pytest.mark.parametrize("target", ["queue", "partition"])
+@pytest.mark.parametrize("scenario", ["woken", "returned steps", "claimed first"])
+def test_purge_cancels_the_children_of_the_parents_that_it_cancels(app, quote, target, scenario, monkeypatch):
+    delayed = quote.using(delay="1h", queue="other")
+
+    @app.task(partition="tenant")
+    def parent():
+        current().spawn("child", delayed.message(1))
+        return delayed.step(2) if scenario == "returned steps" else current().receive("approval")
+
+    with Sandbox(app) as tasks:
+        handle = parent.enqueue()
+        tasks.run()
+        if scenario != "returned steps":
+            handle.send("approval", True)
+            assert handle.state() is TaskState.QUEUED
+        if scenario == "claimed first":
+            list_children = control.children_by_parent
+            monkeypatch.setattr(control, "children_by_parent", lambda *args: (list_children(*args), tasks.run())[0])
+        (app.queue("default") if target == "queue" else app.partition("default", "tenant")).purge()
+        (child,) = [task for task in app.tasks() if task.parent == handle.id and task.args == [1]]
+        assert child.state is (TaskState.SCHEDULED if scenario == "claimed first" else TaskState.CANCELLED)
 
 
 @pytest.mark.parametrize(

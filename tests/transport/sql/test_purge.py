@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
+from taskmq._handlers.checkpoint_values import CHILD, HAS_CHILDREN, Entry
+from taskmq._handlers.child_outcomes import Child
 from taskmq._utils.durations import Moment
 from taskmq.control import PartitionControl, QueueControl
 from taskmq.outcome import Retry
@@ -55,3 +59,26 @@ def test_purge_cancels_all_waiting_tasks(name: str, tmp_path: Path, monkeypatch:
     (stats,) = store.stats(["q"])
     assert (stats.scheduled, stats.ready, stats.retrying, stats.running) == (0, 0, 0, len(running))
     store.close()
+
+
+@pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis"])
+@pytest.mark.parametrize("scenario", ["ready", "behind a head", "paused queue", "paused partition", "parked"])
+def test_purge_finds_the_children_of_a_queued_parent(name: str, scenario: str, tmp_path: Path) -> None:
+    with closing(STORES[name](FakeClock(), tmp_path)) as store:
+        code = "a" if scenario in ("behind a head", "paused partition") else None
+        limit = Limit("one", 1) if scenario == "parked" else None
+        parent, child = message(partition=code, limit=limit), message("other")
+        publish_all(store, parent, child)
+        (delivery,) = claim(store)
+        child_entry = Entry(msgspec.Raw(msgspec.json.encode(Child(child.id, "other", enqueued=True)))).text()
+        assert store.save_checkpoints(delivery, {HAS_CHILDREN: Entry().text(), CHILD + "child": child_entry})
+        assert store.settle(Settle(items=[Settlement(delivery, Retry(0, "woken"))])) == [True]
+        if scenario in ("behind a head", "parked"):
+            publish_all(store, *(replace(message(partition=code, limit=limit), priority=9) for _ in range(2)))
+            assert parent.id not in [delivery.id for delivery in claim(store, 3 if limit else 1)]
+        store.pause_queue("q", scenario == "paused queue")
+        store.pause_partition("q", "a", scenario == "paused partition")
+        assert store.get([parent.id])[0].state is TaskState.QUEUED
+
+        QueueControl(store, "q").purge()
+        assert [task.state for task in store.get([parent.id, child.id])] == [TaskState.CANCELLED] * 2

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import UNSET
 from sqlalchemy import Connection
 
-from taskmq._handlers.child_outcomes import children_of
+from taskmq._handlers.child_outcomes import children_by_parent, children_of_purged
 from taskmq._protocol.queues import QueueRate, QueueSettings
 from taskmq._utils.validation import check_code
 from taskmq._workflows import purge as purging
@@ -273,14 +273,14 @@ def _purge(
     """Purge, if the caller may also cancel the steps and children in other queues that go with it. Blocking."""
     store, scopes = call.node.store_of(call.identity), (*MANAGE, *CANCEL)
     call.access.check_cancellations(scopes, lambda read_only: purging.purge(read_only, selects, lambda: 0))
-    child_ids: list[str] = []
+    children: dict[str, list[str]] = {}
     if has_checkpoints(store):
         for page in _waiting_pages(store, queue, partition):
             parents = [task for task in page if task.epoch and selects(task)]
             call.access.check_children(scopes, parents)
-            child_ids += children_of(store, [task.id for task in parents])
+            children |= children_by_parent(store, parents)
     cancelled = purging.purge(store, selects, cancel_selected)
-    cancel_tasks(store, child_ids)
+    cancel_tasks(store, children_of_purged(store, children))
     return cancelled
 
 
