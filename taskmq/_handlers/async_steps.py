@@ -52,7 +52,7 @@ class AsyncStep:
                     await coordinator.finish_failed_step(step.key)
                 raise
             if is_concurrent:
-                await coordinator.finish_step(step.key)
+                await coordinator.finish_step(step.key, is_recalled=not self._has_started)
         except BaseException:
             self._journal.release(step.key)
             self._journal.release_nested(step)

@@ -20,13 +20,15 @@ import heapq
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from time import monotonic
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from taskmq._handlers.asyncio_timeouts import enclosing_deadline
 from taskmq._handlers.control_flow import Suspended
-from taskmq._handlers.journal import HAND_BACK, Journal, Pending, enclosing_steps
+from taskmq._handlers.journal import HAND_BACK, Journal, Pending, enclosing_steps, log
 from taskmq._handlers.long_task_runtime import in_own_thread
 from taskmq._handlers.waits import POLL_AGAIN, Wait
 from taskmq.policy.checkpoints import MAX_CHECKPOINTS
@@ -70,9 +72,13 @@ class _Parked:
 
 @dataclass(order=True)
 class _FinishedStep:
-    """A step whose caller is blocked on ``future`` until the calls with a smaller rank have finished."""
+    """A step whose caller is blocked on ``future`` until the calls with a smaller rank have finished.
+
+    ``position`` orders the results that an earlier run has stored without a rank, because it was handed back.
+    """
 
     rank: float
+    position: float
     arrival: int
     future: asyncio.Future[None] = field(compare=False)
 
@@ -184,13 +190,14 @@ class Coordinator:
         self._ranked_calls += 1
         return self._journal.delivery.epoch * MAX_CHECKPOINTS + self._ranked_calls
 
-    async def finish_step(self, key: str) -> None:
+    async def finish_step(self, key: str, *, is_recalled: bool) -> None:
         """Wait until a concurrent step may return its result, and store its rank."""
         entry = self._journal.get(key)
         if entry is None or self._journal.awaits_commit(key):  # a deferred entry would survive a rollback
             return
+        position = entry.position if is_recalled else math.inf
         # A position is smaller than any rank, so the steps of version 1.0 go before those that finished later.
-        if await self._wait_for_turn(entry.rank or entry.position) and entry.rank == UNRANKED:
+        if await self._wait_for_turn(entry.rank or entry.position, position) and entry.rank == UNRANKED:
             self._journal.defer(key, replace(entry, rank=self._next_rank()))
 
     async def finish_failed_step(self, key: str) -> None:
@@ -203,12 +210,14 @@ class Coordinator:
                 with self._journal.lock:
                     failures.set_rank(key, self._next_rank())
 
-    async def _wait_for_turn(self, rank: int) -> bool:
+    async def _wait_for_turn(self, rank: int, position: float = math.inf) -> bool:
         """Wait for the calls with a smaller rank. Return False if there is no rank or the attempt is ending."""
         if not rank or not self._journal.is_active:
             return False
         self._arrivals += 1
-        step = _FinishedStep(math.inf if rank == UNRANKED else rank, self._arrivals, self.loop.create_future())
+        step = _FinishedStep(
+            math.inf if rank == UNRANKED else rank, position, self._arrivals, self.loop.create_future()
+        )
         heapq.heappush(self._finished_steps, step)
         self._start_supervisor()
         await step.future
@@ -262,8 +271,9 @@ class Coordinator:
             elif monotonic() >= self._polled_at + POLL_INTERVAL:
                 await self._poll_again()
             elif is_quiet and any(map(self._is_awaited, self._parked)) and not self._has_running_step():
-                self._suspend()
-                return
+                if not await self._adopt_timeouts():
+                    self._suspend()
+                    return
             else:
                 await asyncio.sleep(TICK)
 
@@ -286,6 +296,29 @@ class Coordinator:
                     if not parked.future.done():
                         parked.future.set_exception(error)
         self._polled_at = monotonic()
+
+    async def _adopt_timeouts(self) -> bool:
+        """Store the asyncio timeout around each endless wait as its time limit. Return whether there was any."""
+        endless = [
+            (parked, parked.wait, enclosing_deadline(parked.task))
+            for parked in self._parked
+            if parked.wait is not None and parked.pending is not HAND_BACK and parked.wait.is_endless
+        ]
+        timed = [(parked, wait, deadline - self.loop.time()) for parked, wait, deadline in endless if deadline]
+        for parked, wait, seconds in timed:
+            try:
+                parked.pending = await self.call_store(partial(wait.set_timeout, seconds))
+            except Exception as error:
+                if not parked.future.done():
+                    parked.future.set_exception(error)
+        if endless and not timed and enclosing_deadline(self._handler_task()) is not None:
+            log.warning(
+                "an asyncio timeout in task %s may never expire, because %s runs in another asyncio task: "
+                "pass timeout= to that call",
+                self._journal.delivery.id,
+                endless[0][1],
+            )
+        return bool(timed)
 
     def _suspend(self) -> None:
         self._journal.suspension += [parked.pending for parked in self._parked if parked.pending is not None]

@@ -76,3 +76,24 @@ def test_gather_raises_the_same_failure_in_every_run(app):
         handle = handler.enqueue()
         tasks.run("2h")
         assert (handle.state(), refunds) == (TaskState.SUCCEEDED, ["flight"])
+
+
+def test_step_that_was_stored_first_wins_after_a_hand_back(app):
+    @app.task
+    async def handler():
+        task, slow_started = current(), asyncio.Event()
+
+        async def slow():
+            slow_started.set()
+            while not await asyncio.to_thread(app.handle(task.task_id).checkpoints):  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+
+        branches = [
+            asyncio.create_task(task.acheckpoint("slow", slow), name="slow"),
+            asyncio.create_task(task.acheckpoint("fast", finish, slow_started), name="fast"),
+        ]
+        done, _ = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
+        return done.pop().get_name()
+
+    with Sandbox(app, replay=True):
+        assert handler.enqueue().result() == "fast"
