@@ -5,6 +5,7 @@ Requests to PostgreSQL and MySQL are counted by parsing their protocols, so the 
 
 from __future__ import annotations
 
+import select
 import socket
 import threading
 import time
@@ -35,6 +36,12 @@ def _mysql(count: Callable[[], None]) -> Parser:
         yield int.from_bytes(header[:3], "little")
 
 
+def _is_closed_by_peer(connection: socket.socket) -> bool:
+    poller = select.poll()
+    poller.register(connection, getattr(select, "POLLRDHUP", select.POLLHUP))  # only Linux has POLLRDHUP
+    return bool(poller.poll(0))
+
+
 class CountingProxy:
     """Forwards a loopback port to the Unix socket in a store's URL. ``url`` leads to the same store through it.
 
@@ -45,6 +52,7 @@ class CountingProxy:
     def __init__(self, url: str, delay: float = 0.0, *, exact: bool = True) -> None:
         self.delay = delay
         self.round_trips = self.connections = self.most_connections = 0
+        self._clients: set[socket.socket] = set()
         self._mutex = threading.Lock()
         self._listener = socket.create_server(("127.0.0.1", 0))
         parts = urlsplit(url)
@@ -82,11 +90,22 @@ class CountingProxy:
             while True:
                 threading.Thread(target=self._serve, args=(self._listener.accept()[0],), daemon=True).start()
 
-    def _add(self, round_trips: int = 1, connections: int = 0) -> None:
+    def _add(self) -> None:
         with self._mutex:
-            self.round_trips += round_trips
-            self.connections += connections
-            self.most_connections = max(self.most_connections, self.connections)
+            self.round_trips += 1
+
+    def _add_client(self, client: socket.socket) -> None:
+        """Count a connection. The maximum excludes closed connections whose threads have not noticed that yet."""
+        with self._mutex:
+            self._clients.add(client)
+            self.connections += 1
+            open_count = sum(not _is_closed_by_peer(connection) for connection in self._clients)
+            self.most_connections = max(self.most_connections, open_count)
+
+    def _remove_client(self, client: socket.socket) -> None:
+        with self._mutex:
+            self._clients.remove(client)
+            self.connections -= 1
 
     def _serve(self, client: socket.socket) -> None:
         with client, socket.socket(socket.AF_UNIX) as server, suppress(OSError):
@@ -96,11 +115,11 @@ class CountingProxy:
             answered.set()
             responses = threading.Thread(target=self._forward_responses, args=(server, client, answered), daemon=True)
             responses.start()
-            self._add(0, 1)
+            self._add_client(client)
             try:
                 self._forward_requests(client, server, answered)
             finally:
-                self._add(0, -1)
+                self._remove_client(client)
                 server.shutdown(socket.SHUT_RDWR)
                 responses.join()
 

@@ -5,7 +5,6 @@ Each test therefore repeats its operation before it counts.
 """
 
 import asyncio
-import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -27,6 +26,7 @@ from taskmq.transport.registry import open_store
 from taskmq.transport.sql.networked import pool
 from taskmq.transport.sql.postgresql import commit_watcher, listener
 from tests.support.counting_proxy import CountingProxy
+from tests.support.waiting import until
 
 STORES = ["postgresql", "mariadb", "redis"]
 SMALL, LARGE = 4, 32
@@ -222,11 +222,8 @@ def test_an_idle_worker_has_three_connections_and_a_busy_one_two_more_than_its_p
         with app.worker(concurrency=12):
             for handle in handles:
                 handle.result(timeout=60)
-            deadline = time.monotonic() + 30
-            while proxy.connections > 3 and time.monotonic() < deadline:
-                time.sleep(0.05)
-            assert proxy.connections <= 3
-    assert proxy.most_connections <= 4
+            until(lambda: proxy.connections <= 3, timeout=30)
+    assert 0 < proxy.most_connections <= 4
 
 
 @pytest.mark.parametrize("proxy", STORES, indirect=True)

@@ -16,7 +16,7 @@ from taskmq.outcome import Ack, Dead
 from taskmq.outcome import Retry as RetryOutcome
 from taskmq.schedules import list_schedules
 from taskmq.transport.base import Extend, Renewal, Reserve
-from taskmq.worker.claiming import isolation
+from taskmq.worker.claiming import fetch, isolation
 from taskmq.worker.core import problems
 from taskmq.worker.execution import loop
 from taskmq.worker.services import declarations
@@ -208,13 +208,21 @@ def stored(app):
     return {info.name: info.status == "paused" for info in list_schedules(app.store)}, limits
 
 
-def test_missing_declarations_are_restored_and_operators_changes_stay(app, tmp_path):
+def test_missing_declarations_are_restored_and_operators_changes_stay(app, tmp_path, monkeypatch):
+    restore, check_lock = declarations.Declarations.restore_queue_settings, threading.Lock()
+
+    def restore_with_lock(self):
+        with check_lock:
+            restore(self)
+
+    monkeypatch.setattr(declarations.Declarations, "restore_queue_settings", restore_with_lock)
     with app.worker():
         until(lambda: len(stored(app)[0]) == 3)
         app.schedule("paused").pause()
         app.schedule("deleted").delete()
         app.queue("changed").configure(max_running=9)
-        app.queue("deleted").delete()
+        with check_lock:  # a check that has already listed the queue would store it again
+            app.queue("deleted").delete()
         assert app.store.delete_queue("lost")
         with closing(sqlite3.connect(tmp_path / "tasks.db", timeout=20)) as connection, connection:
             connection.execute("DELETE FROM taskmq_schedules WHERE name='lost'")
@@ -251,7 +259,7 @@ def test_worker_that_cannot_store_outcomes_says_so(site, error, needs_restart):
     handle = shop.app.task(name="work")(lambda: None).enqueue()
     with shop.app.worker() as worker:
         until(lambda: any("cannot store outcomes" in finding.text for finding in shop.app.doctor()))
-        assert "cannot store outcomes" in probe_error(worker._check_ready)
+        until(lambda: "cannot store outcomes" in probe_error(worker._check_ready))
         until(lambda: bool(probe_error(worker._check_alive)) is needs_restart)
         shop.faulty.heal()
         handle.result(timeout=20)
@@ -279,23 +287,27 @@ def test_worker_whose_slots_are_all_past_their_timeout_is_not_alive(site):
 
 
 def test_coroutine_that_blocks_the_event_loop_is_logged(site, monkeypatch, caplog):
-    monkeypatch.setattr(loop, "WARN_AFTER", 0.1)
-    app, release = site().app, threading.Event()
+    monkeypatch.setattr(loop, "WARN_AFTER", 600.0)  # a loop that is only slow must not cause the warning
+    app, started, release = site().app, threading.Event(), threading.Event()
 
     @app.task
     async def download():
         await asyncio.sleep(0)
+        started.set()
         release.wait(60)
 
     with caplog.at_level(logging.WARNING), app.worker(pool="asyncio") as worker:
         download.enqueue()
+        assert started.wait(20)
+        monkeypatch.setattr(loop, "WARN_AFTER", 0.1)
         until(lambda: "has blocked the event loop" in caplog.text)
         assert "blocks the event loop" in probe_error(worker._check_ready)
         release.set()
     assert "in download" in caplog.text
 
 
-def test_job_for_a_free_slot_is_not_handed_back_while_its_thread_wakes(site):
+def test_job_for_a_free_slot_is_not_handed_back_while_its_thread_wakes(site, monkeypatch):
+    monkeypatch.setattr(fetch, "FREE_SLOT_HOLD", 60.0)
     app = site().app
     work = app.task(name="work")(lambda: None)
     worker = app.worker(concurrency=1)

@@ -43,7 +43,8 @@ def record(name, task_id=None):
 
 
 def read_events():
-    return [json.loads(line) for line in EVENTS.read_text().splitlines()] if EVENTS.exists() else []
+    *complete_lines, _ = (EVENTS.read_text() if EVENTS.exists() else "").split("\n")
+    return [json.loads(line) for line in complete_lines]
 
 
 def wait_for(condition):
@@ -119,6 +120,9 @@ def ignore():
 
 @task(bind=True, max_retries=2)
 def retry(self, successful_attempt):
+    # Celery sends a retry before it stores the state RETRY, which could then overwrite the retry's FAILURE.
+    postrun = ["task_postrun", self.request.id]
+    wait_for(lambda: sum(event[:2] == postrun for event in read_events()) >= self.request.retries)
     if self.request.retries < successful_attempt:
         raise self.retry(countdown=0, exc=OSError("busy"))
     return self.request.retries

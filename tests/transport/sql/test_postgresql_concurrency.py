@@ -178,7 +178,7 @@ def test_notifications_are_rate_limited_in_bursts(server, two, monkeypatch) -> N
         for _ in range(30):
             publish(first_store)
         seconds = time.monotonic() - began
-        heard = list(listener.notifies(timeout=0.5))
+        heard = [*listener.notifies(timeout=20, stop_after=1), *listener.notifies(timeout=0.5)]
     assert 1 <= len(heard) <= 3 + seconds / 0.025
     assert {notice.payload.partition(" ")[2] for notice in heard} == {"q"}
 

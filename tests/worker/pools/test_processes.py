@@ -709,21 +709,30 @@ def test_death_by_shutdown_calls_the_dead_hook_once(crew: MakeCrew, pool: str, c
 
 def test_death_by_shutdown_is_logged_once(crew: MakeCrew, caplog: pytest.LogCaptureFixture) -> None:
     project = crew()
-    project.tasks.wait.using(retry=Retry(max_attempts=1)).enqueue("stuck")
+    handle = project.tasks.wait.using(retry=Retry(max_attempts=1)).enqueue("stuck")
     with project.worker(grace=0):
         project.wire.wait()
-    assert caplog.text.count("failed permanently") == 1
+    assert sum(handle.id in message and "failed permanently" in message for message in caplog.messages) == 1
 
 
 @pytest.mark.parametrize("end", ["timeout", "crash", "shutdown"])
 @every_nth_case(2)
 def test_subprocesses_end_with_their_handler(crew: MakeCrew, end: str) -> None:
     rig = crew()
-    handle = rig.tasks.encode.using(timeout=0.5 if end == "timeout" else 60).enqueue(end)
+    encode = rig.tasks.encode.using(timeout=0.5 if end == "timeout" else 60)
+
+    def run_to_end() -> list[list[str]]:
+        """Return no line if the timeout has expired before the handler reported its subprocess."""
+        handle = encode.enqueue(end)
+        until(lambda: handle.info().state.terminal, timeout=LONG)
+        return rig.wire.drained()
+
     with rig.worker(grace=0):
+        if end == "shutdown":
+            encode.enqueue(end)
+        else:
+            until(run_to_end, timeout=LONG)
         ((_, pid),) = rig.wire.wait()
-        if end != "shutdown":
-            until(lambda: handle.info().state.terminal)
     until(lambda: not is_running(int(pid)))
 
 
