@@ -58,6 +58,14 @@ class RetryLater(Signal):
         self.extra_attempt = extra_attempt
 
 
+class RunAsLastAttempt(RetryLater):
+    """Internal: return a task that has not run, and make its next attempt its last, which never starts twice."""
+
+    def __init__(self) -> None:
+        super().__init__(0)
+        self.args = ("the task has not run yet: it must not start twice, so its attempts were reduced to one",)
+
+
 class Defer(Signal):
     """Raise this in a handler to run the task again after a delay, without consuming an attempt.
 

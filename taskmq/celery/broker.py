@@ -48,11 +48,12 @@ class _Call:
 
 @dataclass(slots=True)
 class Retries:
-    """The retries that a running task has sent. Its handler stores them when the task has returned."""
+    """The retries that a running task has sent. Its handler stores the remaining ones when the task has returned."""
 
     task_id: str
     count: int
     stored_id: str
+    store_early: Callable[[list[tuple[CeleryMessage, Message]]], None]
     sent: list[tuple[CeleryMessage, Message]] = field(default_factory=list)
     is_replacing: bool = False
     replacements: list[Callable[[], None]] = field(default_factory=list)
@@ -74,6 +75,15 @@ def send_task(original: Callable[..., Any], celery_app: Any, /, *args: Any, **kw
     finally:
         _call.reset(token)
     return result if call.original_id is None else celery_app.AsyncResult(call.original_id)
+
+
+def retry_task(original: Callable[..., Any], task: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Call ``Task.retry``. With ``throw=False`` the task continues, so store the retry before a crash can lose it."""
+    exception = original(task, *args, **kwargs)
+    running = retries.get()
+    if running is not None and running.sent:
+        running.store_early(running.sent)
+    return exception
 
 
 def replace_task(original: Callable[..., Any], task: Any, /, *args: Any, **kwargs: Any) -> Any:

@@ -12,17 +12,18 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, NoReturn
 
 from billiard.einfo import ExceptionInfo
 from celery import exceptions, signals, states
 from celery.app import trace
 from celery.app.task import Context as Request
-from kombu.exceptions import ContentDisallowed
+from kombu.exceptions import ContentDisallowed, OperationalError
 from msgspec.structs import replace
 
 from taskmq._handlers.context import Context, current
-from taskmq._handlers.control_flow import Dead, Defer, RetryLater
+from taskmq._handlers.control_flow import Dead, Defer, RetryLater, RunAsLastAttempt
 from taskmq._utils.annotations import resolved_annotations
 from taskmq._utils.django_connections import close_django_connections
 from taskmq._utils.envelope import decode as decode_envelope
@@ -138,6 +139,8 @@ class Handlers:
 
     def _run(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         context = current()
+        if self._has_excess_attempts(task, context):
+            raise RunAsLastAttempt
         message = from_task(args, kwargs, context.attachment)
         request = self._request(message, context)
         if context.attempt > context._envelope.extra_attempts + 1:
@@ -156,7 +159,8 @@ class Handlers:
             signals.task_received.send(sender=self, request=Request(request, **aliases))
         if task.name not in self._tracers:
             self._tracers[task.name] = trace.build_tracer(task.name, task, hostname=self.hostname, app=self._celery)
-        retries = broker.Retries(request["id"], request.get("retries") or 0, context.task_id)
+        store_early = partial(self._store_retries_early, context)
+        retries = broker.Retries(request["id"], request.get("retries") or 0, context.task_id, store_early)
         broker.retries.set(retries)
         try:
             info = self._tracers[task.name](request["id"], request["args"], request["kwargs"], request)[1]
@@ -181,6 +185,17 @@ class Handlers:
         if state == states.FAILURE:
             _reported.set(True)
             raise Dead("failed") from info.retval
+
+    def _has_excess_attempts(self, task: Any, context: Context) -> bool:
+        """Return whether the store would run a task again after a crash, although the task lacks ``acks_late``.
+
+        The attempts come from a sender with other settings, or from retries that preceded ``taskmq task retry``.
+        """
+        return (
+            context.attempt < context._delivery.max_attempts
+            and not may_repeat(self._celery, task)
+            and self._app.store.capabilities.reruns
+        )
 
     def _request(self, message: CeleryMessage, source: Context | TaskInfo) -> dict[str, Any]:
         """Return the fields of ``task.request`` that do not come from the message's body."""
@@ -256,6 +271,18 @@ class Handlers:
             raise RetryLater(
                 max(0.0, due), args=args, kwargs=kwargs, attachment=envelope.attachment, extra_attempt=True
             ) from (reason.exc if isinstance(reason.exc, BaseException) else reason)
+
+    def _store_retries_early(self, context: Context, sent: list[tuple[CeleryMessage, Message]]) -> None:
+        """Store the retries of a task that continues to run, and remove them from ``sent``.
+
+        They wait for the task's end if a rollback would undo them, or if they may have to keep its position.
+        """
+        if transactions.open_transaction(self._app) is not None or (context.partition or "").startswith("!"):
+            return
+        with suppress(OperationalError):  # the handler tries again when the task has returned
+            while sent:
+                broker.enqueue(self._app, self._as_successor(context, sent[0][1]))
+                del sent[0]
 
     def _as_successor(self, context: Context, retry: Message) -> Message:
         """Give a retry the running task's partition and limit. Remove any key, which the running task may hold."""

@@ -28,6 +28,7 @@ def install() -> None:
     """Register the broker ``taskmq://``, and route the calls that bypass a broker's publish method to taskmq."""
     kombu.transport.TRANSPORT_ALIASES["taskmq"] = "taskmq.celery.broker:Transport"
     celery.Celery.send_task = _with_original(celery.Celery.send_task, broker.send_task)
+    celery.Task.retry = _with_original(celery.Task.retry, broker.retry_task)
     celery.Task.replace = _with_original(celery.Task.replace, broker.replace_task)
     Control.broadcast = _with_original(Control.broadcast, control.broadcast)
     Control.purge = Control.discard_all = _with_original(Control.purge, control.purge)

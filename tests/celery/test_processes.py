@@ -91,11 +91,15 @@ def test_killed_worker_repeats_only_acks_late_tasks_and_calls_error_links(tmp_pa
         sleep.apply_async(["early"], link_error=on_error.s())
         sleep_again.delay("late")
         Celery(broker="taskmq://", autofinalize=False).send_task("proj.sleep_again", ["foreign"])
+        sender = Celery(broker="taskmq://", autofinalize=False)
+        sender.conf.task_acks_late = True
+        sender.send_task("proj.sleep", ["overridden"], link_error=on_error.s())
     """)
-    with project.process(*WORKER, "--pool", "threads") as worker:
-        until(lambda: {"early", "late", "foreign"} <= set(project.lines()), timeout=60)
+    with project.process(*WORKER, "--pool", "threads", "--concurrency", "4") as worker:
+        until(lambda: {"early", "late", "foreign", "overridden"} <= set(project.lines()), timeout=60)
         worker.kill()
     expected = {"early": 1, "late": 2, "foreign": 2, "early: WorkerLostError": 1}
+    expected |= {"overridden": 1, "overridden: WorkerLostError": 1}
     with project.process(*WORKER, "--pool", "threads"):
         until(lambda: {line: project.lines().count(line) for line in expected} == expected, timeout=60)
 

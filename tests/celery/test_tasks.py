@@ -377,6 +377,57 @@ def test_retry_runs_if_the_result_backend_fails(app, monkeypatch):
         assert finished.wait(30)
 
 
+def test_retry_without_throw_survives_the_loss_of_its_task(app):
+    retry_counts = []
+
+    @app.task(bind=True)
+    def job(self):
+        retry_counts.append(self.request.retries)
+        if not self.request.retries:
+            self.retry(countdown=0, throw=False)
+            raise SystemExit
+
+    result = job.delay()
+    with load(app).worker():
+        until(lambda: len(retry_counts) == 2)
+    assert (retry_counts, len(app_for(app).by_external_id(result.id))) == ([0, 1], 2)
+
+
+def test_retry_without_throw_keeps_its_position_if_it_is_raised(app):
+    runs = []
+
+    @app.task(bind=True)
+    def job(self, name):
+        runs.append(name)
+        if runs == ["first"]:
+            raise self.retry(countdown=0, throw=False)
+
+    job.apply_async(["first"], ordered_by="account")
+    result = job.apply_async(["second"], ordered_by="account")
+    with load(app).worker():
+        get(result)
+    assert runs == ["first", "first", "second"]
+
+
+def test_task_without_acks_late_runs_only_as_a_last_attempt(app):
+    runs = []
+
+    @app.task(bind=True, acks_late=True)
+    def job(self):
+        info = app_for(app).get(self.request.id)
+        runs.append((info.max_attempts - info.attempt, self.request.delivery_info["redelivered"]))
+        if not info.replays:
+            raise self.retry(countdown=0, max_retries=2)
+
+    task_id = UUID(job.delay().id).hex
+    job.acks_late = False
+    with load(app).worker():
+        until(lambda: app_for(app).get(task_id).state is TaskState.FAILED)
+        app_for(app).store.replay([task_id])
+        until(lambda: app_for(app).get(task_id).state is TaskState.SUCCEEDED)
+    assert runs == [(0, False)] * 4
+
+
 def test_task_that_was_revoked_while_running_is_not_redelivered(app):
     runs = []
 
