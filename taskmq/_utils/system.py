@@ -567,6 +567,40 @@ class PoolChild:
             self.popen.kill()  # a handler may have moved the process to another group
 
 
+class OrphanGuard:
+    """A request that Linux kill a child's process group if this process dies before it calls ``close``.
+
+    The guard is a pipe whose ends both stay in this process. When one end is closed, the kernel sends the other end's
+    signal. Unlike ``PR_SET_PDEATHSIG``, this also reaches subprocesses, and the children of a fork server.
+
+    The guard does nothing on other platforms, or once a quarter of the allowed file descriptors are in use.
+    """
+
+    def __init__(self, group_id: int) -> None:
+        self._fds: tuple[int, ...] = ()
+        if sys.platform == "linux":
+            try:
+                self._fds = os.pipe()
+                if max(self._fds) > os.sysconf("SC_OPEN_MAX") // 4:
+                    self.close()
+                for fd in self._fds:
+                    fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGKILL)
+                    fcntl.fcntl(fd, fcntl.F_SETOWN, -group_id)
+                    fcntl.fcntl(fd, fcntl.F_SETFL, os.O_ASYNC)
+            except OSError:  # no descriptor is free, the child has exited, or a sandbox lacks these calls
+                self.close()
+
+    def close(self) -> None:
+        """Withdraw the request."""
+        fds, self._fds = self._fds, ()
+        if sys.platform == "linux":
+            for fd in fds:
+                with suppress(OSError):
+                    fcntl.fcntl(fd, fcntl.F_SETFL, 0)
+        for fd in fds:
+            os.close(fd)
+
+
 def describe_exit(code: int) -> str:
     """Describe a return code, as in ``was killed by SIGSEGV``."""
     if sys.platform == "win32":

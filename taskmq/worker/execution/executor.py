@@ -25,6 +25,7 @@ from contextvars import copy_context
 from functools import partial
 from os import _exit, getpid
 from random import Random
+from threading import Thread
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -67,6 +68,8 @@ log.addFilter(write_trace)
 
 INTERNAL_ERROR_DELAY = 5 * SECOND
 """The retry delay after an attempt fails outside its handler."""
+DEAD_CHILD_HOOK_TIMEOUT = 10.0
+"""Seconds that the process pool waits for the hooks of an attempt whose child process has died."""
 MAX_MISFIT = 1000
 """The maximum length, in characters, of the stored description of a signature mismatch."""
 
@@ -191,6 +194,7 @@ class Executor:
     def _process_died(
         self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float
     ) -> Outcome | Pause:
+        killed_after.set(monotonic() - started)
         attempt = self._prepare(delivery)
         if type(attempt) is not Execution:
             return attempt  # type: ignore[return-value]
@@ -198,7 +202,6 @@ class Executor:
             log.warning("task %s is deferred for 1 s: its process died while it collected its steps", delivery.id)
             return outcome.Defer(SECOND)
         enter(attempt.context)
-        killed_after.set(monotonic() - started)
         attempt.stop = stop
         attempt.stop_requested = attempt.context.cancelled = stop in (Stop.CANCEL, Stop.SHUTDOWN)
         completion = long_tasks.committed_completion(self.runtime, delivery)
@@ -482,8 +485,36 @@ class Executor:
         return not attempt.stop_requested or (attempt.stop is not Stop.CANCEL and self._first_report(attempt.delivery))
 
     def _after_hooks(self, ended: Outcome, *calls: tuple[Any, ...]) -> Outcome | Pause:
+        if killed_after.get() is not None and any(getattr(self._hooks, event) for event, *_ in calls):
+            return self._call_hooks_with_timeout(ended, calls)
+        return self._call_hooks(ended, calls)
+
+    def _call_hooks(self, ended: Outcome, calls: tuple[tuple[Any, ...], ...]) -> Outcome | Pause:
         awaitable = self._hooks.call(*calls)
         return ended if awaitable is None else Pause(lambda *_: ended, awaitable=awaitable, handler=False)
+
+    def _call_hooks_with_timeout(self, ended: Outcome, calls: tuple[tuple[Any, ...], ...]) -> Outcome | Pause:
+        """Call the hooks of a dead child's attempt in a new thread, because the whole pool waits for this thread."""
+        variables = copy_context()
+
+        def call_hooks() -> None:
+            step = variables.run(self._call_hooks, ended, calls)
+            if type(step) is Pause:
+                self._wait(variables, step)
+
+        thread = Thread(target=call_hooks, name="taskmq-hook", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # the process has reached its limit of threads
+            return self._call_hooks(ended, calls)
+        thread.join(DEAD_CHILD_HOOK_TIMEOUT)
+        if thread.is_alive():
+            log.error(
+                "the hooks of task %s have not returned after %g s, and continue in the background",
+                calls[0][1].task_id,
+                DEAD_CHILD_HOOK_TIMEOUT,
+            )
+        return ended
 
     # ── classification ──
 

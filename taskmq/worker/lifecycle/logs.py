@@ -9,6 +9,7 @@ import logging
 import select
 import sys
 import time
+from contextlib import suppress
 from typing import TextIO
 
 from taskmq._utils.clock import monotonic
@@ -41,7 +42,7 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
                 "the app configures logging itself, so its format is used; taskmq.logs.JsonFormatter writes JSON"
             )
         return
-    handler = _handler = logging.StreamHandler()
+    handler = _handler = _StderrHandler()
     handler.setFormatter(JsonFormatter() if form == "json" else _text())
     # If other loggers have their own handlers, a handler on the root would duplicate their output.
     has_other_handlers = any(
@@ -60,6 +61,14 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
     ):
         requests.setLevel(logging.WARNING)
     _format = form
+
+
+class _StderrHandler(logging.StreamHandler[TextIO]):
+    """Drops records once a task has closed stderr. The standard class raises the error in the thread that logs."""
+
+    def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802
+        with suppress(ValueError):
+            super().handleError(record)
 
 
 def keep_loggers_enabled() -> None:

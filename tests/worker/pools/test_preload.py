@@ -9,17 +9,23 @@ from pathlib import Path
 
 import pytest
 
-from taskmq import App, TaskFailed
+from taskmq import App, Retry, TaskFailed
 from taskmq.worker.services import health
 from tests.support.processes import is_running
 from tests.support.waiting import until
 
 PROJECT = """
-import os, random, threading, time
+import ctypes, os, random, subprocess, sys, threading, time
 from taskmq import App, Retry
 from taskmq.worker.core import problems
+from taskmq.worker.execution import executor
+from taskmq.worker.pools.processes import supervisor, termination
 
 problems.REPORT_AFTER = 0.0
+executor.DEAD_CHILD_HOOK_TIMEOUT = 0.1 if os.path.exists("short-hook-timeout") else 600.0
+termination.UNRESPONSIVE_TIMEOUT = 0.5 if os.path.exists("short-unresponsive-timeout") else 600.0
+if os.path.exists("short-start-timeout"):
+    supervisor.START_TIMEOUT, supervisor.START_TIME_FACTOR = 1.0, 1
 app = App()
 with open("imports", "a") as imports:
     print(os.getpid(), file=imports)
@@ -29,6 +35,9 @@ index = None
 def remember_index(worker):
     global index
     index = getattr(worker, "index", None)
+    if os.path.exists("hang-next-start"):
+        os.unlink("hang-next-start")
+        time.sleep(600)
 
 @app.task(name="describe")
 def describe():
@@ -56,6 +65,30 @@ def spawn_elsewhere():
 def wait_while_file_exists(context, error):
     while os.path.exists("block-hook"):
         time.sleep(0.02)
+
+@app.on("failed")
+async def await_while_file_exists(context, error):
+    while os.path.exists("block-async-hook"):
+        import asyncio
+        await asyncio.sleep(0.02)
+
+@app.on("dead")
+def record_death(context, outcome):
+    open(f"dead-{context.task_id}", "w").close()
+
+@app.task(name="start_program")
+def start_program():
+    return subprocess.Popen(["sleep", "120"]).pid
+
+@app.task(name="close_stderr")
+def close_stderr():
+    sys.stderr.close()
+    raise ValueError("logged to a closed stream")
+
+@app.task(name="hold_gil")
+def hold_gil():
+    # The shell writes the file, so the GIL is already held when the file appears.
+    ctypes.PyDLL(None).system(b"echo $PPID $$ > pids.tmp; mv pids.tmp pids; exec sleep 120")
 """
 
 
@@ -144,3 +177,62 @@ def test_worker_whose_child_is_frozen_is_not_ready(app, tmp_path):
             os.kill(pid, signal.SIGCONT)
         handle.result(timeout=60)
         until(lambda: health.ask(worker.pid, "ready") == "ready", timeout=60)
+
+
+@pytest.mark.parametrize("preload", ["--preload", "--no-preload"])
+def test_child_that_holds_the_gil_ends_with_its_killed_worker(app, tmp_path, preload):
+    app.ref("hold_gil").enqueue()
+    with run_worker(tmp_path, "--concurrency", "1", preload) as worker:
+        until((tmp_path / "pids").exists, timeout=60)
+        worker.kill()
+    child_pid, program_pid = map(int, (tmp_path / "pids").read_text().split())
+    until(lambda: not is_running(child_pid) and not is_running(program_pid), timeout=30)
+
+
+def test_program_of_a_finished_task_survives_the_replacement_of_its_child(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "1", "--max-tasks-per-child", "1"):
+        pid = call(app, "start_program")
+        call(app, "describe")
+    assert is_running(pid)
+    os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("blocking_file", ["block-hook", "block-async-hook"])
+def test_pool_continues_while_the_hook_of_a_crashed_task_hangs(app, tmp_path, blocking_file):
+    (tmp_path / "short-hook-timeout").touch()
+    (tmp_path / blocking_file).touch()
+    handle = app.ref("crash").using(retry=Retry(max_attempts=1)).enqueue()
+    with run_worker(tmp_path, "--concurrency", "1"):
+        with pytest.raises(TaskFailed, match="code 7"):
+            handle.result(timeout=60)
+        assert call(app, "describe")["index"] == 0
+        (tmp_path / blocking_file).unlink()
+        until((tmp_path / f"dead-{handle.id}").exists, timeout=60)
+
+
+@pytest.mark.parametrize("preload", ["--preload", "--no-preload"])
+def test_frozen_child_is_replaced_and_its_task_loses_no_attempt(app, tmp_path, preload):
+    (tmp_path / "short-unresponsive-timeout").touch()
+    with run_worker(tmp_path, "--concurrency", "1", preload):
+        pid = call(app, "describe")["pid"]
+        os.kill(pid, signal.SIGSTOP)
+        until(lambda: all(") T" in path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/stat")))
+        handle = app.ref("describe").enqueue()
+        assert handle.result(timeout=60)["pid"] != pid
+    assert handle.info().attempt == 1
+
+
+def test_child_that_hangs_while_it_starts_is_replaced(app, tmp_path):
+    (tmp_path / "short-start-timeout").touch()
+    with run_worker(tmp_path, "--concurrency", "1"):
+        pid = call(app, "describe")["pid"]
+        (tmp_path / "hang-next-start").touch()
+        os.kill(pid, signal.SIGKILL)
+        until(lambda: not (tmp_path / "hang-next-start").exists(), timeout=60)
+        assert call(app, "describe")["pid"] != pid
+
+
+def test_handler_that_closes_stderr_does_not_stop_the_worker(app, tmp_path):
+    handle = app.ref("close_stderr").using(retry=Retry(max_attempts=1)).enqueue()
+    with run_worker(tmp_path, "--concurrency", "1"), pytest.raises(TaskFailed, match="logged to a closed stream"):
+        handle.result(timeout=60)

@@ -5,8 +5,9 @@ and the thread that pops a task owns it: the main thread pops from the left to r
 return it. ``async def`` handlers run on the child's own event loop thread.
 
 If the socket closes, the worker is gone. The child then exits immediately, even during a task, because its outcome
-cannot be settled and another worker will run the task. The child ignores SIGINT and SIGTERM, since a service manager
-may signal every process of the unit and the worker must control the shutdown.
+cannot be settled and another worker will run the task. That needs the GIL, so on Linux the kernel also kills the child
+(``system.OrphanGuard``). The child ignores SIGINT and SIGTERM, since a service manager may signal every process of the
+unit and the worker must control the shutdown.
 """
 
 from __future__ import annotations

@@ -56,6 +56,7 @@ class Process:
         self.started_at = monotonic()
         self.death: int | None = self._child.open_exit_fd()
         """A descriptor that becomes readable when the child exits, even if one of its forks keeps the socket open."""
+        self._orphan_guard = system.OrphanGuard(self.pid)
         self._out = bytearray()
         self._frames = protocol.Frames()
         self.send(hello)
@@ -127,6 +128,7 @@ class Process:
         """Wait for the process to exit, killing it if necessary, and describe how it ended. ``box`` stays readable."""
         while (code := self._child.wait(EXIT_TIMEOUT)) is None:
             self.kill()
+        self._orphan_guard.close()
         self.line.close()
         if self.death is not None:
             os.close(self.death)

@@ -60,7 +60,9 @@ class ChildState:
         """When to kill the process if it is still running the current job."""
         self.kill_reason: KillReason | None = None
         self.killed = False
-        """Whether the process was killed because of ``kill_reason``."""
+        """Whether the process was killed because of ``kill_reason``, or because it did not become ready."""
+        self.unresponsive_checked_at = 0.0
+        """When the worker last tried to kill the process for not starting its job."""
         self.count = 0
         self.last_message_at = monotonic()
         self.flush_requested = False

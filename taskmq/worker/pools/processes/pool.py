@@ -272,6 +272,8 @@ class ProcessesPool(Pool):
         times = [self._withdraw_deadline] if self._withdrawing_from else []
         times += self._supervisor.exiting.values()
         for slot in self._supervisor.slots:
+            if not self._withdrawing and (start_deadline := self._supervisor.start_deadline(slot)) is not None:
+                times.append(start_deadline)
             child = slot.child
             if child is None:
                 if self._supervisor.needs_child(slot):
@@ -297,6 +299,8 @@ class ProcessesPool(Pool):
         if child.deadline is not None and now >= child.deadline:
             self._handle_messages(slot, child, self._enforcement.end(child))
             return
+        if number not in child.in_flight:
+            self._enforcement.kill_if_unresponsive(child, now)
         if now - child.last_message_at > BATCH_WINDOW and not child.flush_requested and len(child.in_flight) > 1:
             child.flush_requested = True
             child.process.send(protocol.frame(protocol.Flush()))
@@ -447,7 +451,8 @@ class ProcessesPool(Pool):
         child.in_flight.clear()
         self._withdrawing_from.discard(child)
         if crashed is None:
-            log.warning("child %d %s between two tasks; starting a replacement", child.process.pid, exit_description)
+            circumstance = "during the shutdown" if self._withdrawing else "between two tasks; starting a replacement"
+            log.warning("child %d %s %s", child.process.pid, exit_description, circumstance)
         else:
             child.process.kill()  # after a crash, the handler's subprocesses are still running
             job = crashed.job

@@ -43,6 +43,8 @@ EXIT_TIMEOUT = 5.0
 """Seconds that a child gets for its ``worker_stop`` hooks, at shutdown or when it is replaced, before it is killed."""
 START_TIMEOUT = 300.0
 """Seconds after which a worker without any child reports a problem, even if no child has failed to start."""
+START_TIME_FACTOR = 10
+"""A child that is not ready is killed after this many times the longest start so far, but not before START_TIMEOUT."""
 
 Listener = Callable[[Slot, ChildState, int], None]
 
@@ -83,6 +85,7 @@ class Supervisor:
         self._empty_since = monotonic()
         """When the last active child was removed."""
         self._any_started = False
+        self._longest_start_time = 0.0
 
     def open(self) -> None:
         """Encode the first message for the children of each slot."""
@@ -134,6 +137,11 @@ class Supervisor:
         child = slot.child
         if self.needs_child(slot) and now >= slot.not_before:
             self._spawn(slot)
+        if slot.next is not None and (deadline := self.start_deadline(slot)) is not None and now >= deadline:
+            process = slot.next.process
+            log.error("child %d is not ready after %.0f s, and is killed", process.pid, now - process.started_at)
+            slot.next.killed = True
+            process.kill()
         if child is None:
             self._promote(slot)
             return
@@ -142,6 +150,13 @@ class Supervisor:
             child.retiring = True
         if child.retiring and child.idle:
             self._retire(slot, child)
+
+    def start_deadline(self, slot: Slot) -> float | None:
+        """Return when to kill the slot's starting child. There is no deadline until one child has become ready."""
+        child = slot.next
+        if child is None or child.ready or child.killed or not self._any_started:
+            return None
+        return child.process.started_at + max(START_TIMEOUT, START_TIME_FACTOR * self._longest_start_time)
 
     def needs_child(self, slot: Slot) -> bool:
         """Return whether to start a child for this slot.
@@ -200,10 +215,13 @@ class Supervisor:
 
     def ready(self, slot: Slot, child: ChildState, message: protocol.Ready) -> None:
         """Record that a child has imported the app."""
+        if child.killed:  # the message was sent just before the kill
+            return
         child.ready = True
         self.hook_problems[slot.index] = message.hook_problems
         slot.failures, self.startup_error = 0, ""
         took = monotonic() - child.process.started_at
+        self._longest_start_time = max(self._longest_start_time, took)
         log.debug("child %d is ready after %.2f s", child.process.pid, took)
         if not self._any_started:
             self._any_started = True

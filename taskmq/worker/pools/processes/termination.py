@@ -31,6 +31,8 @@ FREEZE_RETRY_DELAY = 0.2
 """Seconds before retrying to kill a process that did not stop for inspection."""
 COROUTINE_GRACE = 1.0
 """Extra seconds after its timeout in which a coroutine's own event loop can cancel it."""
+UNRESPONSIVE_TIMEOUT = 20.0
+"""Seconds after which a child that has a job but does not start it is killed."""
 
 
 class Enforcement:
@@ -78,6 +80,19 @@ class Enforcement:
         else:
             process.resume()
         return messages
+
+    def kill_if_unresponsive(self, child: ChildState, now: float) -> None:
+        """Kill a child that has not started its job in time. Its jobs return to the queue and lose no attempt."""
+        problem = child.problem()
+        if problem is None or now < max(problem.since, child.unresponsive_checked_at) + UNRESPONSIVE_TIMEOUT:
+            return
+        child.unresponsive_checked_at = now
+        process = child.process
+        if process.freeze() and process.box.started()[0] not in child.in_flight:
+            log.error("child %d has not started its task for %.0f s, and is killed", process.pid, now - problem.since)
+            process.kill()
+        else:
+            process.resume()
 
     def _still_runs(self, child: ChildState, messages: list[Any]) -> bool:
         """Return whether a frozen child is still running the job that it is to be killed for."""
