@@ -71,7 +71,7 @@ class Runtime:
         self.transaction: Callable[[], Transaction | None] = lambda: None
         """Returns the framework's open transaction in this thread."""
         self.release_thread: Callable[[], object] = lambda: None
-        """Closes the framework's resources in a thread that has run a step."""
+        """Closes the framework's resources in a thread that has run a step or a hook."""
         self.assumes_commit: Callable[[], bool] = lambda: traits_of(self.store()).assumes_commit
         """Returns whether the store is a substitute for tests, which cannot see the handler's transaction."""
         self.draining = self.replays = False

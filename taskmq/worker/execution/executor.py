@@ -501,6 +501,7 @@ class Executor:
             step = variables.run(self._call_hooks, ended, calls)
             if type(step) is Pause:
                 self._wait(variables, step)
+            self.runtime.release_thread()
 
         thread = Thread(target=call_hooks, name="taskmq-hook", daemon=True)
         try:
