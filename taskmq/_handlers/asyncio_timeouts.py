@@ -1,6 +1,6 @@
 """Find the ``asyncio.timeout`` or ``asyncio.wait_for`` around the point at which an asyncio task is blocked.
 
-Their timers end with the attempt, so a wait must store their time before the task is suspended (concurrency.py).
+Their timers end with the attempt, so a task that is suspended inside one logs a warning (concurrency.py).
 asyncio has no public way to ask for them, and uvloop hides its timers, so this module inspects the task's coroutines.
 If the private attributes that it reads disappear, it finds no timeout.
 """
@@ -16,22 +16,22 @@ from types import BuiltinMethodType, CoroutineType, FrameType, GeneratorType, Me
 from typing import Any
 
 
-def enclosing_deadline(task: asyncio.Task[Any] | None) -> float | None:
-    """Return the loop time at which the first timeout around a blocked task's ``await`` expires, or None."""
+def is_inside_timeout(task: asyncio.Task[Any] | None) -> bool:
+    """Return whether a running asyncio timeout surrounds the ``await`` at which the task is blocked."""
     if task is None:
-        return None
-    deadlines = [enclosing_deadline(caller) for caller in _wait_for_callers(task)]
+        return False
+    has_timeout = any(map(is_inside_timeout, _wait_for_callers(task)))
     for frame, referents in _blocked_frames(task):
         if frame.f_globals.get("__name__", "").startswith("taskmq.worker."):
-            deadlines.clear()  # the task's own timeout, and those of the code that runs it, are not the handler's
+            has_timeout = False  # the task's own timeout, and those of the code that runs it, are not the handler's
             continue
         if frame.f_code is asyncio.wait_for.__code__ and "timeout_handle" in frame.f_locals:  # Python 3.11
-            deadlines.append(frame.f_locals["timeout_handle"].when())
+            has_timeout = True
         for scope in referents:
             is_running = type(scope) is asyncio.Timeout and getattr(scope, "_timeout_handler", None) is not None
             if is_running and getattr(scope, "_task", None) is task:
-                deadlines.append(scope.when())
-    return min((deadline for deadline in deadlines if deadline is not None), default=None)
+                has_timeout = True
+    return has_timeout
 
 
 def _wait_for_callers(task: asyncio.Task[Any]) -> Iterator[asyncio.Task[Any]]:

@@ -20,13 +20,12 @@ import heapq
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
 from time import monotonic
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from taskmq._handlers.asyncio_timeouts import enclosing_deadline
+from taskmq._handlers.asyncio_timeouts import is_inside_timeout
 from taskmq._handlers.control_flow import Suspended
 from taskmq._handlers.journal import HAND_BACK, Journal, Pending, enclosing_steps, log
 from taskmq._handlers.long_task_runtime import in_own_thread
@@ -271,9 +270,9 @@ class Coordinator:
             elif monotonic() >= self._polled_at + POLL_INTERVAL:
                 await self._poll_again()
             elif is_quiet and any(map(self._is_awaited, self._parked)) and not self._has_running_step():
-                if not await self._adopt_timeouts():
-                    self._suspend()
-                    return
+                self._warn_about_timeouts()
+                self._suspend()
+                return
             else:
                 await asyncio.sleep(TICK)
 
@@ -297,28 +296,18 @@ class Coordinator:
                         parked.future.set_exception(error)
         self._polled_at = monotonic()
 
-    async def _adopt_timeouts(self) -> bool:
-        """Store the asyncio timeout around each endless wait as its time limit. Return whether there was any."""
-        endless = [
-            (parked, parked.wait, enclosing_deadline(parked.task))
-            for parked in self._parked
-            if parked.wait is not None and parked.pending is not HAND_BACK and parked.wait.is_endless
-        ]
-        timed = [(parked, wait, deadline - self.loop.time()) for parked, wait, deadline in endless if deadline]
-        for parked, wait, seconds in timed:
-            try:
-                parked.pending = await self.call_store(partial(wait.set_timeout, seconds))
-            except Exception as error:
-                if not parked.future.done():
-                    parked.future.set_exception(error)
-        if endless and not timed and enclosing_deadline(self._handler_task()) is not None:
-            log.warning(
-                "an asyncio timeout in task %s may never expire, because %s runs in another asyncio task: "
-                "pass timeout= to that call",
-                self._journal.delivery.id,
-                endless[0][1],
-            )
-        return bool(timed)
+    def _warn_about_timeouts(self) -> None:
+        """Log a warning if an asyncio timeout surrounds an endless wait, because the suspension ends its timer."""
+        for parked in self._parked:
+            is_endless = parked.wait is not None and parked.pending is not HAND_BACK and parked.wait.is_endless
+            if is_endless and (is_inside_timeout(parked.task) or is_inside_timeout(self._handler_task())):
+                log.warning(
+                    "an asyncio timeout cannot end %s of task %s while the task is suspended: "
+                    "pass timeout= to that call",
+                    parked.wait,
+                    self._journal.delivery.id,
+                )
+                return
 
     def _suspend(self) -> None:
         self._journal.suspension += [parked.pending for parked in self._parked if parked.pending is not None]

@@ -93,14 +93,6 @@ class Wait(ABC):
         entry = self.journal.get(self.key)
         return entry is not None and entry.until is None
 
-    def set_timeout(self, seconds: float) -> Pending | None:
-        """Give an endless wait a time limit, and poll it again."""
-        entry = self.journal.get(self.key)
-        assert entry is not None
-        until = self._now() + round(min(max(seconds, 0.0), TEN_YEARS) * SECOND)
-        self.journal.defer(self.key, replace(entry, until=until))
-        return self.poll()
-
     def _remaining_time(self, first_value: Any = None) -> int:
         """Return the microseconds until the wait's time is up. The first call sets that time."""
         journal = self.journal

@@ -275,12 +275,13 @@ class Handlers:
     def _store_retries_early(self, context: Context, sent: list[tuple[CeleryMessage, Message]]) -> None:
         """Store the retries of a task that continues to run, and remove them from ``sent``.
 
-        They wait for the task's end if a rollback would undo them, or if they may have to keep its position.
+        They wait for the task's end if a rollback would undo them, or if they may have to keep its position or its key.
         """
         if transactions.open_transaction(self._app) is not None or (context.partition or "").startswith("!"):
             return
-        with suppress(OperationalError):  # the handler tries again when the task has returned
-            while sent:
+        with suppress(OperationalError, TaskMQError):  # the handler tries again when the task has returned
+            (info,) = self._app.store.get([context.task_id])
+            while sent and (info is None or info.key is None):
                 broker.enqueue(self._app, self._as_successor(context, sent[0][1]))
                 del sent[0]
 

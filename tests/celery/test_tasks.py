@@ -409,6 +409,23 @@ def test_retry_without_throw_keeps_its_position_if_it_is_raised(app):
     assert runs == ["first", "first", "second"]
 
 
+@pytest.mark.parametrize("obstacle", ["key", "full queue"])
+def test_retry_without_throw_stays_the_same_task_if_it_cannot_be_a_new_one(app, obstacle):
+    @app.task(bind=True)
+    def job(self):
+        if not self.request.retries:
+            raise self.retry(countdown=0, throw=False)
+        return "retried"
+
+    result = job.apply_async(key="k" if obstacle == "key" else None)
+    if obstacle == "full queue":
+        job.apply_async(countdown=3600)
+        app_for(app).queue("celery").configure(max_queued=1)
+    with load(app).worker():
+        assert get(result) == "retried"
+    assert app_for(app).get(UUID(result.id).hex).attempt == 2
+
+
 def test_task_without_acks_late_runs_only_as_a_last_attempt(app):
     runs = []
 

@@ -1,4 +1,4 @@
-"""An asyncio timeout around a wait still expires after the task is suspended."""
+"""An asyncio timeout cannot end the wait of a suspended task, which a warning reports."""
 
 from __future__ import annotations
 
@@ -26,41 +26,16 @@ async def in_branch(awaitable, seconds):
     return (await asyncio.gather(asyncio.wait_for(awaitable, seconds)))[0]
 
 
-LIMITS = [asyncio.wait_for, with_timeout, in_branch]
+async def around_gather(awaitable, seconds):
+    return (await with_timeout(asyncio.gather(awaitable), seconds))[0]
 
 
-@pytest.mark.parametrize("limit", LIMITS)
-@pytest.mark.parametrize("kind", ["message", "topic", "child"])
-def test_wait_times_out_in_every_later_run(app, limit, kind):
-    child = app.task(name="child")(lambda: None)
-
-    @app.task
-    async def handler():
-        task = current()
-        if kind == "child":
-            wait = task.aresult(await task.aspawn("child", child.using(delay="3h").message()))
-        else:
-            wait = task.areceive("approval", topic="chat" if kind == "topic" else None)
-        try:
-            await limit(wait, 3600)
-        except TimeoutError:
-            await task.asleep("cool-off", "5h")
-            return "timed out"
-
-    with Sandbox(app) as tasks:
-        handle = handler.enqueue()
-        tasks.run("50m")
-        assert "cool-off" not in handle.status().waiting_for
-        tasks.run("20m")
-        assert "cool-off" in handle.status().waiting_for
-        handle.post("chat", "late")
-        tasks.run("6h")
-        assert handle.result() == "timed out"
+WARNING = "an asyncio timeout cannot end"
 
 
-@pytest.mark.parametrize("limit", LIMITS)
+@pytest.mark.parametrize("limit", [asyncio.wait_for, with_timeout, in_branch, around_gather])
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
-def test_worker_stores_the_timeout_and_delivers_a_message_in_time(app, limit, pool):
+def test_timeout_around_an_endless_wait_is_reported(app, caplog, limit, pool):
     @app.task
     async def handler():
         return await limit(current().areceive("approval"), 3600)
@@ -68,12 +43,25 @@ def test_worker_stores_the_timeout_and_delivers_a_message_in_time(app, limit, po
     with app.worker(pool=pool):
         handle = handler.enqueue()
         until(lambda: handle.state() is TaskState.RETRYING)
-        assert handle.checkpoints()[0].until is not None
+        assert f"{WARNING} receive 'approval' of task {handle.id}" in caplog.text
         handle.send("approval", "yes")
         assert handle.result(timeout=30) == "yes"
 
 
-def test_other_timeouts_do_not_limit_a_wait(app):
+def test_timeout_around_the_whole_handler_limits_only_each_run(app):
+    @app.task
+    async def handler():
+        async with asyncio.timeout(600):
+            return await current().areceive("approval")
+
+    with Sandbox(app) as tasks:
+        handle = handler.enqueue()
+        tasks.run("3d")
+        handle.send("approval", "yes")
+        assert handle.result() == "yes"
+
+
+def test_other_timeouts_are_not_reported(app, caplog):
     @app.task(timeout="10m")
     async def handler():
         task = current()
@@ -88,19 +76,4 @@ def test_other_timeouts_do_not_limit_a_wait(app):
             tasks.run("1d")
             handle.send(name, name)
         assert handle.result() == ["first", "second", False]
-
-
-def test_timeout_around_gather_is_reported(app, caplog):
-    @app.task
-    async def handler():
-        await asyncio.wait_for(asyncio.gather(current().areceive("a"), current().areceive("b")), 3600)
-
-    @app.task
-    async def scoped_handler():
-        await with_timeout(asyncio.gather(current().areceive("a"), current().areceive("b")), 3600)
-
-    with Sandbox(app) as tasks:
-        handles = [handler.enqueue(), scoped_handler.enqueue()]
-        tasks.run()
-    for handle in handles:
-        assert f"an asyncio timeout in task {handle.id} may never expire" in caplog.text
+    assert WARNING not in caplog.text
