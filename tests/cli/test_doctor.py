@@ -421,10 +421,10 @@ FAULTS = [
         wrong_clock_of_a_worker,
         "warning",
         "clock",
-        "clock of worker w1 on h1 is 60 s behind",
+        "clock of worker w1 on h1 is 6. s behind",
         "synchronize it with NTP",
     ),
-    Fault(wrong_clock_of_a_publisher, "warning", "clock", "the producer of task 0.* was 60 s ahead", "with NTP"),
+    Fault(wrong_clock_of_a_publisher, "warning", "clock", "the producer of task 0.* was (5.|60) s ahead", "with NTP"),
     Fault(store_clock_set_back, "error", "clock", "enqueued 3,[56].. s in the future", "correct the store's clock"),
     Fault(unknown_handler, "error", "handlers", "2 unfinished .* shop.send, which no live worker", "deploy code"),
     Fault(

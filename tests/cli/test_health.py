@@ -39,7 +39,6 @@ def test_probe_distinguishes_liveness_from_readiness(
     pids: set[int] = set()
     find = health.find_workers  # those of other tests, too
     monkeypatch.setattr(health, "find_workers", lambda *label: sorted(pids & {*find(*label)}))
-    monkeypatch.setattr(health, "PROBE_TIMEOUT", 2.0)
 
     def run_health(*arguments: str) -> tuple[int, str]:
         ran = taskmq("health", *arguments)
@@ -62,6 +61,7 @@ def test_probe_distinguishes_liveness_from_readiness(
             server.kill()
             assert (run_health()[0], run_health("--ready")[0]) == (0, 4)
             freeze(worker)
+            monkeypatch.setattr(health, "PROBE_TIMEOUT", 0.5)
             assert run_health("--name", "mail") == (1, f"taskmq: the worker process {worker.pid} does not answer\n")
             worker.kill()
     assert run_health() == (1, "taskmq: no worker is running here\n")

@@ -38,6 +38,7 @@ def app(project: Path) -> Iterator[App]:
 def waiting(app: App) -> Handle[object]:
     handle: Handle[object] = app.ref("fulfil", ordered_by="order-7").enqueue()
     until(lambda: any(checkpoint.waiting for checkpoint in handle.checkpoints()))
+    until(lambda: handle.state() == "RETRYING")  # the checkpoint is stored before the task is suspended
     return handle
 
 

@@ -39,6 +39,7 @@ def test_library_worker_is_resumed_by_a_message_over_http(tenant: Running) -> No
             until(
                 lambda: any(checkpoint.waiting and checkpoint.kind == "receive" for checkpoint in handle.checkpoints())
             )
+            until(lambda: handle.state() == "RETRYING")  # the checkpoint is stored before the task is suspended
             assert [(hold.rule, hold.text) for hold in client.why_task(handle.id)] == [
                 ("not_due", "it waits for a message")
             ]

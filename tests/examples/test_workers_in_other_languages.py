@@ -138,4 +138,4 @@ def test_a_worker_leaves_when_its_tasks_have_ended(command: list[str], tmp_path:
         process.send_signal(signal.SIGTERM)
         assert process.wait(20) == 0
         assert alone.task(task_id)["state"] == "SUCCEEDED"
-        assert not alone.application.hub.connections
+        until(lambda: not alone.application.hub.connections)

@@ -49,7 +49,7 @@ def test_a_locked_database_delays_no_heartbeat(tenant: Running, monkeypatch: pyt
 
 
 def test_two_nodes_share_one_database(tmp_path: Path) -> None:
-    with running(tmp_path, node="n1") as first_node, running(tmp_path, node="n2") as two:
+    with running(tmp_path, node="n1") as first_node, running(tmp_path, node="n2", claim_cycle_ms=60_000) as two:
         with Socket(two, first_node.token) as worker:
             session = worker.hello()["session_id"]
             waiting = threading.Timer(0.3, first_node.submit, ["k"])

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import threading
 import time
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-import httpx2
 import pytest
 
 from taskmq.server.database import sessions as session_rows
@@ -98,16 +100,16 @@ def test_other_environment_cannot_use_session(tenant: Running, server: Running) 
 
 def test_claim_is_cancelled_when_caller_disconnects(tenant: Running) -> None:
 
-    def call() -> None:
-        with pytest.raises(httpx2.ReadTimeout):
-            tenant.http.post("/v1/worker/claim", json=WORKER, timeout=1.0)
+    def has_waiting_claim() -> bool:
+        sessions = list(tenant.application.hub.sessions.values())
+        return any(session.connection for session in sessions if session.environment_id == tenant.environment)
 
-    caller = threading.Thread(target=call)
-    caller.start()
-    sessions = tenant.application.hub.sessions
-    until(lambda: any(s.connection for s in list(sessions.values()) if s.environment_id == tenant.environment))
-    assert say(tenant, "claim", **WORKER)[0] == 409
-    caller.join()
+    headers = {"Authorization": f"Bearer {tenant.token}", "Content-Type": "application/json"}
+    with closing(HTTPConnection("127.0.0.1", tenant.port)) as caller:
+        caller.request("POST", "/v1/worker/claim", json.dumps({**WORKER, "wait_ms": 20_000}), headers)
+        until(has_waiting_claim)
+        assert say(tenant, "claim", **WORKER)[0] == 409
+    until(lambda: not has_waiting_claim(), timeout=10)
     with Socket(tenant) as worker:
         worker.hello()
         tenant.submit("k")

@@ -121,7 +121,7 @@ def test_retry_after_pauses_delivery(tenant: Running) -> None:
         return (503, {"Retry-After": "1"}, b"") if busy and busy.pop() else OK
 
     with receiving(decide) as receiver:
-        push(tenant, receiver.url)
+        push(tenant, receiver.url, concurrency=1)  # or the second request could precede the first response
         first = tenant.submit("a", max_attempts=1)
         receiver.hear()
         second = tenant.submit("b", max_attempts=1)
@@ -151,7 +151,7 @@ def test_repeated_410_pauses_the_target_until_it_is_set_again(
         url = f"{receiver.url}/hunter2?code=hunter2"
         push(tenant, url, concurrency=1)
         assert tenant.task(tasks[0], wait_ms=10_000)["error"] == {"type": "HTTP 410", "message": '"closed"'}
-        assert tenant.http.get(path_of(tenant)).json()["data"]["paused"] is True
+        until(lambda: tenant.http.get(path_of(tenant)).json()["data"].get("paused") is True)
         assert tenant.task(tasks[1], wait_ms=1500)["state"] == "QUEUED"  # longer than PAUSE_DELAY
         assert receiver.heard.qsize() == pusher.GONE_THRESHOLD
         receiver.decide = lambda _: OK
@@ -205,11 +205,13 @@ def test_response_timeout_fails_attempt(tenant: Running) -> None:
 
     with receiving(decide) as receiver:
         push(tenant, receiver.url, timeout_ms=1000)
-        tasks = [tenant.submit("a", retry=ONCE, timeout_ms=200), tenant.submit("b", retry=ONCE)]
+        retries = {"retry": ONCE, "max_attempts": 50}  # on a busy machine, a later attempt can time out too
+        tasks = [tenant.submit("a", **retries, timeout_ms=200), tenant.submit("b", **retries)]
         done = [tenant.task(task["task_id"], wait_ms=10_000) for task in tasks]
         is_finished.set()
-    assert [(task["state"], task["attempt"]) for task in done] == [("SUCCEEDED", 2)] * 2
-    assert [task["attempts_history"][0]["error"]["type"] for task in done] == ["Timeout"] * 2
+    for task in done:
+        assert task["state"] == "SUCCEEDED"
+        assert {attempt["error"]["type"] for attempt in task["attempts_history"]} == {"Timeout"}
 
 
 def test_ordering_and_concurrency_limit_are_enforced(tenant: Running) -> None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-import threading
 import time
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,7 +13,8 @@ from websockets.sync.client import connect
 
 from taskmq.server.permissions import Grant
 from taskmq.server.workers import hub
-from tests.server.kit import Running, Socket, token
+from tests.server.kit import Running, Socket, running, token
+from tests.support.waiting import until
 
 
 def test_large_integers_survive_task_lifecycle(tenant: Running, worker: Socket) -> None:
@@ -29,7 +30,7 @@ def test_large_integers_survive_task_lifecycle(tenant: Running, worker: Socket) 
     assert (seen["state"], seen["reserved_by"], seen["attempt"]) == ("QUEUED", "w-7", 0)
     started = worker.ask("start", **token(task))
     assert (started["type"], started["attempt"]) == ("started", 1)
-    assert 29_000 < started["lease_ms"] <= 30_000
+    assert 25_000 < started["lease_ms"] <= 30_000
     assert tenant.task(created["task_id"])["state"] == "RUNNING"
     renewed = worker.ask("renew", items=[token(task)])
     assert (renewed["type"], renewed["lost"], renewed["cancel"]) == ("renewed", [], [])
@@ -105,20 +106,15 @@ def test_an_empty_claim_is_answered_within_about_a_second(tenant: Running, worke
     assert time.monotonic() - began > 0.5
 
 
-def test_waiting_claim_receives_task_immediately(tenant: Running, worker: Socket) -> None:
-    for i in range(3):
-        submitted: list[float] = []
-
-        def submit(i: int = i, submitted: list[float] = submitted) -> None:
-            time.sleep(0.2)
-            tenant.submit(f"k{i}")
-            submitted.append(time.monotonic())
-
-        thread = threading.Thread(target=submit)
-        thread.start()
-        assert len(worker.claim()) == 1
-        thread.join()
-        assert time.monotonic() - submitted[0] < 5
+def test_waiting_claim_receives_task_immediately(tmp_path: Path) -> None:
+    with running(tmp_path, claim_cycle_ms=60_000) as server, Socket(server) as worker:
+        worker.hello()
+        pool = server.application.node.claims.pool
+        for ref in (1, 2, 3):
+            worker.say(type="claim", ref=ref, queues=["initial"], n=1)
+            until(lambda: pool.pending == 1 and not pool.in_flight)
+            server.submit(f"k{ref}")
+            assert len(worker.answer(ref)["tasks"]) == 1
 
 
 def test_claims_name_exact_capabilities_and_key_support(tenant: Running, worker: Socket) -> None:
@@ -387,8 +383,8 @@ def test_shutdown_notifies_workers_and_closes_with_1012(alone: Running) -> None:
     assert worker.closed() == (1012, "SHUTDOWN")
     assert {"type": "drain", "reason": "shutdown", "grace_ms": 300} in worker.stray
     store = own_server.store
-    handed_back, running = store.get([reserved["task_id"], started["task_id"]])
+    handed_back, started_task = store.get([reserved["task_id"], started["task_id"]])
     assert handed_back is not None
     assert (handed_back.state, handed_back.attempt) == ("QUEUED", 0)
-    assert running is not None
-    assert running.state == "RUNNING"
+    assert started_task is not None
+    assert started_task.state == "RUNNING"

@@ -42,3 +42,9 @@ def site() -> Iterator[Callable[..., Site]]:
     yield make
     for created_site in sites:
         created_site.app.close()
+
+
+@pytest.fixture
+def frequent_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Renew the default lease every 30 ms. A lease that is short itself would expire on a busy machine."""
+    monkeypatch.setattr("taskmq.worker.claiming.heartbeat.BEATS_PER_LEASE", 1000)

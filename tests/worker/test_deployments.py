@@ -66,13 +66,16 @@ def test_worker_runs_only_known_handlers(two: tuple[App, App]) -> None:
 
 
 def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(unhandled, "REVIEW_INTERVAL", 0.02)
     app, other = two
     supported = app.task(name="known")(lambda: None)
     strange = other.task(name="strange")(lambda: None)
     with app.worker(concurrency=2) as worker:
         waits = [strange.enqueue(), strange.enqueue()]
         until(lambda: worker._unhandled.pairs == (("strange", ""),))
+        # A review drops the exclusion of a task that has not been handed back yet.
+        until(lambda: all(app.get(handle.id).state is TaskState.QUEUED for handle in waits))
+        monkeypatch.setattr(unhandled, "REVIEW_INTERVAL", 0.02)
+        worker._unhandled._review_at = 0.0
         ended([supported.enqueue() for _ in range(20)])
         time.sleep(0.1)
         assert max(app.get(handle.id).epoch for handle in waits) == 1
@@ -83,8 +86,11 @@ def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypat
         until(lambda: worker._unhandled.pairs == ())
 
 
-def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytest.LogCaptureFixture) -> None:
+def test_signature_mismatch_waits_then_fails(
+    two: tuple[App, App], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """No matching worker appears. Meanwhile ``why``, the log and ``doctor`` name the mismatch."""
+    monkeypatch.setattr(unhandled.UnhandledTasks, "review", lambda *_: None)  # no task fails during the checks
     old = App("memory://", misfit_wait=1.5)
     old._store = two[0].store
     task = old.task(name="send")(lambda to: to)
@@ -101,6 +107,7 @@ def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytes
         (finding,) = [finding for finding in old.doctor() if finding.check == "misfits"]
         assert "worker w1" in finding.text
         assert expected_error in finding.text
+        monkeypatch.undo()
         until(lambda: all(old.get(handle.id).state is TaskState.FAILED for handle in handles))
     assert time.monotonic() - began >= 1.5
     assert {old.get(handle.id).reason for handle in handles} == {"arguments"}

@@ -77,6 +77,7 @@ def test_worker_kill_respects_max_attempts(tmp_path: Path, point: str, budget: i
     ids = [ref.enqueue(n).id for n in range(5)]
     killed = subprocess.run([sys.executable, "-c", WORKER, url, str(log), point], timeout=60, check=False)
     assert killed.returncode == -signal.SIGKILL
+    app.queue("q").configure(lease=30)  # only the leases of the killed worker may expire
 
     @app.task(name="h", queue="q")
     def h(n: int) -> None:

@@ -15,6 +15,8 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.faulty import Faulty
 from taskmq.testing.signals import Gate, Record
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
+from tests.support.waiting import until
+from tests.worker.heartbeats import outlast_lease, wait_for_renewal
 
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
@@ -108,8 +110,9 @@ def test_an_earlier_attempt_costs_no_extra_call(site: MakeSite) -> None:
 
 
 @POOLS
-def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, pool: str) -> None:
-    deployment = site(lease=0.2)
+@pytest.mark.usefixtures("frequent_heartbeats")
+def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, clock: FakeClock, pool: str) -> None:
+    deployment = site(clock)
     app: App = deployment.app
     gate = Gate()
 
@@ -121,7 +124,7 @@ def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, pool: str) -> 
     options = {} if pool == "solo" else {"concurrency": 1}
     with app.worker(pool=pool, prefetch=1, **options) as worker:
         gate.arrivals.wait()
-        beats(deployment.faulty, 9)
+        outlast_lease(deployment.faulty, clock)
         app.store.maintain(Maintain())
         assert app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries == []
         gate.open()
@@ -130,8 +133,9 @@ def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, pool: str) -> 
     assert [app.get(handle.id).attempt for handle in handles] == [1, 1]
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_a_slow_maintenance_round_delays_no_heartbeat(site: MakeSite) -> None:
-    deployment = site(lease=0.2)
+    deployment = site()
     app: App = deployment.app
     gate = Gate()
 
@@ -171,8 +175,9 @@ def test_thread_timeout_sets_cancelled_flag(site: MakeSite) -> None:
         assert saw.wait() == [True]
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
-    deployment = site(lease=0.2)
+    deployment = site()
     app: App = deployment.app
     gate = Gate()
 
@@ -183,8 +188,7 @@ def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
     handles = app.enqueue_many([long.message() for _ in range(2)])
     with app.worker(concurrency=1, prefetch=1) as worker:
         gate.arrivals.wait()
-        before = len(deployment.faulty.answered("extend"))
-        beats(deployment.faulty, before + 2)
+        wait_for_renewal(deployment.faulty)
         last = deployment.faulty.answered("extend")[-1].params[0]
         gate.open()
         assert worker.drain(10)
@@ -210,8 +214,9 @@ def test_shortest_lease_sets_heartbeat_interval(site: MakeSite) -> None:
 
 
 @POOLS
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_a_cancel_reaches_a_running_handler(site: MakeSite, pool: str) -> None:
-    app: App = site(lease=0.2).app
+    app: App = site().app
     arrivals, saw = Record[str](), Record[bool]()
 
     @app.task
@@ -235,8 +240,9 @@ def test_a_cancel_reaches_a_running_handler(site: MakeSite, pool: str) -> None:
     assert app.get(handle.id).state is TaskState.CANCELLED
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_a_held_task_that_is_cancelled_never_starts(site: MakeSite) -> None:
-    deployment = site(lease=0.2)
+    deployment = site()
     app: App = deployment.app
     gate = Gate()
 
@@ -248,8 +254,7 @@ def test_a_held_task_that_is_cancelled_never_starts(site: MakeSite) -> None:
     with app.worker(concurrency=1, prefetch=1) as worker:
         gate.arrivals.wait()
         app.store.cancel([handles[1].id])
-        before = len(deployment.faulty.answered("extend"))
-        beats(deployment.faulty, before + 2)
+        wait_for_renewal(deployment.faulty)
         gate.open()
         assert worker.drain(10)
     assert len(gate.arrivals.items) == 1
@@ -283,9 +288,10 @@ def test_a_worker_whose_lease_is_lost_is_fenced(
     assert (worker.stats.lost, worker.stats.succeeded) == (1, 0)
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_lost_lease_sets_cancelled_flag(site: MakeSite, clock: FakeClock) -> None:
     """A running handler whose lease is lost sees ``cancelled``; a held one is never started."""
-    deployment = site(clock, lease=0.2)
+    deployment = site(clock)
     app: App = deployment.app
     gate, saw = Gate(), Record[bool]()
 
@@ -294,16 +300,19 @@ def test_lost_lease_sets_cancelled_flag(site: MakeSite, clock: FakeClock) -> Non
         gate.pass_through()
         saw.add(current().cancelled)
 
+    other_claim, other_deliveries = Reserve(queues=("default",), limit=5, worker="other", lease=10**12), []
+
+    def take_over_both_tasks() -> bool:
+        """Return False if a heartbeat has renewed the leases just before the claim."""
+        clock.advance(31)
+        other_deliveries.extend(app.store.reserve(other_claim).deliveries)
+        return len(other_deliveries) == 2
+
     app.enqueue_many([slow.message() for _ in range(2)])
     with app.worker(concurrency=1, prefetch=1, name="mine"):
         gate.arrivals.wait()
-        clock.advance(1)
-        other_deliveries = app.store.reserve(
-            Reserve(queues=("default",), limit=5, worker="other", lease=10**12)
-        ).deliveries
-        assert len(other_deliveries) == 2
-        before = len(deployment.faulty.answered("extend"))
-        beats(deployment.faulty, before + 2)
+        until(take_over_both_tasks)
+        wait_for_renewal(deployment.faulty)
         gate.open()
         assert saw.wait() == [True]
     assert len(gate.arrivals.items) == 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -144,9 +145,13 @@ def test_delayed_task_starts_when_due(site: MakeSite) -> None:
         ran.add(name)
 
     with app.worker():
-        work.using(delay=0.3).enqueue("later")
+        work.using(delay=3600).enqueue("not due")
         work.enqueue("now")
+        ran.wait()
+        began = time.monotonic()
+        work.using(delay=0.3).enqueue("later")
         assert ran.wait(2) == ["now", "later"]
+        assert time.monotonic() - began > 0.29
 
 
 @POOLS

@@ -16,6 +16,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.faulty import Call, Faulty
 from taskmq.testing.signals import Gate, Record
 from taskmq.transport.base import Reserve, Settlement
+from tests.support.waiting import until
 
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
@@ -102,6 +103,7 @@ def test_an_urgent_task_overtakes_held_ones(site: MakeSite) -> None:
         gate.arrivals.wait()
         note.using(priority=9).enqueue("urgent")
         deployment.faulty.calls.wait_until(lambda calls: claimed(calls) == 5, "the claim of the urgent task")
+        until(lambda: worker._queue.available_count() == 4)
         gate.open()
         assert worker.drain(10)
     assert started.items == ["first", "urgent", "a", "b", "c"]
@@ -136,8 +138,9 @@ def test_prefetched_tasks_behind_long_task_are_released(site: MakeSite, pool: st
         first.result(timeout=10)
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_a_fixed_prefetch_keeps_what_it_holds(site: MakeSite) -> None:
-    deployment = site(lease=0.2)
+    deployment = site()
     app: App = deployment.app
     gate = Gate()
 

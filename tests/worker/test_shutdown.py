@@ -46,8 +46,9 @@ def one_thread(pool: str) -> dict[str, Any]:
 
 
 @POOLS
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, pool: str) -> None:
-    deployment = site(lease=0.4)
+    deployment = site()
     app: App = deployment.app
     gate = Gate()
 
@@ -274,6 +275,8 @@ def work(number: int) -> None:
     os.write(ledger, b"%d\\n" % number)
     os.write(1, b"started\\n")  # in one piece: two threads write
     time.sleep(0.005)
+    while number >= 100 and not os.path.exists(sys.argv[2] + ".signalled"):  # so that tasks remain for the signal
+        time.sleep(0.005)
 
 @app.task(name="stuck")
 def stuck() -> None:
@@ -326,6 +329,7 @@ def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number
             for _ in range(20):
                 assert worker.stdout.readline().startswith("started")
             worker.send_signal(number)
+            process.ledger.with_suffix(".signalled").touch()
             assert worker.wait(30) == 0
         states = Counter(task.state for task in app.tasks())
         assert set(states) == {TaskState.SUCCEEDED, TaskState.QUEUED}

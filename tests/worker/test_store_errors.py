@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, ConfigError, Retry, TaskState, TransportError
+from taskmq.testing.clock import FakeClock
 from taskmq.testing.signals import Gate, Record
 
 MakeSite = Callable[..., Any]
@@ -76,9 +77,9 @@ def test_a_worker_starts_while_the_store_fails(site: MakeSite) -> None:
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo"])
-def test_recoverable_config_error_does_not_stop_worker(site: MakeSite, pool: str) -> None:
+def test_recoverable_config_error_does_not_stop_worker(site: MakeSite, clock: FakeClock, pool: str) -> None:
     """A store that refuses a running worker – another password, a right that is gone – is asked until it does not."""
-    deployment = site(lease=0.5)
+    deployment = site(clock, lease=0.5)
     app: App = deployment.app
     ran = Record[int]()
 
@@ -194,9 +195,10 @@ def test_thread_crash_exits_with_1(site: MakeSite) -> None:
     assert app.worker().run() == 1
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_running_tasks_settle_after_heartbeat_crash(site: MakeSite) -> None:
     """A worker that stops because a thread has died still settles what ends within its leases."""
-    deployment = site(lease=1.5)
+    deployment = site()
     app: App = deployment.app
     gate = Gate()
 

@@ -21,8 +21,8 @@ pytestmark = GROUP
 def test_reserve_waits_for_the_due_time(kit: RealTime) -> None:
     due = {}
     for delay in (0.05, 0.1, 0.25, 0.4, 0.7):
-        kit.publish(str(delay), delay=delay)
         due[str(delay)] = time.monotonic() + delay - 0.02  # the broker counts milliseconds, and rounds
+        kit.publish(str(delay), delay=delay)
     early = []
     for _ in due:
         (name,) = kit.soon(1)
@@ -127,40 +127,46 @@ def test_retry_delays_its_own_task_only(kit: RealTime) -> None:
 
 
 def test_retry_of_a_partition_without_one_is_a_retry(kit: RealTime) -> None:
-    kit.publish("A", "B")
-    kit.claim()
-    kit.retry("A", delay=0.2, partition=True)
-    assert kit.work_off() == ["B"]
-    assert kit.soon(1) == ["A"]
+    kit.publish("A", "B", "C")
+    assert kit.claim(2) == ["A", "B"]
+    kit.retry("A", delay=60, partition=True)
+    assert kit.work_off() == ["C"]
+    kit.retry("B", delay=0.2, partition=True)
+    assert kit.soon(1) == ["B"]
 
 
 def test_retry_of_many_at_once_comes_back_complete(kit: RealTime) -> None:
-    task_names = names("T", 6)
-    kit.publish(*task_names)
-    kit.claim(6)
-    assert all(kit.settle_all([(name, Retry(us(1.4 - 0.2 * n))) for n, name in enumerate(task_names)]))
-    assert [name for _ in task_names for name in kit.soon(1)] == task_names[::-1]
+    """No task returns early or waits behind a longer delay. A busy broker may swap tasks with similar delays."""
+    delays = {"last": 60.0} | {name: 1.4 - 0.2 * n for n, name in enumerate(names("T", 6))}
+    kit.publish(*delays)
+    kit.claim(7)
+    begun = time.monotonic()
+    assert all(kit.settle_all([(name, Retry(us(delay))) for name, delay in delays.items()]))
+    while len(delays) > 1:
+        (name,) = kit.soon(1)
+        assert time.monotonic() - begun > delays.pop(name) - 0.02
 
 
 def test_retry_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:
     kit.publish("A", "B", "C", partition="!x")
+    assert kit.soon(1) == ["A"]
     for _ in range(2):
-        assert kit.soon(1) == ["A"]
+        begun = time.monotonic()
         kit.retry("A", delay=0.2)
-        assert kit.claim() == []
-    done = []
-    for _ in range(3):
-        done += kit.soon(1)
-        kit.ack(done[-1])
-    assert done == ["A", "B", "C"]
+        assert kit.soon(1) == ["A"]
+        assert time.monotonic() - begun >= 0.2
+    for finished_name, next_name in ("AB", "BC"):
+        kit.ack(finished_name)
+        assert kit.soon(1) == [next_name]
 
 
 def test_defer_blocks_an_ordered_partition_in_place(kit: RealTime) -> None:
     kit.publish("A", "B", partition="!x")
     kit.soon(1)
+    begun = time.monotonic()
     kit.defer("A", delay=0.2)
-    assert kit.claim() == []
     assert kit.soon(1) == ["A"]
+    assert time.monotonic() - begun >= 0.2
     assert kit.delivery("A").attempt == 1
 
 

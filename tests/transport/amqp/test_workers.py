@@ -117,7 +117,7 @@ def test_a_worker_that_stops_leaves_its_partitions_in_order(two: tuple[App, App]
     for turn in range(6):
         seen = len(ran)
         with two[turn % 2].worker():
-            until(lambda seen=seen: len(ran) > seen + 5)
+            until(lambda seen=seen: len(ran) > min(seen + 5, 149))
     with two[0].worker():
         until(lambda: len(ran) == 150)
     assert ran == list(range(150))

@@ -55,7 +55,7 @@ def test_watcher_uses_notifications_instead_of_polling(server: RedisServer, stor
     assert not store.watch(task.id, 0.5)
     stats = next(line for line in _info(server).splitlines() if line.startswith("cmdstat_getrange:"))
     assert int(stats.partition("calls=")[2].partition(",")[0]) <= 3  # at its beginning, as a listener, at its end
-    assert listeners(server) == 0
+    until(lambda: listeners(server) == 0)
 
 
 def _info(server: RedisServer) -> str:
@@ -70,7 +70,7 @@ def test_watcher_is_notified_when_task_finishes(server: RedisServer, store: Stor
         until(lambda: listeners(server) == 1)
         end(store, 1)
         assert future.result(TIMEOUT)
-    assert listeners(server) == 0
+    until(lambda: listeners(server) == 0)
 
 
 def test_watchers_beyond_listener_limit_poll(

@@ -144,7 +144,7 @@ def test_max_running_is_enforced_on_fast_path(url: str, claimers: int) -> None:
                 peak = max(peak, running_count)
             with guard:
                 running_count -= len(deliveries)
-            done += len(deliveries)
+                done += len(deliveries)
             assert all(acknowledge(own, deliveries))
         own.close()
 

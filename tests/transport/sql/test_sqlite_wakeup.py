@@ -38,8 +38,9 @@ class File:
             connection.close()
 
     def look(self, connection: sqlite3.Connection) -> float:
-        self.looks += 1
-        return HAS_WORK if connection.execute("SELECT 1 FROM flag").fetchone() else NEVER
+        row = connection.execute("SELECT 1 FROM flag").fetchone()
+        self.looks += 1  # after the query, because a test writes as soon as it sees this
+        return HAS_WORK if row else NEVER
 
     def wait(self, waiter: Wakeup, timeout: float = TIMEOUT) -> bool:
         return waiter._until(self.look, self.connection, nullcontext(), timeout, lambda: 0)

@@ -17,11 +17,7 @@ from typing import Any
 from taskmq import App, QueueConfig, Retry, RetryLater, current
 from taskmq.testing.signals import TIMEOUT
 
-app = App(
-    os.environ.get("CREW_URL", "memory://"),
-    lease=float(os.environ.get("CREW_LEASE", "30")),
-    queues={"small": QueueConfig()},
-)
+app = App(os.environ.get("CREW_URL", "memory://"), queues={"small": QueueConfig()})
 wire = Path(os.environ.get("CREW_WIRE", "."))
 kept: list[bytes] = []
 

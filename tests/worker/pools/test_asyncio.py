@@ -12,16 +12,19 @@ from typing import Any
 import pytest
 
 from taskmq import App, Retry, TaskState, current
+from taskmq.testing.clock import FakeClock
 from taskmq.testing.signals import TIMEOUT, Gate, Record
 from taskmq.transport.base import Maintain, Reserve
+from tests.worker.heartbeats import outlast_lease
 
 MakeSite = Callable[..., Any]
 mark: ContextVar[str] = ContextVar("mark", default="none")
 
 
-def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite) -> None:
+@pytest.mark.usefixtures("frequent_heartbeats")
+def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite, clock: FakeClock) -> None:
     """A coroutine that blocks for many leases keeps its lease, and those of the coroutines it holds up."""
-    deployment = site(lease=0.2)
+    deployment = site(clock)
     app: App = deployment.app
     gate, waits = Gate(), Record[int]()
 
@@ -37,7 +40,7 @@ def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite) -> None:
     handles = [waiting.enqueue(), blocking.enqueue(), waiting.enqueue()]
     with app.worker(pool="asyncio", prefetch=8) as worker:
         gate.arrivals.wait()
-        deployment.faulty.calls.wait_until(lambda _: len(deployment.faulty.answered("extend")) >= 9, "nine heartbeats")
+        outlast_lease(deployment.faulty, clock)
         app.store.maintain(Maintain())
         assert app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries == []
         gate.open()
@@ -130,8 +133,9 @@ def test_a_coroutine_over_its_timeout_is_stopped(site: MakeSite) -> None:
     assert "taskmq/worker" not in (task.traceback or "")
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 def test_an_operator_s_cancel_ends_a_coroutine(site: MakeSite) -> None:
-    app: App = site(lease=0.2).app
+    app: App = site().app
     arrivals, cleaned = Record[int](), Record[bool]()
 
     @app.task
@@ -169,7 +173,7 @@ def test_a_coroutine_is_cancelled_when_grace_is_over(site: MakeSite) -> None:
     with app.worker(pool="asyncio") as worker:
         arrivals.wait(3)
         worker.stop(grace=0)
-    assert cancelled.items == [1, 1, 1]
+    assert cancelled.wait(3) == [1, 1, 1]
     assert {app.get(handle.id).state for handle in handles} == {TaskState.QUEUED}
 
 

@@ -115,13 +115,19 @@ def call(app, name):
 
 
 def test_replaced_children_keep_their_indexes_and_do_not_import_the_app(app, tmp_path):
-    with run_worker(tmp_path, "--concurrency", "2", "--max-tasks-per-child", "1") as worker:
+    children = []
+
+    def run_tasks_and_count_indexes():
         handles = [app.ref("describe").enqueue() for _ in range(12)]
-        children = [handle.result(timeout=60) for handle in handles]
+        children.extend(handle.result(timeout=60) for handle in handles)
+        return len({child["index"] for child in children})
+
+    with run_worker(tmp_path, "--concurrency", "2", "--max-tasks-per-child", "1") as worker:
+        until(lambda: run_tasks_and_count_indexes() > 1, timeout=60)  # one child may start late
         assert app.handle(call(app, "spawn")).result(timeout=60)["index"] in (0, 1)
     assert worker.returncode == 0
     assert {child["index"] for child in children} == {0, 1}
-    assert len({child["pid"] for child in children}) == len({child["random"] for child in children}) == 12
+    assert len({child["pid"] for child in children}) == len({child["random"] for child in children}) == len(children)
     assert (tmp_path / "imports").read_text().split() == [str(worker.pid)]
 
 

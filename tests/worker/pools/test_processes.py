@@ -24,13 +24,14 @@ from taskmq import App, ConfigError, InvalidArgument, Retry, TaskFailed, TaskSta
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import Ack, Yield, blocked_by
 from taskmq.state import Progress
+from taskmq.testing.clock import FakeClock
 from taskmq.testing.faulty import Faulty
 from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.base import Maintain, Reserve
 from taskmq.transport.registry import open_store
 from taskmq.worker.claiming.fetch import Fetch
 from taskmq.worker.core import prefetch
-from taskmq.worker.pools.processes import protocol
+from taskmq.worker.pools.processes import protocol, termination
 from taskmq.worker.pools.processes.app_loader import AppLocation
 from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.termination import Enforcement
@@ -38,6 +39,7 @@ from taskmq.worker.worker import Worker
 from tests.sizes import every_nth_case
 from tests.support.processes import is_running
 from tests.support.waiting import until
+from tests.worker.heartbeats import outlast_lease
 
 LONG = 3 * TIMEOUT
 
@@ -45,13 +47,13 @@ LONG = 3 * TIMEOUT
 class Crew:
     """The app of ``child_handlers.py`` on a store that tells what went through it, and the pipes to its children."""
 
-    def __init__(self, folder: Path, url: str, wire: Any, module: Any) -> None:
+    def __init__(self, folder: Path, url: str, wire: Any, module: Any, clock: FakeClock | None) -> None:
         self.folder = folder
         self.url = url
         self.wire = wire
         self.tasks = module
         self.app: App = module.app
-        self.faulty = Faulty(open_store(url))
+        self.faulty = Faulty(open_store(url, clock=clock))
         self.app._store = self.faulty.store
 
     def worker(self, concurrency: int = 1, **options: Any) -> Worker:
@@ -76,13 +78,13 @@ def crew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MakeCrew]:
     """Makes a crew; environment variables are given by name."""
     crews: list[Crew] = []
 
-    def make(**environment: str) -> Crew:
+    def make(clock: FakeClock | None = None, **environment: str) -> Crew:
         url = f"sqlite:///{tmp_path / 'q.db'}?synchronous=normal"
         for name, value in {"URL": url, "WIRE": str(tmp_path), **environment}.items():
             monkeypatch.setenv(f"CREW_{name}", value)
         sys.modules.pop("tests.worker.pools.child_handlers", None)
         module = importlib.import_module("tests.worker.pools.child_handlers")
-        crews.append(Crew(tmp_path, url, module.Wire(tmp_path), module))
+        crews.append(Crew(tmp_path, url, module.Wire(tmp_path), module, clock))
         return crews[-1]
 
     yield make
@@ -94,15 +96,13 @@ def crew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MakeCrew]:
 OF_A_CHILD = 1 + hasattr(os, "pidfd_open") + hasattr(os, "memfd_create")  # some builds of Python lack them
 
 
-def of_children() -> list[str]:
+def of_children() -> Counter[str]:
     """The descriptors of this process that are of the kinds a worker has for each child."""
     descriptors = []
     for entry in os.scandir("/proc/self/fd"):
         with suppress(FileNotFoundError):  # that of the scan itself
             descriptors.append(os.readlink(entry.path))
-    return sorted(
-        kind.split(":[")[0] for kind in descriptors if re.match(r"socket:|anon_inode:.?pidfd|/memfd:taskmq", kind)
-    )
+    return Counter(target for target in descriptors if re.match(r"socket:|anon_inode:.?pidfd|/memfd:taskmq", target))
 
 
 def wait_until_gone(pid: int) -> None:
@@ -227,11 +227,13 @@ def test_last_attempts_are_marked_before_they_start(crew: MakeCrew) -> None:
     assert [handle.result(timeout=1) for handle in handles] == [True] * 20
 
 
-def test_heartbeats_renew_lease_and_report_start(crew: MakeCrew) -> None:
-    rig = crew(LEASE="0.3")
+@pytest.mark.usefixtures("frequent_heartbeats")
+def test_heartbeats_renew_lease_and_report_start(crew: MakeCrew, clock: FakeClock) -> None:
+    rig = crew(clock)
     handle = rig.tasks.wait.enqueue("long")
     with rig.worker() as worker:
         rig.wire.wait()
+        outlast_lease(rig.faulty, clock)
         rig.faulty.calls.wait_until(
             lambda _: sum(item.started for call in rig.faulty.answered("extend") for item in call.params[0].items) >= 6,
             "six heartbeats",
@@ -303,17 +305,17 @@ def test_a_kill_from_outside_is_not_taken_for_the_timeout(crew: MakeCrew, monkey
 
 def test_dead_child_leaks_no_descriptors(crew: MakeCrew) -> None:
     rig = crew()
-    before = of_children()
+    before = of_children()  # threads of earlier tests may still close some of these
     gc.disable()  # nothing of a child is part of a circle, so nothing of it waits for the collector
     try:
         with rig.worker(1) as worker:
             rig.tasks.where.enqueue().result(timeout=LONG)
-            assert len(of_children()) == len(before) + OF_A_CHILD
+            assert (of_children() - before).total() == OF_A_CHILD
             for _ in range(3):
                 rig.tasks.crash.enqueue("SIGKILL").result(timeout=LONG)
-                assert len(of_children()) == len(before) + OF_A_CHILD
+                assert (of_children() - before).total() == OF_A_CHILD
             assert worker.drain(LONG)
-        assert of_children() == before
+        assert not of_children() - before
     finally:
         gc.enable()
 
@@ -333,9 +335,11 @@ def test_children_leave_signals_to_the_worker(crew: MakeCrew) -> None:
 # ── timeouts and cancels ──
 
 
-def test_a_hard_timeout_ends_one_task_and_one_child(crew: MakeCrew) -> None:
+def test_a_hard_timeout_ends_one_task_and_one_child(crew: MakeCrew, monkeypatch: pytest.MonkeyPatch) -> None:
     """A function that hangs is killed at its timeout; the task says so, and its neighbours run once, elsewhere."""
-    rig = crew()
+    rig, end = crew(), Enforcement.end
+    # On a busy machine, the timeout can expire before the handler has reported its process.
+    monkeypatch.setattr(Enforcement, "end", lambda *args: rig.wire.wait() and end(*args))
     hung = rig.tasks.hang.enqueue()
     bystanders = rig.app.enqueue_many([rig.tasks.note.message(n) for n in range(20)])
     with rig.worker(1, prefetch=32) as worker:
@@ -379,8 +383,12 @@ def test_a_child_that_does_not_freeze_is_not_killed_but_tried_again(
 
 
 @pytest.mark.parametrize("block", [False, True])
-def test_a_coroutine_over_its_timeout_is_ended_by_its_loop_or_killed(crew: MakeCrew, block: bool) -> None:
+def test_a_coroutine_over_its_timeout_is_ended_by_its_loop_or_killed(
+    crew: MakeCrew, monkeypatch: pytest.MonkeyPatch, block: bool
+) -> None:
     """A coroutine is cancelled and its child lives on; one that blocks is killed a moment later."""
+    if not block:
+        monkeypatch.setattr(termination, "COROUTINE_GRACE", LONG)
     rig = crew()
     hung, then = rig.tasks.ahang.enqueue(block), rig.tasks.where.enqueue()
     with rig.worker() as worker:
@@ -391,9 +399,12 @@ def test_a_coroutine_over_its_timeout_is_ended_by_its_loop_or_killed(crew: MakeC
 
 
 @pytest.mark.parametrize("polite", [False, True])
-def test_a_cancel_ends_a_running_task(crew: MakeCrew, polite: bool) -> None:
+@pytest.mark.usefixtures("frequent_heartbeats")
+def test_a_cancel_ends_a_running_task(crew: MakeCrew, monkeypatch: pytest.MonkeyPatch, polite: bool) -> None:
     """A handler that is cancelled sees it and may end by itself; if it does not, its process is killed."""
-    rig = crew(LEASE="0.3")
+    if polite:
+        monkeypatch.setattr(termination, "STOP_DELAY", LONG)
+    rig = crew()
     handle = rig.tasks.patient.enqueue(polite)
     with rig.worker() as worker:
         rig.wire.wait()
