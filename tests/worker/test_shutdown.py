@@ -221,7 +221,7 @@ def test_a_store_that_hangs_does_not_hold_up_the_process(
     monkeypatch.setattr("taskmq.worker.worker.HANG_TIMEOUT", 0.05)
     worker = app.worker(concurrency=1)
     assert worker.run() == 1
-    assert "the store hangs" in caplog.text
+    assert "exits without waiting: the store, a hook or a resource hangs" in caplog.text
     deployment.faulty.heal()
     assert worker.join(TIMEOUT)
 
