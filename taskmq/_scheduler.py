@@ -11,7 +11,6 @@ versions and its state.
 from __future__ import annotations
 
 import logging
-import random
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
@@ -23,6 +22,7 @@ from taskmq._diagnostics import schedule_health as health
 from taskmq._utils import envelope
 from taskmq._utils.durations import as_datetime
 from taskmq._utils.ids import new_id
+from taskmq._utils.randomness import system_random
 from taskmq.errors import InvalidArgument, QueueFull, TaskMQError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.policy import schedule as policy
@@ -131,7 +131,7 @@ def build_write(
     row = ScheduleRow(
         name=name,
         queue=schedule.queue,
-        revision=random.getrandbits(53),  # the most bits that a double holds exactly
+        revision=system_random.getrandbits(53),  # the most bits that a double holds exactly
         due_at=due_at,
         versions="" if same else _versions_text(schedule.versions),  # an empty text keeps the stored versions
         state=_state_text(schedule.state),
@@ -265,7 +265,7 @@ def _decide_rows(
     writes: list[tuple[Stored | None, WriteSchedule]] = []
     for row, stored in parsed_rows:
         if stored is None:  # damaged, so postpone it instead of retrying every second
-            postponed_row = replace(row, due_at=now + policy.HOUR, revision=random.getrandbits(53))
+            postponed_row = replace(row, due_at=now + policy.HOUR, revision=system_random.getrandbits(53))
             writes.append((None, WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=postponed_row)))
             continue
         size = max(len(version.definition.task.body) for version in stored.schedule.versions)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import random
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
@@ -365,3 +366,17 @@ def test_many_ticks_are_published_in_batches(app: App, clock: FakeClock, monkeyp
     monkeypatch.setattr(MemoryTransport, "write_schedules", seen)
     assert decide_due(app.store).fired == sum(sizes) == 2000
     assert max(sizes) <= PUBLISH_BATCH
+
+
+def test_seeded_application_gets_a_new_revision_for_each_write(app: App) -> None:
+    """Equal revisions would let a stale write succeed. The application's own sequence stays unchanged."""
+    original_state, revisions = random.getstate(), set()
+    try:
+        for amount in range(3):
+            random.seed(1)
+            app.schedule("billing", app.ref("bill").message(amount), every="1h")
+            assert random.random() == random.Random(1).random()
+            revisions |= {row.revision for row in scheduling(app.store).schedules()}
+    finally:
+        random.setstate(original_state)
+    assert len(revisions) == 3

@@ -7,7 +7,6 @@ with retries, the entry ``backoff:<name>`` has the number of failed tries, and t
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Callable
 from inspect import isawaitable, iscoroutine
@@ -26,6 +25,7 @@ from taskmq._handlers.waits import Sleep
 from taskmq._utils.clock import SECOND
 from taskmq._utils.envelope import decode_value
 from taskmq._utils.field_types import has_encrypted_part
+from taskmq._utils.randomness import system_random
 from taskmq._utils.validation import short
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.policy.retry import Retry
@@ -35,8 +35,6 @@ MAX_BACKOFF_IN_SLOT = SECOND
 """The longest backoff of a step for which the task keeps its worker slot."""
 NO_RESULT: Any = object()
 """Stands for a missing result, because None is a valid one."""
-
-_random = random.Random()  # for jitter
 
 
 class Step:
@@ -139,7 +137,7 @@ class Step:
             journal, key = self.journal, BACKOFF + self.name
             tries = decode_value((journal.get(key) or Entry(msgspec.Raw(b"0"))).value) + 1
             if tries < self._retry.max_attempts and self._retry.retries(error):
-                delay, until, store = self._retry.delay(tries, _random), None, journal.open_store()
+                delay, until, store = self._retry.delay(tries, system_random), None, journal.open_store()
                 if delay > MAX_BACKOFF_IN_SLOT and not traits_of(store).skips_sleep:
                     until = journal.retrying(store.now) + delay
                 self.pause = 0.0 if until is not None or journal.runtime.assumes_commit() else delay / SECOND

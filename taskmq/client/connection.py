@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import json
 import logging
-import random
 import ssl
 from collections import deque
 from collections.abc import Callable
@@ -24,6 +23,7 @@ from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidSta
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import CLOSES, MAX_MESSAGE, SUBPROTOCOL
 from taskmq._utils.clock import monotonic
+from taskmq._utils.randomness import system_random
 from taskmq.client.errors import PermissionDenied, Unauthenticated, of_error
 from taskmq.errors import ConfigError, TaskMQError
 
@@ -168,7 +168,7 @@ class Connection:
         pause, first = INITIAL_BACKOFF, True
         while not is_finished():
             if not first:
-                wait(random.uniform(0, pause))
+                wait(system_random.uniform(0, pause))
                 pause = min(MAX_BACKOFF, pause * 2)
             first, began = False, monotonic()
             try:

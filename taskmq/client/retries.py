@@ -12,7 +12,6 @@ A client only performs the I/O and sleeps:
 
 from __future__ import annotations
 
-import random
 import ssl
 import time
 from collections.abc import Mapping
@@ -24,6 +23,7 @@ import msgspec
 from taskmq._protocol import strict_json
 from taskmq._protocol.credentials import Credentials
 from taskmq._utils.backoff import exponential
+from taskmq._utils.randomness import system_random
 from taskmq.client.config import resolve, trust
 from taskmq.client.errors import Problem, of_error, unavailable, unknown
 from taskmq.client.requests import Call
@@ -120,7 +120,7 @@ class Attempts(Generic[T]):
         if not self._call.again and (sent or self._status) and self._status != 429:
             return None
         after = error.retry_after if isinstance(error, Problem) else None
-        pause = after if after is not None else random.uniform(0, exponential(self._attempt_count + 1, 0.2, 5.0))
+        pause = after if after is not None else system_random.uniform(0, exponential(self._attempt_count + 1, 0.2, 5.0))
         if time.monotonic() + pause >= self._end:
             return None
         self._remaining_retries -= 1

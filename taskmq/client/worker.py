@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import logging
 import os
-import random
 import secrets
 import signal
 import socket
@@ -30,6 +29,7 @@ from typing import Any, TypeVar
 
 from taskmq._handlers.control_flow import Dead
 from taskmq._utils.clock import monotonic
+from taskmq._utils.randomness import system_random
 from taskmq.client.aio import AsyncClient
 from taskmq.client.client import Client
 from taskmq.client.connection import Connection, Final
@@ -305,7 +305,8 @@ class Worker:
                 pause = max(MIN_HEARTBEAT_INTERVAL, min(self._heartbeat, self._in_flight.shortest() / 3))
             if self._stopping.is_set():
                 return
-            if self._in_flight.shorter.wait(max(0.0, last_heartbeat + pause * random.uniform(0.8, 1.0) - monotonic())):
+            next_heartbeat = last_heartbeat + pause * system_random.uniform(0.8, 1.0)
+            if self._in_flight.shorter.wait(max(0.0, next_heartbeat - monotonic())):
                 continue
             with self._lock:
                 last_heartbeat = monotonic()

@@ -5,13 +5,13 @@ A restarted server returns shortly, and an operator can grant a missing permissi
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from taskmq._utils import system
 from taskmq._utils.ids import new_id
+from taskmq._utils.randomness import system_random
 from taskmq.errors import ConfigError, OutcomeUnknown, TransportUnavailable
 from taskmq.message import Message
 from taskmq.transport.base import Receipt, Store
@@ -86,7 +86,7 @@ class _Backoff:
         """Sleep until the next attempt. Return False, without sleeping, if the timeout would be exceeded."""
         if time.monotonic() + self._pause > self._end:
             return False
-        time.sleep(self._pause * random.uniform(0.5, 1.0))
+        time.sleep(self._pause * system_random.uniform(0.5, 1.0))
         self._pause = min(LAST_PAUSE, 2 * self._pause)
         return True
 

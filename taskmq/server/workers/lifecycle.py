@@ -15,7 +15,6 @@ of the node, so a worker can continue on another node.
 
 from __future__ import annotations
 
-import random
 import time
 from collections import Counter
 from collections.abc import Sequence
@@ -27,6 +26,7 @@ from msgspec import UNSET
 from taskmq._protocol import strict_json
 from taskmq._protocol.tasks import RETRY_DEFAULTS, RetryPolicy
 from taskmq._protocol.times import format_time, parse_time
+from taskmq._utils.randomness import system_random
 from taskmq.outcome import Ack, Dead, Defer, Retry
 from taskmq.server.errors import ApiError, too_large
 from taskmq.server.http.digest import settle_digest
@@ -110,7 +110,7 @@ def _outcome(item: FinishItem, claimed_task: HeldTask | None, result: bytes) -> 
 def _next_delay(claimed_task: HeldTask | None) -> int:
     """Return the microseconds until the next attempt, according to the task's retry policy."""
     policy = policy_of(claimed_task.retry if claimed_task is not None else None)
-    return policy.delay(claimed_task.attempt if claimed_task is not None else 1, random.Random())
+    return policy.delay(claimed_task.attempt if claimed_task is not None else 1, system_random)
 
 
 def _error(item: FinishItem) -> tuple[str | None, str | None]:

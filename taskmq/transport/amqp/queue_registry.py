@@ -17,7 +17,6 @@ requests (rpc.py). topology.py explains layouts, and policies.py the canary.
 
 from __future__ import annotations
 
-import random
 import secrets
 import threading
 import time
@@ -32,6 +31,7 @@ from pika.channel import Channel
 from pika.exceptions import ChannelClosedByBroker
 
 from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.randomness import system_random
 from taskmq.errors import ConfigError, InvalidArgument, TransportUnavailable
 from taskmq.queue import QueueConfig, Rate
 from taskmq.transport.amqp.connection import BrokerConnection
@@ -212,7 +212,7 @@ class QueueRegistry:
                     f"the queue {names.directory} is empty: another client holds its message, so try again. If the "
                     f"error persists, a policy with message-ttl or delivery-limit removed the message: {_REPAIR}"
                 )
-            yield _pause(channel, RETRY_DELAY * random.uniform(0.5, 1.5))
+            yield _pause(channel, RETRY_DELAY * system_random.uniform(0.5, 1.5))
         while (duplicate := (yield get(names.directory))) is not None:  # a client died while changing the registry
             older, newest = sorted((newest, duplicate), key=lambda reply: decode(reply[2]).revision)
             channel.basic_ack(older[0].delivery_tag)
@@ -254,7 +254,7 @@ class QueueRegistry:
                 elif time.monotonic() > deadline:
                     raise TransportUnavailable(f"timed out while another client creates {names.directory}; try again")
                 else:
-                    time.sleep(RETRY_DELAY * random.uniform(0.5, 1.5))
+                    time.sleep(RETRY_DELAY * system_random.uniform(0.5, 1.5))
 
     def _seed(self, channel: Channel) -> Steps[None]:
         yield partial(channel.queue_delete, self._names.directory)  # an earlier attempt may have left one

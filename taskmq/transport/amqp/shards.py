@@ -27,7 +27,6 @@ This state belongs to the I/O thread. Other threads access the partition buffers
 from __future__ import annotations
 
 import math
-import random
 import threading
 import time
 from collections import Counter, deque
@@ -39,6 +38,7 @@ import pika
 from pika.adapters.select_connection import SelectConnection
 from pika.channel import Channel
 
+from taskmq._utils.randomness import system_random
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.channels import ConsumerChannel
 from taskmq.transport.amqp.connection import BrokerConnection, drop
@@ -335,7 +335,7 @@ class Shards:
         self._close_paused()
         for queue in set(queues).difference(self._queues, paused):
             shards = [Shard(self._link, queue, self._names.shard(queue, n), self._changed) for n in range(SHARDS)]
-            random.shuffle(shards)
+            system_random.shuffle(shards)
             self._queues[queue] = shards
             for shard in shards:
                 shard.open()
@@ -363,7 +363,7 @@ class Shards:
                 self._close(queue)
 
     def _balance_later(self) -> None:
-        self._link.loop.call_later(random.uniform(0.5, 1.0), self._balance)
+        self._link.loop.call_later(system_random.uniform(0.5, 1.0), self._balance)
 
     def _balance(self) -> None:
         self._close_paused()
@@ -397,7 +397,7 @@ class Shards:
             movable = [shard for shard in releasable if shard.max_delivery_count() < MAX_BALANCING_RETURNS]
             fair_share = math.ceil(SHARDS / worker_count)
             if len(owned_shards) > fair_share and movable:
-                random.choice(movable).is_releasing = True
+                system_random.choice(movable).is_releasing = True
             for shard in releasable:
                 has_ready_tasks = any(True for _ in shard.ready_buffers(now))
                 is_unrunnable = (

@@ -5,7 +5,6 @@ A reader fetches all messages and requeues them, so a lock allows only one reade
 
 from __future__ import annotations
 
-import random
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -15,6 +14,7 @@ from dataclasses import replace
 import msgspec
 
 from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.randomness import system_random
 from taskmq.errors import TransportUnavailable
 from taskmq.transport.amqp import browse
 from taskmq.transport.amqp.connection import BrokerConnection, message
@@ -107,7 +107,7 @@ class WorkerRegistry:
         while not acquire_lock(self._link, lock):
             if time.monotonic() > deadline:
                 raise TransportUnavailable(f"timed out while another client reads {self._names.workers}; try again")
-            time.sleep(RETRY_DELAY * random.uniform(0.5, 1.5))
+            time.sleep(RETRY_DELAY * system_random.uniform(0.5, 1.5))
         try:
             yield
         finally:

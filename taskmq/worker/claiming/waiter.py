@@ -8,11 +8,11 @@ such false alarms.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Sequence
 
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import monotonic
+from taskmq._utils.randomness import system_random
 from taskmq.transport.base import Transport, Wait
 from taskmq.worker.core.auto_reset_event import AutoResetEvent
 from taskmq.worker.core.backoff import FAILURES, Outage, SharedFailures
@@ -115,7 +115,7 @@ class Waiter:
 
     def _pause(self) -> None:
         """Back off after failures or false alarms."""
-        pause = self._backoff or pause_before(self._false_alarms) * random.uniform(0.5, 1.0)
+        pause = self._backoff or pause_before(self._false_alarms) * system_random.uniform(0.5, 1.0)
         if pause and not self._stopped and self._go.wait(pause):
             self._go.signal()  # stopped meanwhile
 

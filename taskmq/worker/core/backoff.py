@@ -7,13 +7,13 @@ in a restart, or missing tables, all of which an operator can fix while the work
 from __future__ import annotations
 
 import logging
-import random
 import re
 from math import inf
 from threading import Lock
 
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import monotonic
+from taskmq._utils.randomness import system_random
 from taskmq.errors import ConfigError, InvalidArgument, RequestRejected, TransportError
 from taskmq.worker.core.problems import Problem
 
@@ -42,7 +42,7 @@ def pause(failures: int, first: float, longest: float) -> float:
 
     The delay doubles from ``first`` up to ``longest``, and is then randomly shortened by up to half.
     """
-    return exponential(failures, first, longest) * random.uniform(0.5, 1.0)
+    return exponential(failures, first, longest) * system_random.uniform(0.5, 1.0)
 
 
 class SharedFailures:

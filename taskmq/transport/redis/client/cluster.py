@@ -27,7 +27,6 @@ a result or a final error.
 
 from __future__ import annotations
 
-import random
 import threading
 import time
 from collections import Counter
@@ -48,6 +47,7 @@ from redis.exceptions import (
 
 from taskmq._utils.backoff import exponential
 from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.randomness import system_random
 from taskmq.errors import OutcomeUnknown, TransportError, TransportUnavailable
 from taskmq.transport.base import Finding
 from taskmq.transport.redis.client.connection import ScriptMode, Server
@@ -100,7 +100,7 @@ class Backoff:
         self._skipped_last_sleep = not wait and not self._skipped_last_sleep
         if not self._skipped_last_sleep:
             longest = exponential(self._tries + 1, FIRST_PAUSE, LONGEST_PAUSE)
-            time.sleep(max(0.0, min(random.uniform(longest / 2, longest), self._deadline - time.monotonic())))
+            time.sleep(max(0.0, min(system_random.uniform(longest / 2, longest), self._deadline - time.monotonic())))
             self._tries += 1
 
 

@@ -24,7 +24,6 @@ the time (0 for the server's clock). The rest is described at the top of each sc
 
 from __future__ import annotations
 
-import random
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -35,6 +34,7 @@ from weakref import WeakSet
 from taskmq._utils.backoff import exponential
 from taskmq._utils.extras import how_to_install
 from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.randomness import system_random
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskMQError, TransportUnavailable
 from taskmq.transport.redis.client.cluster import REDIRECTIONS, Cluster, Step
 from taskmq.transport.redis.client.connection import Server
@@ -158,7 +158,7 @@ class Engine:
             self._reads_to_prefetch[prefetch_key] = transaction.recurring_reads(len(key_prefix))
             if is_committed:
                 return [b"1", *reply[1:]] if is_limit_halved else reply  # a reduced claim must report ``more``
-            time.sleep(random.random() * exponential(attempt + 1, FIRST_PAUSE, LONGEST_PAUSE))
+            time.sleep(system_random.random() * exponential(attempt + 1, FIRST_PAUSE, LONGEST_PAUSE))
         raise TransportUnavailable(
             f"{server.settings.redacted_url}: a transaction conflicted {TRIES} times in a row; nothing was changed"
         )

@@ -14,13 +14,13 @@ ids. Enqueueing a hundred tasks therefore reaches half the rate of a bare INSERT
 
 from __future__ import annotations
 
-import random
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar, cast
 
 import msgspec
 from msgspec.structs import astuple
 
+from taskmq._utils.randomness import system_random
 from taskmq.message import Message
 from taskmq.policy.checkpoints import COMPLETED
 from taskmq.policy.order import Key
@@ -189,7 +189,7 @@ class MysqlSession(NetworkedSession):
 
     def add_deltas(self, rows: Sequence[CountRow]) -> None:
         if rows:
-            slot = random.choice(self.slots)
+            slot = system_random.choice(self.slots)
             self._defer(statements.ADD_DELTAS.format(", ".join(str((*row, slot)) for row in rows)))
 
     def fold_deltas(self, limit: int) -> None:

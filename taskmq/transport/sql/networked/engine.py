@@ -10,7 +10,6 @@ settlements.
 from __future__ import annotations
 
 import os
-import random
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -22,6 +21,7 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import Clock
+from taskmq._utils.randomness import system_random
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
 from taskmq.transport.base import Finding, Reserve, Reserved, Wait
 from taskmq.transport.capabilities import with_all_features
@@ -260,7 +260,7 @@ class ServerEngine(ABC, Generic[C]):
             except _RetryableError as retryable:
                 if attempt == MAX_ATTEMPTS - 1 or time.monotonic() > end:
                     raise self._translate(retryable.error) from retryable.error
-            time.sleep(exponential(attempt + 1, RETRY_DELAY) * random.uniform(0.5, 1.5))
+            time.sleep(exponential(attempt + 1, RETRY_DELAY) * system_random.uniform(0.5, 1.5))
         raise AssertionError("unreachable")
 
     def _attempt(self, pool: Pool[C], work: Callable[[Session], T], long: bool) -> T:

@@ -28,11 +28,11 @@ statements.
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Callable, Iterable, Sequence
 
 from taskmq._utils.ids import is_step
+from taskmq._utils.randomness import system_random
 from taskmq.message import DEFAULT_RETENTION_OK, Delivery, Message
 from taskmq.outcome import Ack
 from taskmq.transport.base import Reserve, Reserved, Settlement
@@ -160,7 +160,7 @@ class FastPath:
             [_success(item) for item in items], queues, DEFAULT_RETENTION_OK, stage_counts
         )
         # The random number identifies this claim in the tasks' ``batch`` column.
-        claimed = None if claim is None else statements.claim_plain(claim, random.getrandbits(62))
+        claimed = None if claim is None else statements.claim_plain(claim, system_random.getrandbits(62))
 
         def read_result() -> SettleAndClaimResult:
             applied = _applied_flags(items, acked_seqs())

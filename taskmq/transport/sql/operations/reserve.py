@@ -15,7 +15,6 @@ the policy which tasks this worker can run and their limits allow. ``rows.py`` d
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from heapq import merge
@@ -24,6 +23,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from taskmq._utils.randomness import system_random
 from taskmq.message import Delivery
 from taskmq.policy import claim, queue_rate
 from taskmq.policy.limits import MAX_PARKED, Parking
@@ -329,7 +329,7 @@ def _mark_running(
 ) -> Promise[list[Delivery]]:
     """Mark the picks as running, with one statement for each worker and lease. Deliveries are in pick order."""
     # The tasks store the claim's id, so that the reaper can tell which of them were first (leases.py).
-    claim_id = reservation_of(now) if params.reservation else random.getrandbits(62)
+    claim_id = reservation_of(now) if params.reservation else system_random.getrandbits(62)
     picks_by_statement: dict[tuple[str, int, int], list[tuple[int, int | None]]] = {}
     workers = chain.from_iterable(repeat(worker, limit) for worker, limit in shares)
     for (queue, partition, key), worker in zip(picks, workers, strict=False):

@@ -7,11 +7,11 @@ is the given rows, ``g`` is the stored task of each, and ``r.place`` is its ``ct
 
 from __future__ import annotations
 
-import random
 from collections.abc import Collection, Sequence
 
 import msgspec
 
+from taskmq._utils.randomness import system_random
 from taskmq.message import Message
 from taskmq.transport.base import Renewal, Renewed, Reserve
 from taskmq.transport.sql.constants import (
@@ -150,14 +150,14 @@ class PlainStatements:
     def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
         self.keep_queues([message.queue for message in messages])
         statement, parameters = plain_enqueue(messages)
-        parameters.update(namespace=self.namespace, now=self.fixed_time, slot=random.choice(self.slots))
+        parameters.update(namespace=self.namespace, now=self.fixed_time, slot=system_random.choice(self.slots))
         stored = self._defer(statement, parameters)
         return lambda: stored.count > 0
 
     def publish_locked(self, message: Message) -> Promise[bool]:
         self._defer(LOCK_FOR_TURN, {"namespace": self.namespace, "name": message.queue, "id": message.id})
         statement, parameters = plain_enqueue([message], locked=True)
-        parameters.update(namespace=self.namespace, now=self.fixed_time, slot=random.choice(self.slots))
+        parameters.update(namespace=self.namespace, now=self.fixed_time, slot=system_random.choice(self.slots))
         stored = self._defer(statement, parameters)
         return lambda: stored.count > 0
 
@@ -196,7 +196,7 @@ class PlainStatements:
             "rows": msgspec.json.encode(rows).decode(),
             "namespace": self.namespace,
             "names": list(queues),
-            "slot": random.choice(self.slots),
+            "slot": system_random.choice(self.slots),
             "now": self.fixed_time,
             "keep": keep,
         }

@@ -29,13 +29,13 @@ a row is missing. Writing methods update or clear that cache. ../session.py docu
 from __future__ import annotations
 
 import hashlib
-import random
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar
 
 import msgspec
 import psycopg
 
+from taskmq._utils.randomness import system_random
 from taskmq.policy.limits import MAX_PARKED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
@@ -250,12 +250,12 @@ class PgSession(PlainStatements, NetworkedSession):
         if rows:
             self._defer(
                 statements.ADD_DELTAS,
-                [random.choice(self.slots), *(integers(column) for column in zip(*rows, strict=True))],
+                [system_random.choice(self.slots), *(integers(column) for column in zip(*rows, strict=True))],
             )
 
     def fold_deltas(self, limit: int) -> None:
         """Merge the deltas of callers' transactions into the regular slots."""
-        self._defer(statements.FOLD_DELTAS, (limit, random.randrange(SLOTS)))
+        self._defer(statements.FOLD_DELTAS, (limit, system_random.randrange(SLOTS)))
 
     def guard_names(self, names: Sequence[str]) -> None:
         self._defer(statements.GUARD, ([f"{self.namespace}:{name}" for name in sorted(set(names))],))

@@ -7,7 +7,6 @@ Other statements run one by one inside a savepoint, and the search path is resto
 
 from __future__ import annotations
 
-import random
 from base64 import b64encode
 from collections.abc import Callable, Sequence
 from typing import Any, cast
@@ -15,6 +14,7 @@ from typing import Any, cast
 import msgspec
 import psycopg
 
+from taskmq._utils.randomness import system_random
 from taskmq.errors import InvalidArgument
 from taskmq.transport.sql.constants import COUNT_QUEUED
 from taskmq.transport.sql.networked.session import LONG_SLOTS
@@ -181,7 +181,7 @@ class CallerSession(PgSession):
             sequence=_text_literal(f"{self._quoted_schema}.taskmq_seq".encode()),
             tasks=_text_literal(msgspec.json.encode(tasks)),
             counts=", ".join(str(tuple(row)) for row in counts),
-            slot=random.choice(self.slots),
+            slot=system_random.choice(self.slots),
         )
 
     def count_waiting(self, handler_ids: Sequence[int]) -> int:

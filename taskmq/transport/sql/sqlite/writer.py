@@ -18,13 +18,13 @@ The error names the lock's holder (``lock_owner.py``), and is raised early if th
 from __future__ import annotations
 
 import os
-import random
 import sqlite3
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from taskmq._utils import system
+from taskmq._utils.randomness import system_random
 from taskmq.errors import TransportError, TransportUnavailable
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.sql.sqlite.errors import map_errors
@@ -106,7 +106,7 @@ class _Wait:
             self._stopped = self._stopped + 1 if lock_holder is not None and lock_holder.stopped else 0
             if self._stopped > 1:
                 self._give_up(lock_holder)
-        time.sleep(random.uniform(*RETRY_DELAY_RANGE))
+        time.sleep(system_random.uniform(*RETRY_DELAY_RANGE))
 
     def _give_up(self, lock_holder: Holder | None) -> None:
         detail = lock_holder or f"another program has had it for {self._timeout:g} s. Is one stopped or hanging?"
