@@ -33,7 +33,15 @@ LIMITS = (None, None, Limit("slots", 1), Limit("paced", rate="1/d"), Limit("cost
 FIRST_RULES = {
     TaskState.SCHEDULED: {"not_due"},
     TaskState.WAITING: {"steps"},
-    TaskState.RETRYING: {"not_due", "message", "paused", "partition_paused", "partition_blocked", "partition_busy"},
+    TaskState.RETRYING: {
+        "not_due",
+        "message",
+        "paused",
+        "partition_paused",
+        "partition_blocked",
+        "partition_busy",
+        "handler_unknown",
+    },
 }
 
 

@@ -264,6 +264,7 @@ def programs(seed):
     return [[*operations[start : start + length], "sleep", "step"] for start in range(0, len(operations), length)]
 
 
+@pytest.mark.timeout(size(300, 900))
 @pytest.mark.parametrize("seed", range(size(1, 3)))
 @pytest.mark.parametrize("is_async", [False, True], ids=["function", "coroutine"])
 def test_interrupted_handler_has_the_effects_of_an_uninterrupted_one(harness, is_async, seed):

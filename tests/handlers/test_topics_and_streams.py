@@ -70,7 +70,7 @@ def test_concurrent_receives_take_different_messages(app):
         handle.post("t", 2)
         tasks.run()
         handle.post("t", 3)
-        assert handle.result() == [1, 2, 3]
+        assert sorted(handle.result()) == [1, 2, 3]  # concurrent calls share the messages in no particular order
 
 
 @pytest.mark.parametrize("replay", [False, True])

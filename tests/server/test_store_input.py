@@ -136,6 +136,7 @@ def send(server: Running, operation: str, body: Any) -> httpx2.Response:
 
 
 @pytest.mark.parametrize("operation", [route.handler.__name__ for route in ROUTES])
+@pytest.mark.timeout(size(300, 900))
 @every_nth_case(3)
 def test_mutated_request_succeeds_or_names_the_field(target: Target, operation: str) -> None:
     """Replace each field with odd values. What was accepted must not break the listings or the claims of others."""

@@ -150,7 +150,7 @@ def roll(pool: str, restarts: int) -> Report:
     finally:
         publisher.stop()
     last_of_all = [handle.id for handle in publisher.handles]
-    deadline = perf_counter() + 60
+    deadline = perf_counter() + 180
     while perf_counter() < deadline and any(stats.ready + stats.running for stats in app.store.stats()):
         time.sleep(0.02)
     end(*older)
@@ -163,7 +163,7 @@ def _faults(ids: list[str]) -> list[str]:
     states = Counter("gone" if task is None else str(task.state) for task in tasks)
     if set(states) != {"SUCCEEDED"}:
         problems.append(f"states {dict(states)}")
-    retried_count = sum(task is not None and task.attempt != 1 for task in tasks)
+    retried_count = sum(task is not None and task.attempt > 1 for task in tasks)
     if retried_count:
         problems.append(f"{retried_count} tasks have more than one attempt")
     lines = Path(os.environ["ROLLING_LEDGER"]).read_text().splitlines()

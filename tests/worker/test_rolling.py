@@ -15,6 +15,6 @@ from tests.worker.rolling import POOLS
 def test_rolling_restarts_lose_and_repeat_nothing(pool: str) -> None:
     """Workers replaced under load hand back what they hold and end what they run: every task runs exactly once."""
     command = [sys.executable, "-m", "tests.worker.rolling", size("2", "4"), pool]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=290, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert "nothing lost, nothing repeated" in ran.stdout

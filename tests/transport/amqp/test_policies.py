@@ -116,13 +116,13 @@ def test_new_process_names_the_policy_that_removed_the_canary(policy, key, monke
     monkeypatch.setattr("taskmq.transport.amqp.queue_registry.BUSY_TIMEOUT", 0.5)
     url, namespace = rabbitmq_server().url(), f"{policy}-{uuid.uuid4().hex[:12]}"
 
-    def names_the_policy():
+    message, deadline = "no error", time.monotonic() + 120
+    while not (f"a policy with {key}" in message and "taskmq migrate up" in message):
+        assert time.monotonic() < deadline, message
         try:
             open_store(url, namespace=namespace).close()
         except TaskMQError as error:
-            return f"a policy with {key}" in str(error) and "taskmq migrate up" in str(error)
-
-    until(names_the_policy, timeout=120)
+            message = str(error)
 
 
 @pytest.mark.parametrize("removed", ["canary", "directory"])
