@@ -4,6 +4,7 @@ import pytest
 
 from taskmq.testing.sql_servers import postgres_server
 from tests.celery.project import Project
+from tests.sizes import every_nth_case
 
 SETTINGS = """
 SECRET_KEY = "test"
@@ -71,6 +72,7 @@ def database_settings(vendor, folder):
 
 
 @pytest.mark.parametrize(("vendor", "reply"), [("postgresql", "awaited"), ("sqlite", "cannot wait for a task before")])
+@every_nth_case(2)
 def test_revoked_task_never_runs_and_awaited_task_runs_once(tmp_path, vendor, reply):
     modules = {"proj": PROJECT, "settings": SETTINGS.format(database=database_settings(vendor, tmp_path))}
     project = Project(tmp_path, modules, DJANGO_SETTINGS_MODULE="settings")

@@ -16,6 +16,7 @@ from taskmq.client import Client, Execution, Worker
 from taskmq.testing.servers import free_port, missing
 from tests.server.databases import database
 from tests.server.test_command_line import PLACE, ROOT, run, server
+from tests.sizes import exhaustive
 from tests.support.waiting import until
 
 
@@ -103,6 +104,7 @@ def create_database(path: Path, *database: str) -> str:
     return credentials
 
 
+@exhaustive
 def test_restarting_one_server_after_the_other_refuses_no_submit(tmp_path: Path) -> None:
     """Each submit is taken at its first try while both servers are restarted, and each task runs."""
     credentials, ports = create_database(tmp_path), [free_port(), free_port()]

@@ -17,7 +17,7 @@ from tests.torture.cell import stage_incident, torment
         ("redis", ["restart", "kill-worker"]),
         ("postgresql", ["answers", "clock"]),
         pytest.param("server", ["restart"], marks=exhaustive),
-        ("websocket", ["stall"]),
+        pytest.param("websocket", ["stall"], marks=exhaustive),
     ],
 )
 def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, faults: list[str]) -> None:

@@ -80,7 +80,7 @@ def _compare(opener: Callable[[FakeClock], Store], examples: int = 200, *, apart
     run_state_machine_as_test(
         machine(opener, apart=apart),
         settings=settings(
-            max_examples=int(EXAMPLES or size(examples // 5, examples)),
+            max_examples=int(EXAMPLES or size(examples // 8, examples)),
             stateful_step_count=40,
             deadline=None,
             derandomize=EXAMPLES is None,

@@ -13,6 +13,7 @@ import pytest
 
 from taskmq import App
 from taskmq.testing.signals import TIMEOUT
+from tests.sizes import every_nth_case
 
 PROGRAM = """
 import multiprocessing, os, signal, sys, threading
@@ -60,6 +61,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo", "asyncio", "processes"])
+@every_nth_case(3)
 def test_signals_to_forked_children_and_worker_are_independent(tmp_path: Path, pool: str) -> None:
     """SIGTERM ends what a handler has forked, SIGINT does not, and neither is taken from or given to the worker."""
     program = tmp_path / "shop.py"

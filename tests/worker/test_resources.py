@@ -11,6 +11,7 @@ import pytest
 from taskmq import App, ConfigError, InvalidArgument, Retry, TaskState
 from taskmq.testing import Sandbox
 from taskmq.testing.signals import TIMEOUT
+from tests.sizes import every_nth_case
 from tests.support.waiting import until
 
 PROGRAM = """
@@ -55,6 +56,7 @@ def worker_command(folder, pool):
 
 
 @pytest.mark.parametrize("pool", POOLS, ids="".join)
+@every_nth_case(2)
 def test_a_worker_opens_resources_once_and_claims_nothing_if_one_fails(pool, tmp_path):
     command = worker_command(tmp_path, pool)
     with App(f"sqlite:///{tmp_path}/tasks.db") as app:

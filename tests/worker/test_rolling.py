@@ -11,7 +11,7 @@ from tests.sizes import size
 from tests.worker.rolling import POOLS
 
 
-@pytest.mark.parametrize("pool", size(("threads", "processes"), POOLS))
+@pytest.mark.parametrize("pool", size(("processes",), POOLS))
 def test_rolling_restarts_lose_and_repeat_nothing(pool: str) -> None:
     """Workers replaced under load hand back what they hold and end what they run: every task runs exactly once."""
     command = [sys.executable, "-m", "tests.worker.rolling", size("2", "4"), pool]

@@ -347,6 +347,7 @@ def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number
 
 
 @ALL_POOLS
+@every_nth_case(3)
 def test_a_second_signal_ends_the_grace(process: Process) -> None:
     with App(process.url) as app:
         handle = app.ref("stuck").enqueue()

@@ -23,6 +23,7 @@ from taskmq.transport.redis.client.permission import WRITES
 from taskmq.transport.redis.client.scripts import library
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.registry import open_store
+from tests.sizes import every_nth_case
 from tests.transport.redis.helpers import (
     admin,
     certificates,
@@ -335,6 +336,7 @@ def test_volatile_eviction_policy_is_accepted() -> None:
 
 
 @both_modes
+@every_nth_case(2)
 def test_a_read_only_replica_is_named(lua: str) -> None:
     with own_server("--replicaof", "127.0.0.1 1") as server:
         store = open_store(server.url(lua=lua))

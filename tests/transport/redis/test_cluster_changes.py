@@ -22,7 +22,7 @@ from taskmq.message import Message
 from taskmq.testing.redis_cluster import Node, RedisCluster, wait_until
 from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.registry import open_store
-from tests.sizes import every_nth_case
+from tests.sizes import every_nth_case, exhaustive
 from tests.transport.redis.cluster_load import (
     LEASE,
     QUEUES,
@@ -186,6 +186,7 @@ def test_a_killed_master_is_replaced_and_confirmed_publishes_survive(
     assert [task_id for task_id, times in log.acked.items() if times > 1] == []
 
 
+@exhaustive
 def test_a_killed_masters_work_resumes_without_confirmation(
     start_crew: Callable[[str], Crew], six: RedisCluster, tmp_path: Path
 ) -> None:

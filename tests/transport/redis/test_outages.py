@@ -22,6 +22,7 @@ from taskmq.testing.signals import Record
 from taskmq.transport.base import Publish, Receipt, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis import transport
 from taskmq.transport.registry import open_store
+from tests.sizes import every_nth_case
 from tests.transport.redis.helpers import admin, message, own_server, publish, work_off
 from tests.transport.redis.proxy import Front
 
@@ -220,6 +221,7 @@ def test_a_publish_waits_for_a_server_that_is_restarted(lua: str) -> None:
 
 
 @both_modes
+@every_nth_case(2)
 def test_work_continues_soon_after_each_restart(lua: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A server that dies under load, ten times in a row, has lost nothing; back, it runs new tasks within 5 s."""
     monkeypatch.setattr(transport, "RESTART_TIMEOUT", 0.0)  # so that publishers are refused meanwhile

@@ -232,6 +232,7 @@ PREFIXES = (
 
 
 @pytest.mark.parametrize("own", PREFIXES)
+@every_nth_case(4)
 def test_flush_removes_only_own_keys(own: str) -> None:
     """Whatever the prefix: look-alikes, longer ones, other namespaces and other programs' keys stay."""
     server = redis_server()

@@ -15,6 +15,7 @@ from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis.keys import Keys
 from taskmq.transport.registry import open_store
+from tests.sizes import every_nth_case
 from tests.stores import STORES
 from tests.transport.redis.helpers import admin, message
 
@@ -94,6 +95,7 @@ def stores(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[StorePair
 
 
 @pytest.mark.parametrize("seed", range(3))
+@every_nth_case(4)
 def test_rebase_preserves_claim_order(stores: StorePair, seed: int) -> None:
     """Claims, retries and newcomers around the limit give the memory model's answers, which has no limit."""
     rng = random.Random(seed)
