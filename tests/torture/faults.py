@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
+from urllib.parse import parse_qs, urlsplit
 
 from taskmq.testing.rabbitmq_server import Alarm, RabbitServer
 from taskmq.transport.sql.sqlite.lock_owner import holder
@@ -49,7 +50,8 @@ def freeze(rig: Rig) -> None:
 
 def _file_is_locked(rig: Rig) -> bool:
     """Return whether a process holds SQLite's write lock. Freezing that process would stop every other worker too."""
-    return rig.place.url.startswith("sqlite:") and holder(rig.place.url.removeprefix("sqlite:///")) is not None
+    url = parse_qs(urlsplit(rig.place.url).query).get("state", [rig.place.url])[0]  # RabbitMQ's state database
+    return url.startswith("sqlite:") and holder(url.removeprefix("sqlite:///")) is not None
 
 
 def restart(rig: Rig) -> None:
