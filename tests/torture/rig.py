@@ -27,6 +27,8 @@ TIMEOUT = 60.0
 """Seconds after which what has not happened is taken for never happening."""
 LOOK = 0.01
 REST = 3.0
+DEAD_LETTER_RETRY_DELAY = 180.0
+"""Seconds until RabbitMQ tries again to forward a message that became due while the broker was starting."""
 WARM_UP = 600
 WORKERS = PRODUCERS = 2
 
@@ -189,6 +191,8 @@ class Rig:
             if "schedules" in self.extra:
                 self._stop_schedules(app)
             wait_for(lambda: self._drained(app), "the store does not get empty")
+            if app.store.name == "amqp":
+                self._wait_for_delayed_tasks()
         for member in self.workers:
             member.process.send_signal(signal.SIGTERM)
         for member in self.workers:
@@ -196,6 +200,12 @@ class Rig:
                 raise DidNotHappen(f"worker {member.pid} failed: see {self.folder}")
         if "credits" in self.extra:
             long_tasks.record_ledger(self.place.url, self._journal)
+
+    def _wait_for_delayed_tasks(self) -> None:
+        """Wait for tasks that a restarted broker holds back without counting them. The checker reports the rest."""
+        deadline = time.monotonic() + DEAD_LETTER_RETRY_DELAY + TIMEOUT
+        while self.scene.look().unfinished and time.monotonic() < deadline:
+            time.sleep(LOOK)
 
     def _stop_schedules(self, app: App) -> None:
         """Wait until every schedule has ticked again after the last fault, then pause them."""
