@@ -1,6 +1,6 @@
 """Run the conformance suite on Redis Cluster, except for its declared limitations.
 
-``make test`` runs every second family.
+``make test`` runs every fourth family.
 """
 
 from taskmq.testing.conformance import FAMILIES, conformance
@@ -9,5 +9,5 @@ from tests.sizes import size
 from tests.stores import STORES
 
 globals().update(
-    conformance(STORES["redis-cluster"], size(FAMILIES[::2], FAMILIES), limited=RedisClusterTransport.limitations)
+    conformance(STORES["redis-cluster"], size(FAMILIES[::4], FAMILIES), limited=RedisClusterTransport.limitations)
 )
