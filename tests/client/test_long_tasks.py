@@ -95,6 +95,7 @@ def test_children_topics_and_streams_through_a_server(tenant: Running) -> None:
             with tenant.http.stream("GET", url) as response:
                 assert response.headers["content-type"] == "text/event-stream"
                 assert next(response.iter_lines()) == "id: 1"
+            until(lambda: handle.status().waiting_for == ["decision"])  # otherwise the retry repeats the events
             for duplicate in (False, True):
                 assert client.post_message(handle.id, "decisions", "wrong", key="k")["duplicate"] is duplicate
             until(lambda: handle.state() == "FAILED")

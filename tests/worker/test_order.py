@@ -122,8 +122,9 @@ def test_prefetched_tasks_behind_long_task_are_released(site: MakeSite, pool: st
             gate.pass_through()
 
     options = {} if pool == "solo" else {"concurrency": 1}
-    with app.worker(pool=pool, **options) as worker:
-        worker._settling.run_time = 0.0001  # as if many short ones had run: the worker is bold
+    worker = app.worker(pool=pool, **options)
+    worker._settling.run_time = 0.0001  # as if many short tasks had run, so that the first claim prefetches
+    with worker:
         first, *prefetched = app.enqueue_many([work.message(number) for number in range(11)])
         prefetched_ids = [handle.id for handle in prefetched]
         gate.arrivals.wait()

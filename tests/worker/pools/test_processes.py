@@ -464,8 +464,9 @@ def test_shutdown_releases_tasks_prefetched_by_children(crew: MakeCrew) -> None:
     rig = crew()
     first = rig.tasks.wait.enqueue("first")
     prefetched = rig.app.enqueue_many([rig.tasks.note.message(n) for n in range(12)])
-    with rig.worker(1, prefetch=32, grace=60) as worker:
-        worker._pool._run_time = 0.0001  # type: ignore[attr-defined]  # as if short ones had run: batches are large
+    worker = rig.worker(1, prefetch=32, grace=60)
+    worker._pool._dispatch.learn(0.0001, 1)  # type: ignore[attr-defined]  # after short runs, batches are large
+    with worker:
         rig.wire.wait()
         worker.ask_to_stop()
         rig.faulty.calls.wait_until(lambda _: len(rig.yields()) == 12, "twelve hand-backs")
