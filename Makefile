@@ -4,7 +4,7 @@ PYTHON ?= python3
 VENV   ?= .venv
 BIN    := $(VENV)/bin
 # Skip byte-compiling, because most installed modules are never imported.
-INSTALL = $(BIN)/pip install --quiet --disable-pip-version-check --no-compile --editable
+INSTALL = $(BIN)/pip install --quiet --disable-pip-version-check --no-compile
 # ARGS is passed to pytest: make test ARGS="-k partition". N is the number of test processes. Many tests wait for
 # servers and timeouts, so two processes per core finish soonest.
 ARGS ?=
@@ -31,8 +31,10 @@ demo: $(VENV)/demo-ready  ## run a small sample shop that enqueues and processes
 quick: lint  ## lint and run the fast tests that need no server (under a minute)
 	$(BIN)/pytest -q -n auto $(QUICK) $(ARGS)
 
-test: packages $(VENV)/ready  ## run before each commit: check and the test suite, side by side
-	@$(MAKE) --no-print-directory --jobs=2 check pytest
+test:  ## run before each commit: check and the test suite
+	@$(MAKE) --no-print-directory --jobs=2 packages $(VENV)/ready
+	@$(MAKE) --no-print-directory --jobs=2 check $(VENV)/compiled
+	@$(MAKE) --no-print-directory pytest
 
 # Each platform has its own cache.
 # The test servers run only on POSIX systems, so errors in them are not reported for Windows.
@@ -85,7 +87,7 @@ format: $(VENV)/ready  ## format the sources and apply safe lint fixes
 	$(BIN)/ruff check --fix $(SOURCES)
 	$(BIN)/ruff format $(SOURCES)
 
-bench: packages $(VENV)/ready  ## run the benchmarks and write docs/benchmarks.md (20 to 30 minutes); ARGS=--try only checks the scripts
+bench: packages $(VENV)/ready  ## run the benchmarks and write docs/benchmarks.md (20 to 40 minutes); ARGS=--try only checks the scripts
 	$(BIN)/python -m bench.page $(ARGS)
 
 docs: $(VENV)/ready  ## build the manual: build/manual/index.html
@@ -111,9 +113,17 @@ $(VENV)/created:
 	@touch $@
 
 $(VENV)/demo-ready: pyproject.toml | $(VENV)/created
-	$(INSTALL) '.[web]'
+	$(INSTALL) --editable '.[web]'
 	@touch $@
 
+# Debian 12's pip takes twice as long as a recent one.
 $(VENV)/ready: pyproject.toml | $(VENV)/created
-	$(INSTALL) '.[dev]'
+	$(INSTALL) 'pip>=26'
+	$(INSTALL) --editable '.[dev]'
 	@touch $@ $(VENV)/demo-ready
+
+# Compile the tests and their imports once. Otherwise, all test processes would do so at the same time.
+# The test run reports any error in collecting them.
+$(VENV)/compiled: $(VENV)/ready
+	-$(BIN)/pytest --collect-only >/dev/null
+	@touch $@

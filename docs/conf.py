@@ -1,5 +1,6 @@
 """The Sphinx configuration of the manual. ``make docs`` builds it into build/manual."""
 
+import gc
 import re
 import sys
 from pathlib import Path
@@ -13,6 +14,8 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from commands import reference
 from store import tables
+
+gc.set_threshold(100_000)  # Sphinx keeps millions of nodes, which the default threshold scans again and again
 
 project = "taskmq"
 release = taskmq.__version__

@@ -70,7 +70,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def environment(**variables: str) -> dict[str, str]:
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("TASKMQ_", "PYTHON"))}
-    return {**inherited, "PYTHONPATH": sysconfig.get_paths()["purelib"], "PYTHONDONTWRITEBYTECODE": "1", **variables}
+    return {**inherited, "PYTHONPATH": sysconfig.get_paths()["purelib"], **variables}
 
 
 def test_the_image_runs_taskmq_as_an_ordinary_user(image: Path) -> None:

@@ -36,6 +36,9 @@ def closed(value: Any) -> Any:
     return closed_schema
 
 
+_CLOSED_SCHEMAS = closed(API["components"]["schemas"])
+
+
 def _short(digits: str) -> int:
     """An integer as far as the validator can count: only payloads and results go beyond."""
     return int(digits[:18])
@@ -70,7 +73,7 @@ def check_close(code: int, reason: str) -> None:
 def _answers(path: str, method: str, status: str) -> tuple[Any, dict[str, Any]]:
     response = API["paths"][path][method]["responses"][status]
     content = response["content"]["application/json"]["schema"]
-    full_schema = {"allOf": [content], "components": {"schemas": closed(API["components"]["schemas"])}}
+    full_schema = {"allOf": [content], "components": {"schemas": _CLOSED_SCHEMAS}}
     return jsonschema_rs.validator_for(full_schema), response["headers"]
 
 

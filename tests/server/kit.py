@@ -28,6 +28,8 @@ from taskmq.transport.server_store import ServingStore
 from tests.server import documents
 
 LOOPBACK = "127.0.0.1"
+_NO_AUTHORITIES = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+"""The TLS context for clients of a server without TLS. By default, each client would load the system's certificates."""
 
 
 class Running:
@@ -105,7 +107,7 @@ class Running:
     def client(self, token: str | None) -> httpx2.Client:
         headers = {} if token is None else {"Authorization": f"Bearer {token}"}
         hooks: dict[str, list[Any]] = {"response": [documents.check_answer]}
-        trusted = self.trusted or True
+        trusted = self.trusted or _NO_AUTHORITIES
         return httpx2.Client(base_url=self.url, headers=headers, timeout=20, verify=trusted, event_hooks=hooks)
 
     def credentials(self, token: str | None = None) -> Credentials:
