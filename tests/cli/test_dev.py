@@ -16,6 +16,7 @@ from taskmq import App
 from taskmq.cli.reload import Reloader
 from taskmq.testing.guarded import freeze
 from tests.cli.project import URL, Taskmq
+from tests.sizes import every_nth_case
 
 RUN = [sys.executable, "-m", "taskmq"]
 WORKER = ["worker", "shop:app", "--log-level", "error", "--debug"]
@@ -103,6 +104,7 @@ def test_unresponsive_worker_is_killed(
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@every_nth_case(2)
 def test_a_signal_lets_running_tasks_end(taskmq: Taskmq, project: Path, number: signal.Signals) -> None:
     """Ctrl-C and SIGTERM end dev with exit code 0, after the running task; a change before that has been picked up."""
     pytest.importorskip("watchfiles", reason="pip install watchfiles")

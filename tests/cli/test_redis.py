@@ -18,6 +18,7 @@ from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
 from tests.cli.project import Ran, Taskmq
+from tests.sizes import every_nth_case
 
 SHOP = """
 from taskmq import App, QueueConfig, Retry
@@ -139,6 +140,7 @@ def test_dead_letters_are_listed_shown_replayed_and_purged(shop: Shop) -> None:
     assert shop.store.get([ids[2]]) == [None]
 
 
+@every_nth_case(2)
 def test_a_worker_runs_what_is_enqueued_and_shows_in_status(shop: Shop) -> None:
     ids = [shop.put("shop.send", f'["{name}", 2]') for name in "ab"]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}

@@ -1,7 +1,7 @@
-"""Run the conformance suite on MariaDB. ``make test`` runs every fourth family."""
+"""Run the conformance suite on MariaDB. ``make test`` runs every sixth family."""
 
 from taskmq.testing.conformance import FAMILIES, conformance
 from tests.sizes import size
 from tests.stores import STORES
 
-globals().update(conformance(STORES["mariadb"], size(FAMILIES[1::4], FAMILIES)))
+globals().update(conformance(STORES["mariadb"], size(FAMILIES[1::6], FAMILIES)))

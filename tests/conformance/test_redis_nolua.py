@@ -1,7 +1,7 @@
-"""Run the conformance suite on Redis with lua=off. ``make test`` runs every third family."""
+"""Run the conformance suite on Redis with lua=off. ``make test`` runs every sixth family."""
 
 from taskmq.testing.conformance import FAMILIES, conformance
 from tests.sizes import size
 from tests.stores import STORES
 
-globals().update(conformance(STORES["redis-nolua"], size(FAMILIES[::3], FAMILIES)))
+globals().update(conformance(STORES["redis-nolua"], size(FAMILIES[::6], FAMILIES)))

@@ -10,9 +10,9 @@ BEHIND = {
     *("poison", "concurrency", "crowds"),
 }
 """Rules that the store behind the server applies in one transaction, as ``test_sqlite.py`` asks it to. They take more
-than half of the suite's time. ``make test`` runs every second of the other families, and ``make test-all`` runs all."""
+than half of the suite's time. ``make test`` runs every fourth of the other families, and ``make test-all`` runs all."""
 
-families = set(FAMILIES) if TEST_ALL else set(FAMILIES[::2]) - BEHIND
+families = set(FAMILIES) if TEST_ALL else set(FAMILIES[::4]) - BEHIND
 globals().update(conformance(SteeredStore, supports=families, limited=LIMITATIONS))
 
 

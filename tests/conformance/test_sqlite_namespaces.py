@@ -2,6 +2,7 @@
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.registry import open_store
+from tests.sizes import size
 
 FAMILIES = ("idempotency", "limits", "parking", "stats", "watch", "control", "locks", "workers", "lifecycle")
 globals().update(
@@ -9,6 +10,6 @@ globals().update(
         lambda clock, folder: open_store(
             f"sqlite:///{folder.parent}/q.db?synchronous=off", namespace=folder.name, clock=clock
         ),
-        FAMILIES,
+        size(FAMILIES[::3], FAMILIES),
     )
 )

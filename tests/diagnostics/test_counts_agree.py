@@ -22,7 +22,7 @@ from taskmq.state import TaskState
 from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Access, Dashboard
-from tests.sizes import exhaustive
+from tests.sizes import every_nth_case, exhaustive
 from tests.support.waiting import until
 from tests.web.shop import Visitor, text, worker
 
@@ -140,6 +140,7 @@ def check_reasons(app):
 
 
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=exhaustive) for seed in range(2, 12))])
+@every_nth_case(2)
 def test_counts_equal_the_listings_and_each_waiting_task_has_one_reason(app, seed):
     rng = random.Random(seed)
     suspend_some_tasks(app, rng.randint(1, 3))

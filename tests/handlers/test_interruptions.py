@@ -268,7 +268,7 @@ def programs(seed):
 @pytest.mark.parametrize("seed", range(size(1, 3)))
 @pytest.mark.parametrize("is_async", [False, True], ids=["function", "coroutine"])
 def test_interrupted_handler_has_the_effects_of_an_uninterrupted_one(harness, is_async, seed):
-    stride = size({"memory": 3, "sqlite": 9}.get(harness.store.name, 21), 1)
+    stride = size({"memory": 5, "sqlite": 19}.get(harness.store.name, 43), 1)
     for program in programs(seed):
         state, expected, _ = harness.run(program, is_async)
         assert (state, len(set(expected))) == (TaskState.SUCCEEDED, len(expected))

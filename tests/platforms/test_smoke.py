@@ -22,9 +22,7 @@ STORES = ("sqlite", "redis", "postgresql")
 POOLS = ("threads", "asyncio", "solo", "processes")
 TASKMQ = ("-m", "taskmq", "--debug")
 
-every_store = pytest.mark.parametrize(
-    "store", ["sqlite", *(pytest.param(store, marks=exhaustive) for store in STORES[1:])]
-)
+every_store = pytest.mark.parametrize("store", STORES)
 
 
 @pytest.fixture
@@ -60,7 +58,7 @@ def project(tmp_path: Path, url: str) -> Iterator[Project]:
         yield project
 
 
-@pytest.mark.parametrize("store", STORES)
+@every_store
 def test_quick_start_runs(project: Project, store: str) -> None:
     output = project.run("shop.py")
     assert "order 7: send" in output
@@ -79,7 +77,7 @@ def test_demo_runs(project: Project) -> None:
 @pytest.mark.parametrize(
     ("store", "pool"),
     [
-        pytest.param(store, pool, marks=() if store == "sqlite" or pool == "threads" else exhaustive)
+        pytest.param(store, pool, marks=() if (store, pool) == ("sqlite", "processes") else exhaustive)
         for store in STORES
         for pool in POOLS
     ],
@@ -176,6 +174,7 @@ def test_server_runs_the_priority_example(project: Project) -> None:
 
 
 @every_store
+@exhaustive
 def test_dev_finishes_running_task_before_reloading(project: Project) -> None:
     project.evaluate("slow.enqueue()")
     dev = project.start(*TASKMQ, "dev", "jobs:app", "--grace", "60")
@@ -191,6 +190,7 @@ def test_dev_finishes_running_task_before_reloading(project: Project) -> None:
 
 
 @every_store
+@exhaustive
 def test_doctor_and_web_show_an_enqueued_task(project: Project) -> None:
     (project.folder / "a").touch()  # a wildcard expansion would turn ["a"] into this file's name
     project.run(*TASKMQ, "enqueue", "jobs.echo", "--args", '["a"]', "--app", "jobs:app")
@@ -210,6 +210,7 @@ def test_doctor_and_web_show_an_enqueued_task(project: Project) -> None:
 
 
 @every_store
+@exhaustive
 def test_schedules_run(project: Project) -> None:
     output = project.evaluate(
         "import threading\n"
@@ -223,6 +224,7 @@ def test_schedules_run(project: Project) -> None:
     assert output.endswith("True\n")
 
 
+@exhaustive
 def test_pytest_plugin_runs_tasks(project: Project) -> None:
     (project.folder / "pytest.ini").write_text("[pytest]\ntaskmq_app = shop:app\n")
     (project.folder / "test_shop.py").write_text(

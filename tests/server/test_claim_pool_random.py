@@ -21,6 +21,7 @@ from taskmq.server.claims.scheduler import (
     SendTasks,
     Start,
 )
+from tests.sizes import every_nth_case
 
 APPS, QUEUES, CONNS = 5, ("a", "b", "c"), 12
 
@@ -180,6 +181,7 @@ def run(seed: int, make: Callable[[], ClaimPool] = ClaimPool, steps: int = 400) 
 
 
 @pytest.mark.parametrize("block", range(10))
+@every_nth_case(2)
 def test_random_programs_keep_the_invariants(block: int) -> None:
     """In 300 random programs no bound is exceeded, no wake is missed, and every claim gets one answer."""
     for seed in range(block * 30, block * 30 + 30):

@@ -63,7 +63,7 @@ def made(schema: dict[str, Any], components: dict[str, Any], rng: random.Random,
     return rng.choice(ODD)
 
 
-@pytest.mark.parametrize("seed", range(size(2, 8)))
+@pytest.mark.parametrize("seed", range(size(1, 8)))
 def test_random_requests_never_cause_server_error(server: Running, seed: int) -> None:
     """Random requests to every route get a status that the document names for it, and none of 500 or above."""
     tenant, rng = server.tenant(f"generated-{seed}"), random.Random(seed)

@@ -123,6 +123,7 @@ def test_restarting_one_server_after_the_other_refuses_no_submit(tmp_path: Path)
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
+@exhaustive
 def test_killed_server_loses_no_tasks(kind: str, tmp_path: Path) -> None:
     """Every accepted task runs once, because the worker resumes on the other server without losing a lease."""
     database_option = "--database", database(kind, tmp_path)

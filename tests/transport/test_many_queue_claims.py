@@ -68,7 +68,7 @@ def test_closed_queues_have_their_turns(
     monkeypatch.setattr(QueueRanker, "many", 2)
     monkeypatch.setattr(RedisTransport, "many", 2)
     monkeypatch.setattr(many_queues, "EXTRA_QUEUES", 0)
-    for seed in range(size(1 + programs // 5, programs)):
+    for seed in range(size(1 + programs // 10, programs)):
         clock, dice = FakeClock(), random.Random(seed)
         folder = tmp_path / str(seed)
         folder.mkdir()

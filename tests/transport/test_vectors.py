@@ -30,7 +30,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("name", "program"), CASES)
-@every_nth_case(2)
+@every_nth_case(5)
 def test_claims_follow_the_rule(name: str, program: dict[str, Any], tmp_path: Path) -> None:
     _run(name, program, tmp_path)
 

@@ -7,14 +7,15 @@ import sys
 
 import pytest
 
-from tests.sizes import size
+from tests.sizes import exhaustive
 from tests.worker.rolling import POOLS
 
 
-@pytest.mark.parametrize("pool", size(("processes",), POOLS))
+@pytest.mark.parametrize("pool", POOLS)
+@exhaustive
 def test_rolling_restarts_lose_and_repeat_nothing(pool: str) -> None:
     """Workers replaced under load hand back what they hold and end what they run: every task runs exactly once."""
-    command = [sys.executable, "-m", "tests.worker.rolling", size("2", "4"), pool]
+    command = [sys.executable, "-m", "tests.worker.rolling", "4", pool]
     ran = subprocess.run(command, capture_output=True, text=True, timeout=290, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert "nothing lost, nothing repeated" in ran.stdout

@@ -36,6 +36,7 @@ from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.redis.cluster.transport import RedisClusterTransport
 from taskmq.transport.redis.keys import Keys
 from taskmq.transport.registry import open_store
+from tests.sizes import every_nth_case
 from tests.transport.redis.helpers import documented_rules
 
 QUEUES = tuple(f"q{number}" for number in range(12))
@@ -555,6 +556,7 @@ def _on(cluster: RedisCluster, port: int) -> list[str]:
 
 
 @pytest.mark.parametrize("maimed", ["on", "off"], indirect=True)
+@every_nth_case(2)
 def test_a_dead_master_stops_only_its_own_queues(
     maimed: tuple[str, RedisCluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:

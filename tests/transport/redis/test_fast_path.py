@@ -23,6 +23,7 @@ from taskmq.transport.redis.client.scripts import Library, ScriptCall, library
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
+from tests.sizes import every_nth_case
 from tests.transport.partition_programs import Program
 from tests.transport.redis.helpers import HOUR, admin, message, own_server, publish
 
@@ -199,6 +200,7 @@ def everything_of(raw: Server, prefix: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("seeds", [range(15), range(15, 30)])
+@every_nth_case(2)
 def test_the_fast_path_writes_what_the_general_path_writes(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     """After each step of a random program all keys of both stores hold the same."""
     count = itertools.count()

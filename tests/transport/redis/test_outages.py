@@ -241,6 +241,7 @@ def test_work_continues_soon_after_each_restart(lua: str, monkeypatch: pytest.Mo
 
 
 @both_modes
+@every_nth_case(2)
 def test_scripts_may_be_flushed_under_load(lua: str) -> None:
     with own_server() as server, under_load(server.url(lua=lua)) as (_, _, ran):
         for _ in range(50):

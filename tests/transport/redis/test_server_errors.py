@@ -277,6 +277,7 @@ def _claim_all(url: str, pipe: Any) -> None:
 
 
 @both_modes
+@every_nth_case(2)
 def test_eight_processes_claim_each_task_once(lua: str) -> None:
     url = redis_server().url(f"eight-{lua}:", lua=lua)
     store = open_store(url)

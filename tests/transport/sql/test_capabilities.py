@@ -11,7 +11,7 @@ from taskmq.outcome import Ack
 from taskmq.testing.sql_fill import Server, fill_tasks
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_store
-from tests.sizes import size
+from tests.sizes import every_nth_case, size
 from tests.transport.sql.reads import new_place, rows_read
 from tests.transport.sql.server_faults import shared_server
 
@@ -40,6 +40,7 @@ def claims(store: Store, handler: str, n: int = BATCH) -> list[Delivery]:
     return deliveries
 
 
+@every_nth_case(3)
 def test_workers_claim_only_their_handlers_in_order(server: Server, schema_name: str) -> None:
     """Two workers with different handlers on one queue take turns; none of them meets what is the other's."""
     by_handler: dict[str, list[Delivery]] = {"x": [], "y": []}

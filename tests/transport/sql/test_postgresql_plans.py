@@ -32,7 +32,7 @@ from taskmq.transport.sql.postgresql.dialect import COUNTS, DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.settings import PLANS
 from taskmq.transport.sql.statements.fragments import claimable
-from tests.sizes import size
+from tests.sizes import every_nth_case, size
 from tests.transport.sql.helpers import churn, message, publish_all, work_off
 from tests.transport.sql.reads import new_place
 
@@ -101,6 +101,7 @@ def _rows_read(server: PostgresServer, schema: str) -> dict[str, int]:
     return {name: int(read or 0) for name, read in rows}
 
 
+@every_nth_case(2)
 def test_operations_read_bounded_rows_in_large_table(filled: tuple[PostgresServer, str, Store]) -> None:
     """Claims, settlements and publishes read a few times as many rows as they move, and no table as a whole."""
     server, schema, store = filled

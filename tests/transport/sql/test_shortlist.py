@@ -23,7 +23,7 @@ from taskmq.transport.sql.networked import shortlist
 from taskmq.transport.sql.operations import many_queues
 from taskmq.transport.sql.statements import queue_ranking
 from taskmq.transport.sql.statements.queue_ranking import PAGE, QueueRanker
-from tests.sizes import size
+from tests.sizes import every_nth_case, size
 from tests.transport.sql.server_faults import shared_server
 
 EVERY = [f"q{number:02}" for number in range(70)]
@@ -224,6 +224,7 @@ def test_a_task_that_has_kept_its_aging_key_is_claimed(stores: StorePair) -> Non
 
 
 @pytest.mark.parametrize("seed", range(size(1, 3)))
+@every_nth_case(2)
 def test_random_programs_match_memory_model(stores: StorePair, seed: int) -> None:
     """Whatever others publish, claim, cancel or set between two claims; and most of these need no look at all."""
     dice, band = random.Random(seed), 4 * (seed % 2)

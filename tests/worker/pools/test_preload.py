@@ -11,6 +11,7 @@ import pytest
 
 from taskmq import App, Retry, TaskFailed
 from taskmq.worker.services import health
+from tests.sizes import every_nth_case
 from tests.support.processes import is_running
 from tests.support.waiting import until
 
@@ -204,6 +205,7 @@ def test_program_of_a_finished_task_survives_the_replacement_of_its_child(app, t
 
 
 @pytest.mark.parametrize("blocking_file", ["block-hook", "block-async-hook"])
+@every_nth_case(2)
 def test_pool_continues_while_the_hook_of_a_crashed_task_hangs(app, tmp_path, blocking_file):
     (tmp_path / "short-hook-timeout").touch()
     (tmp_path / blocking_file).touch()
@@ -217,6 +219,7 @@ def test_pool_continues_while_the_hook_of_a_crashed_task_hangs(app, tmp_path, bl
 
 
 @pytest.mark.parametrize("preload", ["--preload", "--no-preload"])
+@every_nth_case(2)
 def test_frozen_child_is_replaced_and_its_task_loses_no_attempt(app, tmp_path, preload):
     (tmp_path / "short-unresponsive-timeout").touch()
     with run_worker(tmp_path, "--concurrency", "1", preload):
