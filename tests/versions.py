@@ -79,6 +79,7 @@ _LIBRARIES = (
         "tests/transport/amqp/test_errors.py",
     ),
     *("tests/client/test_client.py", "tests/client/test_worker.py", "tests/server/test_ui.py"),
+    "tests/client/test_connection.py",
     *("tests/server/test_worker_protocol.py", "tests/server/test_bad_clients.py", "tests/server/test_http.py"),
     *("tests/handlers/test_signature.py", "tests/testing/test_pytest_plugin.py", "tests/cli/test_dev.py"),
     *("tests/handlers/test_conversion.py", "tests/policy/test_cron.py", "tests/cli/test_enqueue_rows.py"),

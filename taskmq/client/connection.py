@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
+from websockets.protocol import State
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import CLOSES, MAX_MESSAGE, SUBPROTOCOL
@@ -115,7 +116,8 @@ class OpenSocket:
                 self._loop.call_soon_threadsafe(callback)
 
     def _close(self) -> None:
-        self._closing = asyncio.ensure_future(self._link.close())
+        if self._link.state is not State.CLOSED:  # otherwise the loop may be shutting down, and would not run the task
+            self._closing = asyncio.ensure_future(self._link.close())
 
 
 class Connection:
