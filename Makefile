@@ -116,7 +116,7 @@ $(VENV)/demo-ready: pyproject.toml | $(VENV)/created
 	$(INSTALL) --editable '.[web]'
 	@touch $@
 
-# Debian 12's pip takes twice as long as a recent one.
+# pip 23, which Debian 12 has, needs about twice the CPU time of pip 26 for this installation.
 $(VENV)/ready: pyproject.toml | $(VENV)/created
 	$(INSTALL) 'pip>=26'
 	$(INSTALL) --editable '.[dev]'
