@@ -60,7 +60,7 @@ class Bench:
 
     def job(self, name: str = "", *, partition: str | None = None) -> Job:
         job = jobs_of([delivery(name=name, partition=partition)], SENT, RECEIVED)[0]
-        self.outcome_buffer.ledger.add(job)
+        self.outcome_buffer.ledger[job] = None
         return job
 
     def end(self, job: Job, outcome: Outcome, *, took: float = 0.01, at: float = 200.0) -> None:
@@ -138,7 +138,7 @@ def test_a_job_lost_before_its_start_is_dropped(bench: Bench) -> None:
     bench.queue.done(job, YIELD)
     bench.outcome_buffer.collect()
     assert bench.pending() == []
-    assert bench.outcome_buffer.ledger == set()
+    assert bench.outcome_buffer.ledger == {}
     assert bench.stats.lost == 1
 
 

@@ -17,7 +17,7 @@ in seconds. Progress reports are keyed by the ``id()`` of their deliveries.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 from taskmq._utils.clock import monotonic
@@ -48,7 +48,7 @@ class Heartbeat:
     def __init__(
         self,
         store: Transport,
-        ledger: set[Job],
+        ledger: Collection[Job],
         pool: Pool,
         lease: int,
         progress: ProgressBuffer,

@@ -2,8 +2,8 @@
 
 A *job* is a claimed task, or one call of a batch handler. To *settle* a job is to send its outcome to the store, and to
 *hand it back* is to return it to its queue. Only the fetch loop calls this module. ``ledger`` holds every job from its
-claim until its settle is confirmed. The heartbeat reads it from another thread, which is safe because copying a set is
-atomic.
+claim until its settle is confirmed, in the order of the claims. The heartbeat reads it from another thread, which is
+safe because copying a dict is atomic.
 
 When a handler blocks its whole partition, the worker's other jobs of that partition are handed back in the same settle.
 """
@@ -50,7 +50,7 @@ class OutcomeBuffer:
         self.isolation = Isolation()
         self.unhandled = unhandled
         self.meter = AttemptCounters()
-        self.ledger: set[Job] = set()
+        self.ledger: dict[Job, None] = {}
         self.pending: list[Job] = []
         self.run_time: float | None = None
         self.gap: float | None = None
@@ -81,7 +81,7 @@ class OutcomeBuffer:
             if job.given_up:
                 continue  # handed back while still running, so discard the late result
             if job.lost and not job.started:
-                self.ledger.discard(job)
+                self.ledger.pop(job, None)
                 self._stats.lost += 1
                 self.meter.count_ended([job], LOST)
             else:
@@ -151,7 +151,7 @@ class OutcomeBuffer:
     def drop_first(self) -> None:
         """Give up storing the outcome of the first pending job. Its lease expires."""
         job = self.pending.pop(0)
-        self.ledger.discard(job)
+        self.ledger.pop(job, None)
         self._local_queue.forget_stopped([job])
         self._stats.lost += 1
         self.meter.count_ended([job], LOST)
@@ -159,7 +159,8 @@ class OutcomeBuffer:
     def apply_response(self, jobs: list[Job], accepted_flags: list[bool]) -> None:
         """Process the store's response for these jobs, which are the first in ``pending``."""
         del self.pending[: len(jobs)]
-        self.ledger.difference_update(jobs)
+        for job in jobs:
+            self.ledger.pop(job, None)
         if self._local_queue.stopped:
             self._local_queue.forget_stopped(jobs)
         if all(accepted_flags):
