@@ -20,7 +20,7 @@ QUICK   := $(wildcard tests/test_*.py) $(addprefix tests/,config handlers import
 	-k "not (redis or postgresql or mariadb or pytest_plugin or crowd)"
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-all test-releases test-windows types-win32 types-darwin lint packages servers torture test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
+.PHONY: help demo quick test test-all test-releases test-windows types-win32 types-darwin lint packages servers torture simulate test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
 
 help:  ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -71,6 +71,9 @@ redis-cluster-down: $(VENV)/ready  ## stop the masters that redis-cluster-up sta
 
 torture: $(VENV)/ready  ## kill, freeze and disconnect processes on each store, and count lost tasks; ARGS="redis freeze"
 	$(BIN)/python -m tests.torture $(ARGS)
+
+simulate: $(VENV)/ready  ## check the promises with new seeds of the simulation; ARGS="--minutes 30 --store redis"
+	$(BIN)/python -m tests.simulation $(ARGS)
 
 lint: $(VENV)/ready  ## check lint rules, formatting and the import contracts
 	$(BIN)/ruff check $(SOURCES)

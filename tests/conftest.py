@@ -8,11 +8,13 @@ from __future__ import annotations
 import gc
 import signal
 import sys
+import zlib
 from collections import Counter
 from collections.abc import Generator, Iterator
 
 import pytest
 
+from tests.simulation.patches import simulate
 from tests.sizes import TEST_ALL, repetitions
 
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
@@ -41,6 +43,18 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
         gc.collect()
         gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def _simulated_time(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Run a test that is marked ``simulated``, and its fixtures, on simulated threads and clocks."""
+    if not request.node.get_closest_marker("simulated") or request.node.get_closest_marker("real_time"):
+        yield
+        return
+    with simulate(seed=zlib.crc32(request.node.name.partition("@")[0].encode())) as world:
+        yield
+    for _, error in world.escaped_errors:
+        raise error
 
 
 @pytest.fixture(autouse=True)

@@ -1,0 +1,96 @@
+"""Run real workers in a deterministic simulation, and check every promise.
+
+python -m tests.simulation                         new seeds on memory for a minute
+python -m tests.simulation --minutes 30 --store redis
+python -m tests.simulation --seeds 0-99            these seeds
+python -m tests.simulation --seeds 17 -v           one seed with its whole history and the workers' log
+python -m tests.simulation --operation cancel      fail the n-th store call of these operations, for every n
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import os
+import random
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator
+
+from tests.simulation import instrumentation
+from tests.simulation.planted_faults import FAULTS
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.simulation", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--store", choices=("memory", "sqlite", "redis", "postgresql"), default="memory")
+    parser.add_argument("--seeds", help="seeds and ranges, such as 3,10-19; by default, new ones")
+    parser.add_argument("--minutes", type=float, default=1, help="how long to run new seeds")
+    parser.add_argument("--count", type=int, help="how many new seeds to run, however long that takes")
+    parser.add_argument("--operation", metavar="PREFIX", help="an operation of operations.py, or all")
+    parser.add_argument("--call", metavar="N:KIND", help="with --operation, fail only this call")
+    parser.add_argument("--plant", choices=FAULTS, metavar="FAULT", help="a fault of planted_faults.py")
+    parser.add_argument("-x", "--exit-first", action="store_true", help="stop at the first broken promise")
+    parser.add_argument("--digests", action="store_true", help="print a hash of each run's history")
+    parser.add_argument("-v", "--verbose", action="store_true", help="print each run's history and log")
+    return parser.parse_args()
+
+
+def select_seeds(options: argparse.Namespace) -> Iterator[int]:
+    if options.seeds:
+        for part in options.seeds.split(","):
+            first, _, last = part.partition("-")
+            yield from range(int(first), int(last or first) + 1)
+        return
+    first, deadline = random.randrange(10**6, 10**9), time.monotonic() + 60 * options.minutes
+    print(f"new seeds from {first}", flush=True)
+    if options.count:
+        yield from range(first, first + options.count)
+    else:
+        yield from itertools.takewhile(lambda _: time.monotonic() < deadline, itertools.count(first))
+
+
+def main() -> int:
+    options = parse_arguments()
+    if os.environ.get("PYTHONHASHSEED") != "0":  # the order of a set of strings must be the same in every run
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+    instrumentation.install(FAULTS.get(options.plant))
+    from tests.simulation import operations, seeds
+    from tests.simulation.scenario import scenario_of
+
+    seeds.preload(options.store)
+
+    def run(scenario):
+        return seeds.run_in_fork(scenario, options.store, verbose=options.verbose)
+
+    if options.operation:
+        runs = operations.fail_each_call(options.operation, options.call, options.store, run)
+    else:
+        runs = ((f"--seeds {seed}", run(scenario_of(seed, options.store))) for seed in select_seeds(options))
+    results, expected_counts = [], Counter()
+    for arguments, result in runs:
+        results.append(result)
+        expected_counts.update({violation.promise for violation in result.expected_violations})
+        if options.digests:
+            print(arguments, result.digest)
+        if result.violations:
+            print(f"FAILED: python -m tests.simulation --store {options.store} {arguments} -v\n{result.report}\n")
+            if options.exit_first:
+                break
+    failed_count = sum(bool(result.violations) for result in results)
+    cpu_times = [result.cpu_seconds for result in results] or [0.0]
+    for promise, count in expected_counts.items():
+        print(f"expected failure in {count} runs: {promise}")
+    print(
+        f"{len(results)} runs on {options.store}, {failed_count} with a broken promise; "
+        f"{sum(result.simulated_seconds for result in results):,.0f} simulated seconds; "
+        f"CPU time of a run: mean {sum(cpu_times) / len(cpu_times):.2f} s, maximum {max(cpu_times):.2f} s"
+    )
+    return int(failed_count > 0 or not results)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,99 @@
+"""The workload, the workers and the incidents that a seed stands for."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from random import Random
+
+from tests.simulation.features import FEATURES, apply_features, are_compatible
+from tests.simulation.history import TaskSpec
+from tests.simulation.network import CallFault
+
+INCIDENTS = {
+    "calm": ("deploy",),
+    "outages": ("deploy", "outage", "outage", "lossy"),
+    "crashes": ("deploy", "outage", "lossy", "kill", "kill", "freeze", "cut"),
+}
+"""The incidents that may happen under each of the conditions."""
+TASK_COUNT = 24
+DURATIONS = (0, 0, 0, 0.002, 0.1, 0.1, 1, 1, 2.5, 7, 14)
+OBSTACLES = ("UnservedQueue", "FarFuture", "SlowMessage", "NewHandler")
+"""The features that keep a task waiting until an operator acts."""
+
+
+@dataclass
+class Backlog:
+    """A queue that never empties while the load lasts."""
+
+    queue: str
+    size: int = 14
+    seconds: float = 0.8
+    """The duration of each task."""
+
+
+@dataclass
+class Scenario:
+    seed: int
+    conditions: str = "calm"
+    tasks: list[tuple[float, TaskSpec]] = field(default_factory=list)
+    """Each task with the seconds between the previous submission and its own."""
+    backlogs: list[Backlog] = field(default_factory=list)
+    load_time: float = 0.0
+    """How long the backlogs are kept."""
+    incidents: list[tuple[float, str]] = field(default_factory=list)
+    """Each kind of incident with the seconds since the previous one."""
+    worker_count: int = 1
+    prefetches: tuple[int | str, ...] = ("auto", "auto", 0, 3)
+    pools: tuple[str, ...] = ("threads", "threads", "asyncio", "solo")
+    lease: float = 9.0
+    grace: float = 4.0
+    latency: float = 0.001
+    preempt_every: int = 0
+    has_recurring_schedule: bool = False
+    cancel_delay: float | None = None
+    fault: CallFault | None = None
+
+    def describe(self) -> str:
+        load = "endless" if self.backlogs else "finite"
+        return f"{self.conditions}, {load} load, {self.worker_count} workers, lease {self.lease:g} s"
+
+
+def scenario_of(seed: int, store: str) -> Scenario:
+    """Return the scenario of a seed. Of ten seeds, one has an endless load, and three have each of the conditions."""
+    random = Random(f"scenario {seed}")
+    is_endless = seed % 10 == 9
+    conditions = "calm" if is_endless else list(INCIDENTS)[seed % 10 % 3]
+    scenario = Scenario(
+        seed,
+        conditions,
+        tasks=_choose_tasks(random, store, conditions, TASK_COUNT // 2 if is_endless else TASK_COUNT),
+        incidents=[(random.uniform(0, 8), random.choice(INCIDENTS[conditions])) for _ in range(random.randint(2, 5))],
+        worker_count=random.choice((1, 2, 2, 3)),
+        lease=random.choice((9.0, 9.0, 9.0, 30.0)),
+        latency=random.choice((0.0003, 0.005, 0.03)),
+        preempt_every=random.choice((0, 300, 3000)),
+        has_recurring_schedule=random.random() < 0.4,
+    )
+    if is_endless:
+        scenario.backlogs, scenario.load_time = [Backlog("heavy"), Backlog("light")], 25.0
+        scenario.prefetches, scenario.pools, scenario.worker_count = (0,), ("threads", "asyncio"), 2
+    return scenario
+
+
+def _choose_tasks(random: Random, store: str, conditions: str, count: int) -> list[tuple[float, TaskSpec]]:
+    """Compose tasks of up to four features. Most are among a few favourites, so that the tasks compete."""
+    names = [name for name in FEATURES if name != "CrashesWorker" or conditions == "crashes"]
+    if random.random() < 0.6:
+        names = [name for name in names if name not in OBSTACLES]
+    contended = ["OrderedPartition", "Priority", "ConcurrencyLimit", "ParallelPartition", "SingleAttempt", "Child"]
+    favourites = random.sample([name for name in names if name != "CrashesWorker"], 4) + random.sample(contended, 2)
+    tasks = []
+    for number in range(count):
+        chosen: list[str] = []
+        for _ in range(random.randint(0, 4)):
+            name = random.choice(favourites if random.random() < 0.6 else names)
+            if name not in chosen and are_compatible([*chosen, name], store):
+                chosen.append(name)
+        spec = apply_features(TaskSpec(f"task-{number:02}", random.choice(DURATIONS)), chosen, random)
+        tasks.append((random.choice((0, 0, 0, 0, 0.01, 1, 4)), spec))
+    return tasks

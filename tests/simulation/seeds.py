@@ -1,0 +1,173 @@
+"""Run seeds, each in a fork, so that the caches and globals of earlier seeds cannot change it."""
+
+from __future__ import annotations
+
+import gc
+import hashlib
+import importlib
+import logging
+import os
+import pickle
+import pkgutil
+import signal
+import sys
+import tempfile
+import time
+import traceback
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+
+import taskmq
+from taskmq.testing.servers import redis_server
+from taskmq.testing.sql_servers import postgres_server
+from tests.simulation import promises
+from tests.simulation.expected_failures import is_expected
+from tests.simulation.history import History, Observation
+from tests.simulation.patches import simulate
+from tests.simulation.promises import Violation
+from tests.simulation.run import Run
+from tests.simulation.runtime import SimulationStalled, World
+from tests.simulation.scenario import Scenario
+
+STORES = ("memory", "sqlite", "redis", "postgresql")
+HISTORY_LINES = 30
+REAL_TIME_LIMIT = 120
+"""Seconds after which a run counts as hung in real time."""
+_INCIDENT_KINDS = ("deploy", "kill", "freeze", "cut", "outage", "lossy", "fault", "pause", "resume", "worker stopped")
+_PRELOADED = {
+    "memory": ("worker", "_handlers", "_diagnostics", "_workflows", "policy", "transport.memory"),
+    "sqlite": ("transport.sql.sqlite", "transport.sql.operations"),
+    "redis": ("transport.redis",),
+    "postgresql": ("transport.sql.postgresql", "transport.sql.operations"),
+}
+"""The packages that are imported before the first fork, so that each seed does not import them again."""
+
+
+@dataclass
+class Result:
+    violations: list[Violation] = field(default_factory=list)
+    expected_violations: list[Violation] = field(default_factory=list)
+    report: str = ""
+    """The violations, and the part of the history that concerns the first."""
+    digest: str = ""
+    """A hash of the whole history, with its times."""
+    failed_call: str | None = None
+    simulated_seconds: float = 0.0
+    cpu_seconds: float = 0.0
+
+
+def preload(store: str) -> None:
+    for package in {*_PRELOADED["memory"], *_PRELOADED[store]}:
+        path = os.path.join(taskmq.__path__[0], *package.split("."))
+        for module in pkgutil.walk_packages([path], f"taskmq.{package}."):
+            if ".processes" not in module.name and ".cluster" not in module.name and "local_lua" not in module.name:
+                importlib.import_module(module.name)
+    for name in ("asyncio", "cryptography.fernet", "taskmq.schedules", "taskmq._enqueue_groups"):
+        importlib.import_module(name)
+    gc.freeze()
+
+
+@contextmanager
+def empty_store(store: str) -> Iterator[str]:
+    """Yield the URL of a store that no run has used."""
+    name = f"sim{uuid.uuid4().hex}"
+    if store == "sqlite":
+        with tempfile.TemporaryDirectory(prefix="simulation") as folder:
+            yield f"sqlite:///{folder}/tasks.db?synchronous=off"
+    elif store == "redis":
+        yield redis_server().url(f"{name}:")
+    elif store == "postgresql":
+        yield postgres_server().url(postgres_server().place(name))
+    else:
+        yield "memory://"
+
+
+def run_in_fork(scenario: Scenario, store: str, *, verbose: bool = False) -> Result:
+    with empty_store(store) as url:
+        reader, writer = os.pipe()
+        sys.stdout.flush()
+        pid = os.fork()
+        if not pid:
+            try:
+                signal.alarm(REAL_TIME_LIMIT)
+                with open(writer, "wb") as pipe:
+                    pickle.dump(_run(scenario, url, verbose), pipe)
+            except BaseException:
+                traceback.print_exc()
+            finally:
+                sys.stdout.flush()
+                os._exit(0)
+        os.close(writer)
+        with open(reader, "rb") as pipe:
+            data = pipe.read()
+        os.waitpid(pid, 0)
+    if not data:
+        violation = Violation("the_run_ends", f"the run has crashed, or took over {REAL_TIME_LIMIT} s of real time")
+        return Result([violation], report=f"  {violation}")
+    return pickle.loads(data)
+
+
+def _run(scenario: Scenario, url: str, verbose: bool) -> Result:
+    gc.disable()  # a collection would run finalizers at moments that the seed does not decide
+    logging.root.addHandler(log := _Log())
+    began = time.process_time()
+    violations = []
+    with simulate(scenario.seed, preempt_every=scenario.preempt_every) as world:
+        run = Run(world, scenario, url)
+        try:
+            run.run()
+        except SimulationStalled as error:
+            violations.append(Violation("the_run_ends", str(error)))
+    history = run.history
+    violations += promises.check_all(history)
+    lines = [_format(item) for item in history.observations]
+    result = Result(
+        violations=[violation for violation in violations if not is_expected(violation)],
+        expected_violations=[violation for violation in violations if is_expected(violation)],
+        digest=hashlib.sha256("\n".join(lines).encode()).hexdigest()[:12],
+        failed_call=run.network.failed_call,
+        simulated_seconds=world.now,
+        cpu_seconds=time.process_time() - began,
+    )
+    if verbose:
+        print(*sorted(lines + log.lines, key=lambda line: float(line.split()[0])), sep="\n")
+    if result.violations:
+        result.report = _report(history, result.violations)
+    return result
+
+
+class _Log(logging.Handler):
+    """Collects the workers' log. It does so in every run, so that printing the log cannot change the interleaving."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lines: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        world = World.active
+        if world is not None:
+            self.lines.append(f"{world.now:9.4f} {world.current.process.name:11} log: {record.getMessage()[:300]}")
+
+
+def _format(item: Observation) -> str:
+    value = item.value[0] if item.kind in ("why", "step called") else item.value
+    return f"{item.time:9.4f} {item.process:11} {item.kind} {item.subject} {'' if value is None else value}"[:300]
+
+
+def _report(history: History, violations: list[Violation]) -> str:
+    """List the violations, and the incidents and observations that concern the tasks of the first."""
+    text = violations[0].text
+    names = {name for name in history.specs if name in text}
+    ids = {task_id for task_id in history.records if task_id in text}
+    ids |= {task.id for name in names for task in history.records_of(history.specs[name])}
+    names |= {name for name, spec in history.specs.items() if ids & {task.id for task in history.records_of(spec)}}
+    observations = [
+        item
+        for item in history.observations
+        if (item.subject in names | ids and item.kind not in ("before_run", "after_run"))
+        or item.kind in _INCIDENT_KINDS
+    ]
+    lines = [f"  {violation}" for violation in violations[:5]]
+    return "\n".join([*lines, *(f"  {_format(item)}" for item in observations[-HISTORY_LINES:])])

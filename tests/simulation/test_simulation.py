@@ -1,0 +1,61 @@
+"""Every promise holds for the fixed seeds, and a seed repeats exactly. ``make simulate`` runs new seeds."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from taskmq.testing.servers import redis_server
+from taskmq.testing.sql_servers import postgres_server
+from tests.pairs.features import FEATURES as PAIR_FEATURES
+from tests.simulation.features import FEATURES
+from tests.simulation.operations import OPERATIONS
+from tests.simulation.scenario import scenario_of
+from tests.sizes import every_nth_case, size
+
+SERVERS = {"redis": redis_server, "postgresql": postgres_server}
+
+
+def simulate(store: str, *arguments: str) -> str:
+    """Run the simulation's command, and return its output. It needs its own process to instrument taskmq."""
+    SERVERS.get(store, bool)()  # skips the test if the server is not installed
+    command = [sys.executable, "-m", "tests.simulation", "--store", store, *arguments]
+    process = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    assert process.returncode == 0, process.stdout + process.stderr
+    return process.stdout
+
+
+@pytest.mark.parametrize(
+    ("store", "seeds"),
+    [
+        ("memory", "0-49"),
+        ("memory", "50-99"),
+        *((store, size("0-9", "0-59")) for store in ("sqlite", "redis", "postgresql")),
+    ],
+)
+def test_promises_hold(store: str, seeds: str) -> None:
+    simulate(store, "--seeds", seeds)
+
+
+@pytest.mark.parametrize("name", OPERATIONS)
+@every_nth_case(3)
+def test_promises_hold_whichever_store_call_fails(name: str) -> None:
+    simulate("memory", "--operation", name)
+
+
+@pytest.mark.parametrize("store", ["memory", "sqlite", "redis", "postgresql"])
+def test_seed_repeats_exactly(store: str) -> None:
+    """A seed has the same history in another process, after other seeds, and when it is printed."""
+    outputs = [simulate(store, "--digests", "--seeds", "2,4"), simulate(store, "--digests", "-v", "--seeds", "4,2")]
+    first, second = [{line for line in output.splitlines() if line.startswith("--seeds")} for output in outputs]
+    assert first == second
+    assert len({line.split()[-1] for line in first}) == 2
+
+
+def test_fixed_seeds_use_every_feature() -> None:
+    assert {feature.__name__ for feature in PAIR_FEATURES} <= set(FEATURES)
+    specs = [spec for seed in range(100) for _, spec in scenario_of(seed, "sqlite").tasks]
+    assert {name for spec in specs for name in spec.features} == set(FEATURES)
