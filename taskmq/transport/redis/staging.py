@@ -12,7 +12,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from taskmq.errors import OutcomeUnknown, TaskMQError, TransportUnavailable
+from redis.exceptions import ResponseError
+
+from taskmq.errors import OutcomeUnknown, StoreFull, TaskMQError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.transport.reconnect import ServerUnreachable
 from taskmq.transport.redis import records
@@ -64,12 +66,25 @@ def publish_staged(
     if any(reply):  # the batch was rejected, or has duplicates
         delete_staged()
     if reply[0] == b"!staged":
+        if _evicts_keys(runner, staged_keys[0]):
+            raise StoreFull(
+                f"{runner.settings.redacted_url} has no memory left (maxmemory), and has evicted a part of the batch: "
+                "nothing was stored; give it more or let tasks drain"
+            )
         raise TransportUnavailable(
             f"{runner.settings.redacted_url} lost a part of the batch before it was complete, "
-            "by a failover, a restart or "
-            "eviction; nothing was stored, try again"
+            "by a failover, a restart or eviction; nothing was stored, try again"
         )
     return reply
+
+
+def _evicts_keys(runner: Runner, key: bytes) -> bool:
+    """Return whether the key's server has evicted keys for lack of memory. A restart resets that count."""
+    try:
+        info = runner.server_of(key).info()
+    except (TaskMQError, ResponseError):  # an ACL may forbid INFO
+        return False
+    return info.get("maxmemory_policy") != "noeviction" and int(info.get("evicted_keys", 0)) > 0
 
 
 def _parts(messages: Sequence[Message]) -> Iterator[range]:

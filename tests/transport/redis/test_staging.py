@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from taskmq import App, Debounce, IdempotencyConflict, Limit, QueueFull
+from taskmq import App, Debounce, IdempotencyConflict, Limit, QueueFull, StoreFull
 from taskmq.errors import TransportUnavailable
 from taskmq.testing.redis_cluster import redis_cluster
-from taskmq.testing.servers import redis_server
+from taskmq.testing.servers import RedisServer, redis_server
 from taskmq.transport.redis import staging
 from taskmq.transport.redis.transport import RedisTransport
 
@@ -97,6 +97,18 @@ def test_batch_whose_staged_part_is_lost_stores_nothing(app, monkeypatch):
     with pytest.raises(TransportUnavailable, match="nothing was stored"):
         app.enqueue_many(app.ref("send").message(TEXT) for _ in range(150))
     assert keys_of(app, "t") == keys_of(app, "staged") == []
+
+
+@pytest.mark.parametrize("policy", ["volatile-lru", "noeviction"])
+def test_batch_that_does_not_fit_in_memory_raises_store_full(policy):
+    server = RedisServer("--maxmemory", "5mb", "--maxmemory-policy", policy)
+    try:
+        with App(server.url()) as app:
+            with pytest.raises(StoreFull, match="no memory left"):
+                app.enqueue_many([app.ref("send").message(TEXT) for _ in range(800)])
+            assert list(app.tasks()) == []
+    finally:
+        server.stop()
 
 
 def test_error_of_a_later_chunk_counts_the_stored_tasks():
