@@ -28,8 +28,15 @@ class Bridge(ABC):
 
 
 def driver_of(connection: object) -> str:
-    """Return the package of a known driver from which the connection's class derives, or an empty string."""
-    packages = (kind.__module__.partition(".")[0] for kind in type(connection).__mro__)
+    """Return the package of a known driver from which the connection's class derives, or an empty string.
+
+    Like ``isinstance``, this accepts the class that a proxy reports. Tracing agents wrap connections in such proxies.
+    """
+    return _driver_of_class(connection.__class__)
+
+
+def _driver_of_class(connection_class: type) -> str:
+    packages = (kind.__module__.partition(".")[0] for kind in connection_class.__mro__)
     return next((package for package in packages if package in _DRIVERS), "")
 
 
@@ -41,6 +48,16 @@ def is_async(connection: object) -> bool:
 def current_session(connection: Any) -> Any:
     """Return the session that a SQLAlchemy scoped session has for this thread or task, or any other value unchanged."""
     return connection() if hasattr(connection, "session_factory") and hasattr(connection, "registry") else connection
+
+
+def lockable_connection(connection: Any) -> Any:
+    """Return the psycopg connection that ``connection`` is or stands for, or None if there is none.
+
+    Threads and coroutines may share such a connection. Only its own lock keeps their statements out of a savepoint.
+    """
+    if driver_of(connection) == "psycopg" and not _driver_of_class(type(connection)) and not connection.closed:
+        connection = connection.cursor().connection
+    return connection if _driver_of_class(type(connection)) == "psycopg" else None
 
 
 @contextmanager

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
-from taskmq._utils.connections import Bridge, bypassing_lock, driver_of
+from taskmq._utils.connections import Bridge, bypassing_lock, lockable_connection
 
 T = TypeVar("T")
 
@@ -27,9 +27,9 @@ async def _exclusive(connection: Any) -> AsyncIterator[Any]:
 
     Otherwise a rollback to the savepoint of one call would undo the statements of others.
     """
-    if driver_of(connection) == "psycopg":
-        async with connection.lock:
-            with bypassing_lock(connection) as alias:
+    if (lockable := lockable_connection(connection)) is not None:
+        async with lockable.lock:
+            with bypassing_lock(lockable) as alias:
                 yield alias
     else:
         async with _locks.setdefault(id(connection), asyncio.Lock()):

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from taskmq._utils.paths import absolute_path
 from taskmq._utils.urls import mask_secrets
@@ -20,6 +21,10 @@ PASSWORD_OPTIONS = ("password_file", "password_callback")
 MAX_PASSWORD_BYTES = 65_536
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _IMPORT_PATH = re.compile(r"[^\W\d][\w.]*:[^\W\d][\w.]*")
+
+
+class DriverArguments(dict[str, Any]):
+    """Arguments for a new connection, which one of taskmq's own callbacks may return instead of a password."""
 
 
 def password_source(
@@ -61,6 +66,8 @@ def _current(user_argument: str, source: str, fetch: Callable[[], object]) -> di
         failure = f"{type(error).__name__}: {mask_secrets(str(error))}"
     if failure is not None:  # raised here, because the original exception may hold the password and must not be chained
         raise RecoverableConfigError(f"{source} failed: {failure}")
+    if isinstance(secret, DriverArguments):
+        return secret
     user, password = secret if isinstance(secret, tuple) and len(secret) == 2 else (None, secret)
     if not isinstance(password, str) or not isinstance(user, str | None):
         raise RecoverableConfigError(

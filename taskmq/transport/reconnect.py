@@ -12,7 +12,7 @@ from typing import TypeVar
 from taskmq._utils import system
 from taskmq._utils.ids import new_id
 from taskmq._utils.randomness import system_random
-from taskmq.errors import ConfigError, OutcomeUnknown, TransportUnavailable
+from taskmq.errors import ConfigError, OutcomeUnknown, TransportError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.transport.base import Receipt, Store
 
@@ -46,6 +46,21 @@ class ServerUnreachable(TransportUnavailable):
 
 class LockTimeout(TransportUnavailable):
     """Another transaction held a lock for too long. The store itself is available."""
+
+
+class KeyInUse(LockTimeout):
+    """An open transaction has taken an idempotency key. Its end decides whether the key is free."""
+
+    def __init__(
+        self,
+        message: str = "another transaction holds a needed lock, because it has enqueued the same key and is still "
+        "open; nothing was stored, try again",
+    ) -> None:
+        super().__init__(message)
+
+
+class MissingPrivilege(TransportError):
+    """The database user lacks a privilege on taskmq's tables."""
 
 
 class RecoverableConfigError(ConfigError):

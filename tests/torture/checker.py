@@ -21,8 +21,8 @@ from tests.torture.workloads import TICK_SECONDS
 
 SECOND = 1_000_000_000
 MAX_RESUME = 10.0
-"""Seconds within which work must resume after a cluster has lost a node."""
-INNOCENT = ("alarm", "jump")
+"""Seconds within which work must resume after a cluster has lost a node, or a connection has gone silent."""
+INNOCENT = ("alarm", "jump", "transactions")
 """Faults that are no reason to run a task again."""
 
 
@@ -36,6 +36,8 @@ class Fault:
     ``node``    one node of a cluster stopped at ``begin``, and all work had resumed without it at ``end``
     ``alarm``   the store rejected enqueues from ``begin`` to ``end``, but served claims; excuses nothing
     ``jump``    the process's time of day was changed; excuses nothing
+    ``silence`` one connection went silent after ``begin``, and all work had resumed at ``end``
+    ``transactions``  callers' transactions were open from ``begin`` to ``end``; excuses nothing
     """
 
     kind: str
@@ -219,6 +221,17 @@ class History:
         seconds = (fault.end - fault.begin) / SECOND
         return None if seconds <= MAX_RESUME else f"work resumed only {seconds:.1f} s after a node stopped"
 
+    def longest_pause(self, fault: Fault) -> float:
+        """Return the longest time during a fault, in seconds, in which no task started."""
+        starts = [run.start for run in self.runs if fault.begin < run.start < fault.end]
+        return max(after - before for before, after in pairwise([fault.begin, *starts, fault.end])) / SECOND
+
+    def _effect_of_silence(self, fault: Fault) -> str | None:
+        seconds = self.longest_pause(fault)
+        return None if seconds <= MAX_RESUME else f"no task started for {seconds:.1f} s during the fault"
+
+    _effect_of_transactions = _effect_of_silence
+
     def _effect_of_alarm(self, fault: Fault) -> str | None:
         works = any(fault.begin < run.start < fault.end for run in self.runs)
         return self._effect_of_outage(fault) if works else "nobody worked while the store took no publishes"
@@ -258,6 +271,8 @@ def _rests(history: History) -> Iterator[float]:
         first = next((run.start for run in history.runs if run.start > fault.end), None)
         if fault.kind == "node":
             yield (fault.end - fault.begin) / SECOND
+        elif fault.kind in ("silence", "transactions"):
+            yield history.longest_pause(fault)
         elif fault.victim is None and first is not None:
             yield (first - fault.end) / SECOND
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Callable
 from functools import partial
@@ -9,11 +10,15 @@ from urllib.parse import parse_qs, urlsplit
 
 from taskmq.testing.rabbitmq_server import Alarm, RabbitServer
 from taskmq.transport.sql.sqlite.lock_owner import holder
-from tests.torture import clocks
+from tests.torture import clocks, transactions
+from tests.torture.proxy import after_bytes
 from tests.torture.rig import TIMEOUT, DidNotHappen, Rig, wait_for
 
 JUMPS = (600.0, -600.0, 3600.0, -3600.0)
 """Seconds by which the clocks of the processes are set wrong."""
+MAX_SILENCE_OFFSET = 50_000
+NOTICE_TIMEOUT = 20.0
+"""Seconds that a client is given to close a silent connection. An idle one may never be used again."""
 
 
 def kill_worker(rig: Rig) -> None:
@@ -111,6 +116,18 @@ def answers(rig: Rig) -> None:
             proxy.cut()
 
 
+def silence(rig: Rig) -> None:
+    """One connection goes silent at a random byte of a request or response, and stays open at the server."""
+    event = after_bytes(random.randrange(MAX_SILENCE_OFFSET), of_requests=random.random() < 0.5)
+    with rig.fault("silence"):
+        for proxy in rig.place.proxies:
+            proxy.silence = event
+        wait_for(event.has_begun.is_set, "no connection went silent")
+        event.client_has_left.wait(NOTICE_TIMEOUT)
+        rig.resumes()
+    event.is_over.set()
+
+
 def alarm(resource: Alarm, rig: Rig) -> None:
     """Raise a resource alarm, during which the server rejects enqueues but serves workers, then clear it."""
     assert rig.place.alarm is not None
@@ -137,6 +154,8 @@ FAULTS: dict[str, Callable[[Rig], None]] = {
     "kill-node": kill_node,
     "rolling-restart": rolling_restart,
     "answers": answers,
+    "silence": silence,
+    "transactions": transactions.hold_open,
     "memory": partial(alarm, "memory"),
     "disk": partial(alarm, "disk"),
     "clock": clock,

@@ -1,14 +1,44 @@
-"""A proxy with a fixed address that can withhold responses or switch to another server."""
+"""A proxy with a fixed address that can withhold responses, silence a connection, or switch to another server."""
 
 from __future__ import annotations
 
 import selectors
 import socket
 import threading
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 
 Address = tuple[str, int] | str
 """Host and port, or the path of a socket."""
+
+
+@dataclass
+class Silence:
+    """The end of all traffic on one connection, as if its client's host were lost. Neither side is told.
+
+    ``position`` receives each piece of data and whether it is a request. It returns how many of these bytes are the
+    last to arrive, or None to let all of them pass.
+    """
+
+    position: Callable[[bytes, bool], int | None]
+    has_begun: threading.Event = field(default_factory=threading.Event)
+    client_has_left: threading.Event = field(default_factory=threading.Event)
+    is_over: threading.Event = field(default_factory=threading.Event)
+    """Set this to close the server's side of the connection."""
+
+
+def after_bytes(count: int, *, of_requests: bool) -> Silence:
+    """Return a silence that begins after this many more bytes in one direction."""
+
+    def position(data: bytes, is_request: bool) -> int | None:
+        nonlocal count
+        if is_request != of_requests:
+            return None
+        count -= len(data)
+        return len(data) + count if count < 0 else None
+
+    return Silence(position)
 
 
 class Proxy:
@@ -17,6 +47,7 @@ class Proxy:
     def __init__(self, target: Address) -> None:
         self.target = target
         self.kept_back = threading.Semaphore(0)
+        self.silence: Silence | None = None
         self._silent = False
         self._lock = threading.Lock()
         self._ends: set[socket.socket] = set()
@@ -56,10 +87,28 @@ class Proxy:
                     data = source.recv(65536)
                     if not data:
                         return
+                    if (silence := self.silence) and (
+                        count := self._begin(silence, data, source is client)
+                    ) is not None:
+                        key.data.sendall(data[:count])
+                        with suppress(OSError):
+                            while client.recv(65536):
+                                pass
+                        silence.client_has_left.set()
+                        silence.is_over.wait()
+                        return
                     if source is server and self._silent:
                         self.kept_back.release()
                     else:
                         key.data.sendall(data)
+
+    def _begin(self, silence: Silence, data: bytes, is_request: bool) -> int | None:
+        """Return the position in ``data`` at which the silence begins, or None if it does not begin there."""
+        with self._lock:
+            count = None if silence.has_begun.is_set() else silence.position(data, is_request)
+            if count is not None:
+                silence.has_begun.set()
+            return count
 
     def keep_answers(self) -> None:
         """Keep forwarding requests, but withhold all responses."""
@@ -72,6 +121,8 @@ class Proxy:
                 with suppress(OSError):
                     end.shutdown(socket.SHUT_RDWR)  # wakes the thread that serves it
         self._silent = False
+        if self.silence is not None:
+            self.silence.is_over.set()
 
     def close(self) -> None:
         """End it, and every connection."""

@@ -92,7 +92,7 @@ class Rig:
         self.workers: list[Member] = []
         self.producers: list[Member] = []
         self.scene = Scene(folder)
-        self._journal = Journal(folder, "faults")
+        self.journal = Journal(folder, "faults")
         self._count = 0
 
     def start(self) -> None:
@@ -175,7 +175,7 @@ class Rig:
         begin = time.monotonic_ns()
         yield
         pid = None if victim is None else victim.pid
-        self._journal.tell("fault", kind=kind, victim=pid, begin=begin, end=time.monotonic_ns())
+        self.journal.tell("fault", kind=kind, victim=pid, begin=begin, end=time.monotonic_ns())
 
     # ── the end ──
 
@@ -199,7 +199,7 @@ class Rig:
             if member.process.wait(TIMEOUT):
                 raise DidNotHappen(f"worker {member.pid} failed: see {self.folder}")
         if "credits" in self.extra:
-            long_tasks.record_ledger(self.place.url, self._journal)
+            long_tasks.record_ledger(self.place.url, self.journal)
 
     def _wait_for_delayed_tasks(self) -> None:
         """Wait for tasks that a restarted broker holds back without counting them. The checker reports the rest."""

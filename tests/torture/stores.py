@@ -170,7 +170,7 @@ def redis_cluster(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
         stack.callback(cluster.stop)
         victim = cluster.node_of(key_slot(b"orders"))
         place = Place(cluster.url(min_replicas=replicas), Restart(victim.kill, victim.start))
-        if "answers" in faults:
+        if _behind_proxy(faults) and not replicas:
             place.proxies = [stack.enter_context(closing(_announced(node))) for node in cluster.nodes]
             hosts = ",".join(f"127.0.0.1:{proxy.port}" for proxy in place.proxies)
             place.url = f"redis://{hosts}/0?cluster=1&prefix=taskmq:"
@@ -217,7 +217,7 @@ def behind_server(folder: Path, faults: Sequence[str], worker: str = "worker", v
         with Client(url, credentials) as api:
             api.update_queue(next(iter(api.list_queues())).queue_id, lease=LEASE)
             api.create_queue("plain", lease=LEASE)
-        if "answers" in faults:
+        if _behind_proxy(faults):
             proxy = stack.enter_context(closing(Proxy(("127.0.0.1", port))))
             place.lead_through(proxy, f"http://127.0.0.1:{proxy.port}")
         yield place
@@ -261,7 +261,7 @@ def _announced(node: Node) -> Proxy:
 
 
 def _behind_proxy(faults: Sequence[str]) -> bool:
-    return "answers" in faults or "failover" in faults
+    return not {"answers", "silence", "failover"}.isdisjoint(faults)
 
 
 PLACES: dict[str, Any] = {
@@ -280,18 +280,19 @@ PLACES: dict[str, Any] = {
 """By name: ``(folder, faults)`` → a context manager with the Place."""
 
 IMPOSSIBLE: dict[str, tuple[str, ...]] = {
-    "sqlite": ("restart", "failover", "answers", "clock"),
-    "pgbouncer": ("failover", "answers", "clock"),
+    "sqlite": ("restart", "failover", "answers", "silence", "clock"),
+    "pgbouncer": ("failover", "answers", "silence", "clock"),
     "server": ("failover",),
     "websocket": ("failover",),
     "rabbitmq": ("failover",),
-    "rabbitmq-cluster": ("restart", "failover", "answers", "clock"),
+    "rabbitmq-cluster": ("restart", "failover", "answers", "silence", "clock"),
 }
 """What a store cannot suffer: a file has no server, and its clock is the machine's (docs/reliability.md). Behind a
 server several others may stand; which of them is asked is not the store's doing (docs/server-operation.md)."""
 _DIRECT_STORES = ("sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")
 ONLY = {
     "stall": ("server", "websocket", "rabbitmq"),
+    "transactions": ("postgresql", "mariadb"),
     "memory": ("rabbitmq",),
     "disk": ("rabbitmq",),
     "kill-node": ("rabbitmq-cluster",),

@@ -61,6 +61,9 @@ SUCCEEDED, FAILED, CANCELLED, EXPIRED = ENDED
 # kinds in taskmq_counts: unfinished tasks by state, and dead letters; a parked task counts as ready
 COUNT_SCHEDULED, COUNT_READY, COUNT_RUNNING, COUNT_RETRYING, COUNT_DEAD = 0, 1, 2, 3, 5
 
+COUNT_RESERVED = 6
+"""The kind of a *reservation*: room under ``max_queued`` for uncommitted tasks (operations/reservations.py)."""
+
 COUNT_QUEUED = (COUNT_SCHEDULED, COUNT_READY, COUNT_RETRYING)
 """The kinds that count towards ``max_queued``."""
 

@@ -53,11 +53,13 @@ class Engine(Protocol):
         """Return an engine for another namespace that shares these connections. Closing one engine closes all."""
         ...
 
-    def write(self, work: Callable[[Session], T], *, renewal: bool = False, long: bool = False) -> T:
+    def write(
+        self, work: Callable[[Session], T], *, renewal: bool = False, long: bool = False, wait_for_keys: bool = True
+    ) -> T:
         """Run ``work`` in a transaction and return after the commit. ``work`` may be run again after a conflict.
 
         ``renewal`` marks work that renews a lease and must not queue behind other work. ``long`` marks work that may be
-        slow.
+        slow. Without ``wait_for_keys``, ``KeyInUse`` is raised at once, and not after the URL's ``timeout``.
         """
         ...
 
@@ -103,6 +105,10 @@ class Engine(Protocol):
 
     def watch(self, task_id: str, timeout: float) -> bool:
         """Block until the task has finished or been deleted."""
+        ...
+
+    def end_stalled_sessions(self) -> None:
+        """End sessions of taskmq that hold locks for a frozen or lost process, unless the database does so itself."""
         ...
 
     def checkup(self) -> list[Finding]:

@@ -11,7 +11,16 @@ from typing import Protocol, TypeVar
 
 from taskmq.message import Message
 from taskmq.transport.base import Renewal, Renewed, Reserve
-from taskmq.transport.sql.rows import CountRow, KeyRow, NewTask, PlainClaim, PlainSuccess, QueueRow, StageCount
+from taskmq.transport.sql.rows import (
+    CountRow,
+    DeltaRow,
+    KeyRow,
+    NewTask,
+    PlainClaim,
+    PlainSuccess,
+    QueueRow,
+    StageCount,
+)
 
 T = TypeVar("T")
 Promise = Callable[[], T]
@@ -51,8 +60,8 @@ class UnlockedStatements(Protocol):
         """Add to the counts of unlocked queues, without contention."""
         ...
 
-    def add_counts(self, rows: Sequence[CountRow]) -> None:
-        """Add to the counts of queues that are locked."""
+    def select_uncommitted(self, rows: Sequence[DeltaRow]) -> set[DeltaRow]:
+        """Return those of these delta rows that belong to a caller's open transaction. Their ``n`` is ignored."""
         ...
 
 

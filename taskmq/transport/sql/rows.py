@@ -649,3 +649,13 @@ class CountRow(NamedTuple):
     kind: int
     priority: int
     delta: int
+
+
+class DeltaRow(NamedTuple):
+    """A row of ``taskmq_count_deltas``."""
+
+    handler_id: int
+    kind: int
+    priority: int
+    slot: int
+    n: int

@@ -25,6 +25,7 @@ from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedP
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
+    DeltaRow,
     DueTask,
     Ending,
     Entry,
@@ -399,13 +400,14 @@ class CallerTransaction(UnlockedStatements, Protocol):
     insert_all: InsertAll | None
     on_commit: Callable[[], None] | None
     """A function to call soon after the commit, if the engine can observe the commit."""
+    may_need_rollback: Callable[[], bool]
+    """Returns whether the call may be rejected after it has written rows that it does not delete itself.
 
-    def lock_later(self, names: Sequence[str]) -> None:
-        """Lock these queues, before the next statement."""
-        ...
+    If not, an engine may omit its savepoint. Set this before the first statement.
+    """
 
-    def count_waiting(self, handler_ids: Sequence[int]) -> int:
-        """Return the number of these handlers' ready or scheduled tasks, including this transaction's."""
+    def own_deltas(self, counts: Sequence[CountRow]) -> list[DeltaRow]:
+        """Return the rows to which ``add_deltas`` will add these counts, in their order. Create missing ones with 0."""
         ...
 
     def known_ids(self, ids: Sequence[str]) -> set[str]:

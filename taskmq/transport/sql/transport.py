@@ -38,7 +38,7 @@ from taskmq.transport.base import (
 )
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import Difference, StoredConfig, config_drift, follow
-from taskmq.transport.reconnect import LockTimeout, until_stored
+from taskmq.transport.reconnect import KeyInUse, LockTimeout, until_stored
 from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Notice, Promise
@@ -97,7 +97,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         messages = params.messages
         if not messages:
             return []
-        return self._publishes.call(messages)
+        try:
+            return self._publishes.call(messages)
+        except KeyInUse:  # wait outside the group, so that the other calls of this process continue
+            return self._publish(messages, wait_for_keys=True)
 
     def _publish_together(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> None:
         """Combine several ``publish`` calls into one. If the store rejects it, run each call separately."""
@@ -113,18 +116,22 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
             for call in calls:
                 try:
                     call.answer(self._publish(call.request))
+                except KeyInUse as error:
+                    call.error = error
                 except TaskMQError as error:
                     if isinstance(error, LockTimeout) and has_timed_out:
-                        raise  # the lock is not that of one caller's key, so the remaining calls would wait too
+                        raise  # the remaining calls would probably wait for the same lock
                     has_timed_out |= isinstance(error, LockTimeout)
                     call.error = error
 
-    def _publish(self, messages: Sequence[Message]) -> list[Receipt]:
+    def _publish(self, messages: Sequence[Message], *, wait_for_keys: bool = False) -> list[Receipt]:
         queues = {message.queue for message in messages}
         notice = self._engine.notice(queues)
-        write = self._writer(notice)
 
         def store() -> list[Receipt]:
+            nonlocal wait_for_keys
+            write = self._writer(notice, wait_for_keys=wait_for_keys)
+            wait_for_keys = True  # a repeated call may find its keys taken by its first transaction
             has_submit_quota = self._enforced and any(name in self._enforced for name in SUBMITS)
             if self._engine.publishes_unlocked and not has_submit_quota and self._fast_path.publish(write, messages):
                 return [Receipt(message.id, duplicate=False) for message in messages]
@@ -134,10 +141,11 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         self._engine.signal(queues, notified=notice is not None)
         return receipts
 
-    def _writer(self, notice: Notice | None) -> Writer:
+    def _writer(self, notice: Notice | None, *, wait_for_keys: bool = True) -> Writer:
         """Return a variant of ``Engine.write`` that sends this notification with the commit."""
+        engine_write = self._engine.write if wait_for_keys else partial(self._engine.write, wait_for_keys=False)
         if notice is None:
-            return self._engine.write
+            return engine_write
 
         def write(work: Callable[[Session], T]) -> T:
             def work_and_notify(session: Session) -> T:
@@ -145,7 +153,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
                 session.fast_statements.notify_after_commit(notice)
                 return work(session)
 
-            return self._engine.write(work_and_notify)
+            return engine_write(work_and_notify)
 
         return write
 
@@ -286,6 +294,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         limit = params.limit or self._engine.batch
         promoted = reaped = 0
         has_more = False
+        self._engine.end_stalled_sessions()
         due = self._engine.read(lambda queries: read_due_work(queries, self._clock.now(), self._maintenance_cursor))
         maintain_queue = partial(leases.maintain_queue, limit=limit, reap_until=params.reap_until)
         for queue in due.queues:

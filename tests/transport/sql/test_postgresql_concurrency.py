@@ -185,7 +185,7 @@ def test_notifications_are_rate_limited_in_bursts(server, two, monkeypatch) -> N
 
 def schema_of(store: Store) -> str:
     engine = store._engine  # type: ignore[attr-defined]
-    return str(engine._schema)
+    return str(engine._database.schema)
 
 
 def test_listener_reconnects_after_session_ends(two: tuple[Store, Store], server: PostgresServer) -> None:

@@ -15,7 +15,7 @@ from taskmq.errors import ConfigError, TaskMQError
 from taskmq.transport.base import Finding
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE
-from taskmq.transport.sql.mysql.drivers import MysqlConnection
+from taskmq.transport.sql.mysql.drivers import MysqlConnection, is_mysqlclient, mysqldb_driver
 from taskmq.transport.sql.mysql.errors import (
     READ_ONLY,
     connection_error,
@@ -30,7 +30,7 @@ from taskmq.transport.sql.mysql.errors import (
 from taskmq.transport.sql.mysql.session import MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
 from taskmq.transport.sql.mysql.shortlist import MysqlRanker
-from taskmq.transport.sql.mysql.user_transaction import CallerSession, within
+from taskmq.transport.sql.mysql.user_transaction import CallerDatabase, CallerSession, within
 from taskmq.transport.sql.networked.engine import ServerEngine
 from taskmq.transport.sql.networked.timeouts import (
     PROBE_TIMEOUT,
@@ -56,13 +56,16 @@ BEGIN = "START TRANSACTION"
 SETUP = (
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
     f"SET SESSION sql_mode='{MODE}', innodb_lock_wait_timeout={{waits}}",
+    "SET SESSION net_read_timeout={still}, net_write_timeout={still}",  # for a client that stops within a packet
 )
-# A poll is a few index lookups, but materialized as a temporary table it would scan all ready tasks. MySQL has no
-# timeout for idle transactions alone, so it uses a timeout for all idle sessions.
+# A poll is a few index lookups, but materialized as a temporary table it would scan all ready tasks.
 MARIADB = (
     "SET SESSION optimizer_switch='exists_to_in=off,materialization=off,semijoin=off', idle_transaction_timeout={still}"
 )
-MYSQL = "SET SESSION optimizer_switch='materialization=off,semijoin=off', wait_timeout=30"
+IDLE_SESSION_TIMEOUT = 30
+MYSQL = f"SET SESSION optimizer_switch='materialization=off,semijoin=off', wait_timeout={IDLE_SESSION_TIMEOUT}"
+IDLE_TIMEOUT = "SET SESSION wait_timeout={}"
+"""MySQL has no timeout for idle transactions, so each transaction shortens the timeout for idle sessions."""
 
 
 class MysqlEngine(ServerEngine[MysqlConnection]):
@@ -78,6 +81,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         self.driver = settings.driver
         self.error = self.driver.error
         self._max_packet: int | None = None
+        self._database = CallerDatabase(settings)
         self._failover_detector = FailoverDetector(self._is_silent)
         super().__init__(
             settings.server_name, namespace, settings.pool, settings.pool_timeout, settings.read_timeout, clock
@@ -102,7 +106,12 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         return False
 
     def _transaction(self, connection: MysqlConnection) -> MysqlSession:
-        session = MysqlSession(self.driver.cursor(connection), self.namespace, [BEGIN], self._test_time())
+        begin, after_commit = [BEGIN], []
+        if not is_mariadb(connection):
+            begin.insert(0, IDLE_TIMEOUT.format(idle_transaction_timeout(self._read_timeout)))
+            after_commit.append(IDLE_TIMEOUT.format(IDLE_SESSION_TIMEOUT))
+        session = MysqlSession(self.driver.cursor(connection), self.namespace, begin, self._test_time())
+        session.after_commit = after_commit
         session.own_transactions = self
         session.max_packet = self._max_packet
         return session
@@ -153,21 +162,22 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
     def within(self, connection: object, queues: Sequence[str], work: Callable[[Session], T]) -> T:
         """Run ``work`` in the caller's transaction. Workers see the tasks at their first poll after the commit."""
         self._check()
-        driver = self.driver
         user = driver_connection(
             connection,
-            lambda candidate: isinstance(candidate, driver.connection),
-            driver.connection_description,
-            driver.async_drivers,
+            lambda candidate: isinstance(candidate, self.driver.connection) or is_mysqlclient(candidate),
+            self.driver.connection_description,
+            self.driver.async_drivers,
         )
+        driver = mysqldb_driver() if is_mysqlclient(user) else self.driver
         if user.get_autocommit() and not driver.in_transaction(user):
             raise no_transaction("begin() a transaction, or turn it off")
+        own_transactions = separate_transactions(user, self)
         with (
             connection_lock(user),
             map_errors(driver.error, translate_for_caller),
-            within(driver.cursor(user), self.settings),
+            within(driver.cursor(user), self._database, own_transactions) as own_slots,
         ):
-            session = CallerSession(driver.cursor(user), self.namespace, separate_transactions(user, self))
+            session = CallerSession(driver.cursor(user), self.namespace, own_transactions, own_slots)
             session.max_packet = self._max_packet
             session.keep_queues(queues)
             result = work(session)

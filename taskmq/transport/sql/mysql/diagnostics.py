@@ -3,20 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any
 
 from taskmq.transport.base import Finding
+from taskmq.transport.sql.networked.timeouts import LONG_LOCK_WAIT
 
 Query = Callable[[str], Sequence[Sequence[Any]]]
 OLD_TRANSACTION = 300
 """Seconds after which an open transaction is reported."""
 _LOCAL = "convert_tz(utc_timestamp(), '+00:00', 'SYSTEM')"
 """The current time in the system time zone, which trx_started uses regardless of the session's zone."""
+_LOCK_WAITS = (
+    "SELECT requesting_trx_id AS waiter, blocking_trx_id AS holder FROM information_schema.innodb_lock_waits",
+    """SELECT requesting_engine_transaction_id AS waiter, blocking_engine_transaction_id AS holder
+FROM performance_schema.data_lock_waits""",
+)
+"""The waiting transactions and those that block them, on MariaDB and on MySQL."""
+_HOLDERS = f"""
+SELECT DISTINCT h.trx_mysql_thread_id, coalesce(p.user, ''), coalesce(p.host, '') FROM ({{}}) waits
+JOIN information_schema.innodb_trx w ON w.trx_id=waits.waiter
+JOIN information_schema.innodb_trx h ON h.trx_id=waits.holder
+LEFT JOIN information_schema.processlist p ON p.id=h.trx_mysql_thread_id
+JOIN information_schema.processlist waiting ON waiting.id=w.trx_mysql_thread_id AND waiting.db=DATABASE()
+WHERE h.trx_state<>'LOCK WAIT' AND locate('taskmq_', w.trx_query)
+  AND (w.trx_wait_started<={_LOCAL}-INTERVAL {LONG_LOCK_WAIT} SECOND OR p.time>={LONG_LOCK_WAIT})
+"""
 
 
 def checkup(query: Query, namespace: str) -> list[Finding]:
     """Return all problems found with the database."""
-    return [*durability(query), *replica(query), *old_transactions(query)]
+    return [*durability(query), *replica(query), *lock_holders(query), *old_transactions(query)]
 
 
 def durability(query: Query) -> Iterator[Finding]:
@@ -42,6 +59,22 @@ def replica(query: Query) -> Iterator[Finding]:
         )
 
 
+def lock_holders(query: Query) -> Iterator[Finding]:
+    """Report the sessions for whose locks taskmq waits, if this user is allowed to see them."""
+    rows: Sequence[Sequence[Any]] = ()
+    for lock_waits in _LOCK_WAITS:
+        with suppress(Exception):  # each server has one of the tables, and the user may lack the PROCESS privilege
+            rows = query(_HOLDERS.format(lock_waits))
+            break
+    for thread, user, host in rows:
+        yield Finding(
+            check="lock",
+            level="error",
+            text=f"a session (connection {thread}, user {user} on {host}) holds locks that taskmq needs",
+            fix=f"end it: KILL {thread}",
+        )
+
+
 def old_transactions(query: Query) -> Iterator[Finding]:
     """Report a long-running transaction, if this user is allowed to see it."""
     try:
@@ -49,7 +82,8 @@ def old_transactions(query: Query) -> Iterator[Finding]:
             "SELECT trx_mysql_thread_id, coalesce(p.user, ''), coalesce(p.host, ''), "
             f"timestampdiff(SECOND, trx_started, {_LOCAL}) FROM information_schema.innodb_trx "
             "LEFT JOIN information_schema.processlist p ON p.id=trx_mysql_thread_id "
-            f"WHERE trx_started<={_LOCAL}-INTERVAL {OLD_TRANSACTION} SECOND ORDER BY trx_started LIMIT 1"
+            f"WHERE trx_started<={_LOCAL}-INTERVAL {OLD_TRANSACTION} SECOND AND trx_state<>'LOCK WAIT' "
+            "ORDER BY trx_started LIMIT 1"
         )
     except Exception:  # the user may lack the PROCESS privilege
         return

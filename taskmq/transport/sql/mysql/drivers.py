@@ -393,6 +393,12 @@ def mysqldb_driver() -> Driver:
     return MysqlClient()
 
 
+def is_mysqlclient(connection: object) -> bool:
+    """Return whether this is a connection of mysqlclient, which Django uses whatever the store's URL names."""
+    extension = sys.modules.get("MySQLdb._mysql")
+    return extension is not None and isinstance(connection, extension.connection)
+
+
 def driver_of(scheme: str) -> Driver:
     """Return the driver for a URL's scheme. After ``pymysql.install_as_MySQLdb()``, ``+mysqldb`` means PyMySQL."""
     replaced = getattr(sys.modules.get("MySQLdb"), "__name__", None) == "pymysql"

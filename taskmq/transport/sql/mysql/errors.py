@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from taskmq.errors import InvalidArgument, RequestRejected, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import LockTimeout, RecoverableConfigError, ServerUnreachable
+from taskmq.errors import RequestRejected, StoreFull, TaskMQError, TransportError, TransportUnavailable
+from taskmq.transport.reconnect import LockTimeout, MissingPrivilege, RecoverableConfigError, ServerUnreachable
+from taskmq.transport.sql.networked.user_connection import repeated_message
 
 CONFLICTS = frozenset({1213, 1205, 1020})
 """Deadlock, lock timeout and changed record. The transaction is rolled back and can be retried."""
@@ -19,6 +20,8 @@ _CONNECTION_LOST = frozenset({0, 1053, 1079, 1152, 1158, 1159, 1160, 1161, 1317,
 """The server shut down or ended the session, or the network failed. 0 is a driver error without a number."""
 _UNREACHABLE = frozenset({2002, 2003, 2005, 1040, 1203})
 """The socket or host cannot be reached, or there are too many connections."""
+LOCKED = frozenset({1205, 3572})
+"""The errors of MariaDB and of MySQL for a locked row that a statement with NOWAIT has met."""
 READ_ONLY = frozenset({1290, 1792, 1836})
 _FULL = frozenset({1021, 1114, 1041, 3019})
 """The disk, a table, the memory or the undo log is full."""
@@ -73,7 +76,7 @@ def translate_for_caller(error: Exception) -> TaskMQError:
             "roll yours back, and run that transaction again"
         )
     if code == 1062:  # duplicate key
-        return InvalidArgument("a message is already enqueued in your transaction: create a new one for each task")
+        return repeated_message()
     return translate(error)
 
 
@@ -81,7 +84,7 @@ def translate(error: Exception) -> TaskMQError:
     """Return the taskmq error for a driver error."""
     code, detail = number(error), _server_message(error)
     if code in _RIGHTS:
-        return TransportError(f"the database user may not do this: {detail}; grant it, or use the user that migrated")
+        return MissingPrivilege(f"the database user may not do this: {detail}; grant it, or use the user that migrated")
     if code in (1146, 1305):  # no such table or routine
         return RecoverableConfigError(f"the database has no taskmq schema ({detail}): run taskmq migrate up")
     if code == 1054:  # no such column

@@ -26,10 +26,12 @@ from taskmq.policy.checkpoints import COMPLETED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
+from taskmq.transport.reconnect import KeyInUse
 from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
+from taskmq.transport.sql.mysql.errors import LOCKED, number
 from taskmq.transport.sql.mysql.packet import Sent, check_size
 from taskmq.transport.sql.networked.session import NetworkedSession, Statements
 from taskmq.transport.sql.operations.checkpoint_values import read_values
@@ -38,6 +40,7 @@ from taskmq.transport.sql.rows import (
     RARELY_SET,
     ClaimedTask,
     CountRow,
+    DeltaRow,
     Ending,
     Entry,
     KeyRow,
@@ -56,18 +59,20 @@ from taskmq.transport.sql.statements.dialect import Dialect
 
 LIMITS_GUARD, NEW_QUEUES_GUARD = "", "*"
 """The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
+_KEY = ("queue_id", "idem_key")
 
 
 class MysqlSession(NetworkedSession):
     """One transaction. ``begin`` has the statements that open it, and ``fixed_time`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
-    delete_keys: ClassVar[str] = statements.DELETE_KEYS
     clock_text: ClassVar[str] = statements.NOW
     next_due_text: ClassVar[str] = NEXT_DUE
     statements: ClassVar[Statements] = statements
     own_transactions: OwnTransactions
     """Runs other transactions on the same server."""
+    after_commit: Sequence[str] = ()
+    """The statements that are sent with COMMIT."""
     max_packet: int | None = None
     """The server's ``max_allowed_packet``, if it is known."""
 
@@ -76,6 +81,7 @@ class MysqlSession(NetworkedSession):
     ) -> None:
         super().__init__(namespace, [Sent(statement) for statement in begin], fixed_time)
         self._cursor = cursor
+        self._key_locks: list[Sent] = []
         # The optional groups of statements (fast_session.py). This class implements two of the three itself.
         self.unlocked_statements: UnlockedStatements | None = self
         self.unlocked_publisher: UnlockedPublisher | None = self
@@ -103,14 +109,22 @@ class MysqlSession(NetworkedSession):
         text = ";".join([sent.text for sent in pending])
         if self.max_packet is not None:
             check_size(text, self.max_packet)
-        cursor.execute(text)
-        for sent in pending:
-            sent.take(cursor)
-            cursor.nextset()
+        finished_count = 0
+        try:
+            cursor.execute(text)
+            for sent in pending:
+                sent.take(cursor)
+                finished_count += 1
+                cursor.nextset()
+        except Exception as error:
+            if number(error) in LOCKED and pending[finished_count] in self._key_locks:
+                raise KeyInUse from error
+            raise
 
     def commit(self) -> None:
         """Send the deferred statements and commit."""
-        self._defer("COMMIT")
+        for statement in ("COMMIT", *self.after_commit):
+            self._defer(statement)
         self.committing = True
         self.send()
         self.committing = False
@@ -192,9 +206,25 @@ class MysqlSession(NetworkedSession):
             slot = system_random.choice(self.slots)
             self._defer(statements.ADD_DELTAS.format(", ".join(str((*row, slot)) for row in rows)))
 
+    def select_uncommitted(self, rows: Sequence[DeltaRow]) -> set[DeltaRow]:
+        """Compare the committed rows with a dirty read on another connection."""
+
+        def read(session: Session) -> set[tuple[Any, ...]]:
+            own_session, keys = cast(MysqlSession, session), [row[:4] for row in rows]
+            committed = own_session._defer_join(statements.GIVEN_DELTAS, statements.DELTA_KEY, keys)
+            own_session._defer(statements.UNCOMMITTED)
+            newest_rows = own_session._joined_rows(statements.GIVEN_DELTAS, statements.DELTA_KEY, keys)
+            return {row[:4] for row in set(newest_rows) - set(committed.rows)}
+
+        uncommitted_keys = self.own_transactions.read_committed(read)
+        return {row for row in rows if row[:4] in uncommitted_keys}
+
     def fold_deltas(self, limit: int) -> None:
+        """Merge committed rows. They are found without a lock, which must not touch the rows of open transactions."""
         totals: dict[tuple[int, int, int], int] = {}
-        for handler, kind, priority, slot, delta in self._rows(statements.DELTAS, (limit,)):
+        committed = self._rows(statements.DELTAS, (limit,))
+        locked = self._joined_rows(statements.GIVEN_DELTAS_LOCKED, statements.DELTA_KEY, committed)
+        for handler, kind, priority, slot, delta in locked:
             self._defer(statements.DELETE_DELTA, (handler, kind, priority, slot))
             totals[handler, kind, priority] = totals.get((handler, kind, priority), 0) + delta
         self.add_deltas([CountRow(*counter, delta) for counter, delta in sorted(totals.items())])
@@ -239,10 +269,20 @@ class MysqlSession(NetworkedSession):
 
     def _defer_join(
         self, statement: str, names: Sequence[str], rows: Sequence[Sequence[Any]], *leading_parameters: Any
-    ) -> None:
+    ) -> Sent:
         """Defer a statement that joins the rows as a table. ``leading_parameters`` precede the table."""
         table, values = records(names, rows)
-        self._defer(statement.format(table), [*leading_parameters, *values])
+        return self._defer(statement.format(table), [*leading_parameters, *values])
+
+    def _joined_rows(
+        self, statement: str, names: Sequence[str], rows: Sequence[Sequence[Any]]
+    ) -> list[tuple[Any, ...]]:
+        """Return the result of a query that joins the rows as a table."""
+        if not rows:
+            return []
+        sent = self._defer_join(statement, names, rows)
+        self.send()
+        return sent.rows
 
     def _defer_insert(self, statement: str, rows: Sequence[Sequence[Any]]) -> Sent:
         """Defer an INSERT of the rows. Values other than strings are inlined, because the driver escapes slowly."""
@@ -407,7 +447,16 @@ class MysqlSession(NetworkedSession):
 
     def write_keys(self, rows: Sequence[KeyRow]) -> None:
         if rows:
+            self._key_locks.append(self._defer_join(statements.LOCK_KEYS, _KEY, sorted(row[:2] for row in rows)))
             self._defer_insert(statements.WRITE_KEYS, sorted(rows))
+
+    def delete_old_keys(self, now: int, limit: int) -> int:
+        """Delete expired keys one by one. A scan with locks would wait for the keys of open transactions."""
+        expired = self.query(statements.OLD_KEYS, now=now, limit=limit)
+        locked = set(self._joined_rows(statements.LOCK_OLD_KEYS, _KEY, [row[:2] for row in expired]))
+        rows = [row for row in expired if row in locked]
+        self.free_keys(rows)
+        return len(rows)
 
 
 def _placeholder(value: Any) -> str:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import msgspec
 
-from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.mysql.dialect import COUNTS
 from taskmq.transport.sql.rows import RARELY_SET, ClaimedTask, DueTask, NewTask, PartitionValues, TaskUpdate
 from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, TASK_ROW, count_expression, first
@@ -42,12 +42,13 @@ LOCK = f"""
 SELECT queue_id FROM taskmq_queues FORCE INDEX (uq_taskmq_queues_name) WHERE {_NAMED_QUEUES} ORDER BY name FOR UPDATE
 """
 """All transactions lock queues in the order of this index."""
+_QUEUED = count_expression(*COUNT_QUEUED, COUNT_RESERVED, tables=COUNTS)
 # The columns of QueueRow. '[]' stands in for the handlers, which HANDLERS reads.
 QUEUES = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
   CAST(CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING, tables=COUNTS)} END AS SIGNED),
   max_queued,
-  CAST(CASE WHEN max_queued IS NULL THEN 0 ELSE {count_expression(*COUNT_QUEUED, tables=COUNTS)} END AS SIGNED),
+  CAST(CASE WHEN max_queued IS NULL THEN 0 ELSE {_QUEUED} END AS SIGNED),
   rate, level, level_at, limited, '[]',
   hold, lease_us, {first(TASK)}, {first(BLOCK)}, {first(LEASE)}, {first(EXPIRY)}, open_at,
   {CLOCK}
@@ -77,18 +78,19 @@ INSERT INTO taskmq_handlers(queue_id, name, version, keyed) VALUES (%s, %s, %s, 
 ON DUPLICATE KEY UPDATE handler_id=LAST_INSERT_ID(handler_id)
 """
 ADD_COUNTS = "INSERT INTO taskmq_counts(handler_id, kind, priority, n) VALUES {} ON DUPLICATE KEY UPDATE n=n+VALUES(n)"
-WAITING = " UNION ALL ".join(
-    f"SELECT n FROM {table} FORCE INDEX (PRIMARY) WHERE handler_id IN {{0}} AND kind IN {{1}}" for table in COUNTS
-)
 UNCOMMITTED = "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED"
 """Applies to the next statement, which must run outside a transaction."""
 ADD_DELTAS = """
 INSERT INTO taskmq_count_deltas(handler_id, kind, priority, n, slot) VALUES {} ON DUPLICATE KEY UPDATE n=n+VALUES(n)
 """
 # Slots from 16 on belong to callers' transactions (``LONG_SLOTS`` in networked/session.py).
-DELTAS = """
-SELECT handler_id, kind, priority, slot, n FROM taskmq_count_deltas WHERE slot>=16 LIMIT %s FOR UPDATE SKIP LOCKED
+DELTAS = "SELECT handler_id, kind, priority, slot FROM taskmq_count_deltas WHERE slot>=16 LIMIT %s"
+DELTA_KEY = ("handler_id", "kind", "priority", "slot")
+GIVEN_DELTAS = f"""
+SELECT {_columns(*DELTA_KEY, "n", prefix="c.")} FROM {{}} STRAIGHT_JOIN taskmq_count_deltas c FORCE INDEX (PRIMARY)
+ON {" AND ".join(f"c.{name}=r.{name}" for name in DELTA_KEY)}
 """
+GIVEN_DELTAS_LOCKED = f"{GIVEN_DELTAS}FOR UPDATE SKIP LOCKED"
 DELETE_DELTA = "DELETE FROM taskmq_count_deltas WHERE handler_id=%s AND kind=%s AND priority=%s AND slot=%s"
 GUARD_SHARED = "SELECT name FROM taskmq_guards WHERE namespace=%s AND name IN %s ORDER BY name LOCK IN SHARE MODE"
 GUARD_SEEN = "(SELECT name FROM taskmq_guards WHERE namespace=%s AND name=%s)"
@@ -229,8 +231,18 @@ MOVE = "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.
 FIND_KEYS = "SELECT queue_id, idem_key, task_id, digest, expires_at FROM taskmq_keys WHERE "
 WRITE_KEYS = "INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at) VALUES {}"
 ADD_KEYS = WRITE_KEYS.replace("INSERT", "INSERT IGNORE")
-DELETE_KEYS = """
-DELETE FROM taskmq_keys WHERE expires_at IS NOT NULL AND expires_at<=:now ORDER BY expires_at LIMIT :limit
+LOCK_KEYS = """
+SELECT 1 FROM {} STRAIGHT_JOIN taskmq_keys k FORCE INDEX (PRIMARY) ON k.queue_id=r.queue_id AND k.idem_key=r.idem_key
+FOR UPDATE NOWAIT
+"""
+"""Fails if an open transaction has inserted one of the keys. An INSERT would wait for that transaction."""
+OLD_KEYS = """
+SELECT queue_id, idem_key, task_id FROM taskmq_keys WHERE expires_at IS NOT NULL AND expires_at<=:now
+ORDER BY expires_at LIMIT :limit
+"""
+LOCK_OLD_KEYS = """
+SELECT k.queue_id, k.idem_key, k.task_id FROM {} STRAIGHT_JOIN taskmq_keys k FORCE INDEX (PRIMARY)
+ON k.queue_id=r.queue_id AND k.idem_key=r.idem_key FOR UPDATE SKIP LOCKED
 """
 PAUSE = "UPDATE taskmq_queues SET paused=:paused WHERE namespace=:namespace AND name=:name"
 NOW = f"SELECT {CLOCK}"

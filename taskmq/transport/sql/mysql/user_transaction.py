@@ -7,44 +7,93 @@ incompatible mode is replaced temporarily.
 At REPEATABLE READ, locking a missing row locks the gap and blocks other inserts. With ``innodb_snapshot_isolation``,
 locking a row that changed after the snapshot rolls back the whole transaction. This module therefore locks only guards
 (session.py) that exist and are visible to the transaction.
+
+A transaction counts its tasks in delta rows that it has inserted itself. A dirty read on another connection finds free
+slots for them, and shows whether the rows of the connection's earlier calls are still uncommitted.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
-from taskmq.errors import InvalidArgument
-from taskmq.transport.sql.constants import COUNT_QUEUED
+from taskmq._utils.randomness import system_random
 from taskmq.transport.sql.mysql import statements
-from taskmq.transport.sql.mysql.dialect import numbers
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.packet import Sent
 from taskmq.transport.sql.mysql.session import NEW_QUEUES_GUARD, MysqlSession
 from taskmq.transport.sql.mysql.settings import MODE, Settings
+from taskmq.transport.sql.networked.identity import DatabaseIdentity, OtherDatabase
 from taskmq.transport.sql.networked.session import LONG_SLOTS
-from taskmq.transport.sql.rows import KeyRow, NewTask
+from taskmq.transport.sql.networked.user_connection import RecentConnections
+from taskmq.transport.sql.rows import CountRow, DeltaRow, KeyRow, NewTask
 from taskmq.transport.sql.session import InsertAll, OwnTransactions, Session
 
+IDENTITY = "CONCAT_WS(' ', @@hostname, @@port, @@datadir, @@server_id)"
+IN_CLUSTER = """
+SHOW GLOBAL VARIABLES WHERE Variable_name IN ('wsrep_on', 'group_replication_group_name') AND Value NOT IN ('', 'OFF')
+"""
+"""Returns a row if other servers may accept writes to the same database."""
+SLOT_CANDIDATES = 8
+"""The number of slots among which a transaction looks for a free one."""
 _HARMLESS = frozenset((*MODE.split(","), "STRICT_TRANS_TABLES", "ONLY_FULL_GROUP_BY", "NO_AUTO_CREATE_USER", ""))
 _SET_MODE = "SET SESSION sql_mode=%s"
 
 
+CountKey = tuple[int, int, int]
+"""A handler id, a kind and a priority."""
+
+
+class OwnSlot(NamedTuple):
+    """The slot of a delta row that a connection has inserted, and a task that was inserted with the row."""
+
+    slot: int
+    task_id: str
+
+
+class CallerDatabase:
+    """The store's database, as callers' connections must find it."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.identity = DatabaseIdentity(IDENTITY)
+        self.own_slots = RecentConnections[dict[CountKey, OwnSlot]]()
+
+    def check(self, name: str, identity: str, own_transactions: OwnTransactions) -> None:
+        """Raise OtherDatabase unless a connection with this database name and identity is to the store's database."""
+        if name == self.settings.database and (
+            self.identity.matches(identity, own_transactions)
+            or own_transactions.read_committed(lambda session: session.query(IN_CLUSTER))
+        ):
+            return
+        place = f"{name} on another server" if name == self.settings.database else name
+        raise OtherDatabase(
+            f"the connection is to {place}, and the tasks are in {self.settings.server_name}; "
+            "pass a connection to that database, or enqueue after the commit"
+        )
+
+
 @contextmanager
-def within(cursor: MysqlCursor, settings: Settings) -> Iterator[None]:
-    """Open a savepoint in the caller's transaction, with a ``sql_mode`` that suits the store's statements."""
+def within(
+    cursor: MysqlCursor, database: CallerDatabase, own_transactions: OwnTransactions
+) -> Iterator[dict[CountKey, OwnSlot]]:
+    """Set a savepoint in the caller's transaction, with a ``sql_mode`` that suits the store's statements.
+
+    Yield the connection's slots. The next savepoint replaces this one, so it is not released.
+    """
+    settings = database.settings
     with cursor:
-        cursor.execute("SELECT DATABASE(), @@sql_mode")
-        database, mode = cursor.fetchone() or ("", "")
-        if database != settings.database:
-            raise InvalidArgument(f"the connection is to {database}, and the tasks are in {settings.server_name}")
+        cursor.execute(f"SELECT DATABASE(), {IDENTITY}, @@sql_mode, CONNECTION_ID()")
+        ((name, identity, mode, connection_id),) = cursor.fetchall()
+        database.check(name, identity, own_transactions)
+        own_slots = database.own_slots[connection_id] = database.own_slots.get(connection_id) or {}
         incompatible = "STRICT_" not in mode or not _HARMLESS.issuperset(mode.split(","))
         cursor.execute("SAVEPOINT taskmq")
         try:
             if incompatible:
                 cursor.execute(_SET_MODE, (MODE,))
-            yield
+            yield own_slots
         except BaseException:
             with suppress(
                 settings.driver.error
@@ -54,18 +103,24 @@ def within(cursor: MysqlCursor, settings: Settings) -> Iterator[None]:
         finally:
             if incompatible:
                 cursor.execute(_SET_MODE, (mode,))
-        cursor.execute("RELEASE SAVEPOINT taskmq")
 
 
 class CallerSession(MysqlSession):
     """A session that enqueues in the caller's transaction."""
 
-    def __init__(self, cursor: MysqlCursor, namespace: str, own_transactions: OwnTransactions) -> None:
+    def __init__(
+        self, cursor: MysqlCursor, namespace: str, own_transactions: OwnTransactions, own_slots: dict[CountKey, OwnSlot]
+    ) -> None:
         super().__init__(cursor, namespace, (), None)
         self.own_transactions = own_transactions
         self.caller = self
         self.on_commit: Callable[[], None] | None = None
+        self.may_need_rollback: Callable[[], bool] = lambda: True
         self.insert_all: InsertAll | None = None
+        self._own_slots = own_slots
+        self._deltas: dict[CountKey, DeltaRow] = {}
+        """The delta rows that this call uses, with their values before it."""
+        self._tasks_added: Sequence[NewTask] = ()
 
     def _exchange(self, pending: Sequence[Sent]) -> None:
         for sent in pending:
@@ -86,25 +141,56 @@ class CallerSession(MysqlSession):
         return self._rows(" UNION ALL ".join([statement] * len(names)), values) if names else []
 
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
-        """Insert tasks, and choose a delta slot for their counts that no recent transaction has used."""
         super().append_tasks(rows)
-        self.slots = [LONG_SLOTS[(rows[0].seq or 0) % len(LONG_SLOTS)]]
+        self._tasks_added = rows
 
-    def count_waiting(self, handler_ids: Sequence[int]) -> int:
-        """Return the number of these handlers' ready or scheduled tasks.
+    def add_deltas(self, rows: Sequence[CountRow]) -> None:
+        """Count the tasks that were just appended."""
+        self._add_to_own_rows(rows)
+        for row in rows:
+            delta = self._deltas[row[:3]]
+            self._deltas[row[:3]] = delta._replace(n=delta.n + row.delta)
+            self._own_slots.setdefault(row[:3], OwnSlot(delta.slot, self._tasks_added[0].id))
 
-        Their queue is locked, so any uncommitted rows belong to this transaction. The count uses a dirty read on
-        another connection, because a locking read here would lock gaps that other transactions insert into.
-        """
+    def own_deltas(self, counts: Sequence[CountRow]) -> list[DeltaRow]:
+        """Return this transaction's rows for these counts. New ones are inserted now, so that dirty reads find them."""
+        self._add_to_own_rows([count._replace(delta=0) for count in counts])
         self.send()
-        query = statements.WAITING.format(numbers(handler_ids), numbers(COUNT_QUEUED))
+        return [self._deltas[count[:3]] for count in counts]
 
-        def count(session: Session) -> int:
-            ours = _ours(session)
-            ours._defer(statements.UNCOMMITTED)
-            return sum(row[0] for row in ours._rows(query))
+    def _add_to_own_rows(self, counts: Sequence[CountRow]) -> None:
+        if new_keys := [count[:3] for count in counts if count[:3] not in self._deltas]:
+            self._choose_rows(new_keys)
+        values = (str((*count, self._deltas[count[:3]].slot)) for count in counts)
+        self._defer(statements.ADD_DELTAS.format(", ".join(values)))
 
-        return self.own_transactions.read_committed(count)
+    def _choose_rows(self, keys: Sequence[CountKey]) -> None:
+        """Choose a row for each count: the one that this transaction has inserted earlier, or else a free one."""
+        earlier = {key: self._own_slots[key] for key in keys if key in self._own_slots}
+        # Concurrent transactions have different seqs, so they do not choose the same free slot.
+        seq = (self._tasks_added[0].seq or 0) if self._tasks_added else self.next_seqs(1)[0]
+        slots = [LONG_SLOTS[seq % len(LONG_SLOTS)], *system_random.sample(LONG_SLOTS, SLOT_CANDIDATES - 1)]
+        candidates = [(*key, slot) for key in keys for slot in slots] + [
+            (*key, own.slot) for key, own in earlier.items()
+        ]
+
+        def read(session: Session) -> tuple[set[tuple[Any, ...]], dict[tuple[Any, ...], int]]:
+            own_session, parameters = _ours(session), {"ids": [own.task_id for own in earlier.values()] or [""]}
+            committed = own_session._defer(statements.KNOWN_IDS, parameters)
+            own_session._defer(statements.UNCOMMITTED)
+            newest = own_session._defer(statements.KNOWN_IDS, parameters)
+            own_session._defer(statements.UNCOMMITTED)
+            rows = own_session._joined_rows(statements.GIVEN_DELTAS, statements.DELTA_KEY, candidates)
+            return set(newest.rows) - set(committed.rows), {row[:4]: row[4] for row in rows}
+
+        uncommitted_ids, values = self.own_transactions.read_committed(read)
+        for key in keys:
+            if key in earlier and (earlier[key].task_id,) in uncommitted_ids:
+                slot = earlier[key].slot
+            else:  # all candidates are taken only if no worker has merged the rows of thousands of transactions
+                self._own_slots.pop(key, None)
+                slot = next((slot for slot in slots if (*key, slot) not in values), slots[0])
+            self._deltas[key] = DeltaRow(*key, slot, values.get((*key, slot), 0))
 
     def add_keys(self, rows: Sequence[KeyRow]) -> int:
         """Take the free keys and return how many."""

@@ -19,13 +19,12 @@ from copy import copy
 from functools import partial
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 
-from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import Clock
 from taskmq._utils.randomness import system_random
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
 from taskmq.transport.base import Finding, Reserve, Reserved, Wait
 from taskmq.transport.capabilities import with_all_features
-from taskmq.transport.reconnect import RESTART_TIMEOUT, RecoverableConfigError, retry_while_unreachable
+from taskmq.transport.reconnect import RESTART_TIMEOUT, KeyInUse, RecoverableConfigError, retry_while_unreachable
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.clock import ClockReading, ServerClock
@@ -47,6 +46,8 @@ MAX_ATTEMPTS = 8
 """Maximum number of attempts for a transaction that conflicts."""
 RETRY_DELAY = 0.002
 """Seconds before the second attempt. The delay has jitter and doubles with each attempt."""
+MAX_KEY_POLL_INTERVAL = 0.5
+"""The longest delay in seconds between attempts to take a key that an open transaction has taken."""
 
 
 class Transaction(Session, Protocol):
@@ -250,18 +251,23 @@ class ServerEngine(ABC, Generic[C]):
 
     # ── work ──
 
-    def write(self, work: Callable[[Session], T], *, renewal: bool = False, long: bool = False) -> T:
-        self._check()
-        pool = self._renewers if renewal else self._writers
-        end = time.monotonic() + self._pool_timeout
-        for attempt in range(MAX_ATTEMPTS):
+    def write(
+        self, work: Callable[[Session], T], *, renewal: bool = False, long: bool = False, wait_for_keys: bool = True
+    ) -> T:
+        end, conflicts, delay = time.monotonic() + self._pool_timeout, 0, RETRY_DELAY
+        while True:
+            self._check()
             try:
-                return self._attempt(pool, work, long)
+                return self._attempt(self._renewers if renewal else self._writers, work, long)
+            except KeyInUse:
+                if not wait_for_keys or time.monotonic() > end:
+                    raise
             except _RetryableError as retryable:
-                if attempt == MAX_ATTEMPTS - 1 or time.monotonic() > end:
+                conflicts += 1
+                if conflicts == MAX_ATTEMPTS or time.monotonic() > end:
                     raise self._translate(retryable.error) from retryable.error
-            time.sleep(exponential(attempt + 1, RETRY_DELAY) * system_random.uniform(0.5, 1.5))
-        raise AssertionError("unreachable")
+            time.sleep(delay * system_random.uniform(0.5, 1.5))
+            delay = min(2 * delay, MAX_KEY_POLL_INTERVAL)
 
     def _attempt(self, pool: Pool[C], work: Callable[[Session], T], long: bool) -> T:
         with pool.connection() as connection:
@@ -397,6 +403,9 @@ class ServerEngine(ABC, Generic[C]):
 
     def wake(self) -> None:
         self._waiters.wake()
+
+    def end_stalled_sessions(self) -> None:
+        """Do nothing. By default, the server's timeouts end them."""
 
     def damage(self) -> list[Finding]:
         """Return no findings, because the server checks its own files."""

@@ -20,7 +20,10 @@ from taskmq.transport.sql.statements.fragments import NEVER
 SLOTS = 16
 """Number of rows over which the deltas of one count are spread."""
 LONG_SLOTS = range(SLOTS, 1 << 15)
-"""Slots for callers' transactions, which may stay open for long and must not block others. Maintenance merges them."""
+"""Slots for callers' transactions, which may stay open for long and must not block others.
+
+Each such transaction chooses slots that no other open transaction has. Maintenance merges them after the commit.
+"""
 
 
 class Statements(Protocol):

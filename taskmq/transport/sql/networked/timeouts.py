@@ -2,8 +2,8 @@
 
 If a host loses power or freezes, or a firewall drops a connection, the client gets no error and the response simply
 never arrives. Every response therefore has a timeout (``?read_timeout=``). The server's own timeouts are shorter, so
-that a lock wait is not mistaken for a dead host. The shortest ends a session that is idle in a transaction, which
-releases its locks. The lock timeout comes next.
+that a lock wait is not mistaken for a dead host. The shortest ends a session that waits for its client in a
+transaction, which releases its locks. The lock timeout comes next.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ A server that is merely slow responds to the probe immediately.
 OPTIONS = "pool is a number of connections from 1 to 1000; timeout and read_timeout are seconds above 0"
 LONG_TIMEOUT_FACTOR = 20
 """The factor by which the read timeout is extended for operator queries and bulk deletes."""
+LONG_LOCK_WAIT = 2
+"""Seconds of waiting for a lock after which ``taskmq doctor`` names its holder."""
 IDLE_BEFORE_PING, PING_TIMEOUT = 10.0, 3.0
 """Seconds of idleness after which a connection is pinged before use, and the ping's timeout."""
 

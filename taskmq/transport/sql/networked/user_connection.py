@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from inspect import isawaitable
-from typing import Any, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from taskmq._utils.connections import Bridge, current_session, is_async
@@ -32,6 +32,7 @@ _ADVICE = (
 )
 _INTERRUPTIBLE = ("psycopg", "asyncpg")
 """The async drivers that can cancel a statement. aiomysql closes its connection instead."""
+MAX_RECENT_CONNECTIONS = 1000
 
 
 class _ConnectionLocks:
@@ -53,6 +54,23 @@ class _ConnectionLocks:
 
 
 connection_lock = _ConnectionLocks().lock
+
+
+class RecentConnections(Generic[T]):
+    """A hint for each recently used connection of a caller, by the id that the server has given the connection."""
+
+    def __init__(self) -> None:
+        self._hints: dict[int, T] = {}
+
+    def get(self, connection_id: int) -> T | None:
+        """Return the connection's hint, or None if it has none."""
+        return self._hints.get(connection_id)
+
+    def __setitem__(self, connection_id: int, hint: T) -> None:
+        if len(self._hints) >= MAX_RECENT_CONNECTIONS:
+            self._hints = dict(list(self._hints.copy().items())[MAX_RECENT_CONNECTIONS // 2 :])
+        self._hints.pop(connection_id, None)  # the most recently used connection is last
+        self._hints[connection_id] = hint
 
 
 def driver_connection(
@@ -96,7 +114,7 @@ def _wrap_async(kind: type[Awaited], connection: Any, run: Run, async_drivers: C
 
 
 def _name(value: object) -> str:
-    return f"{type(value).__module__}.{type(value).__qualname__}"
+    return f"{value.__class__.__module__}.{value.__class__.__qualname__}"
 
 
 def _unwrap(connection: Any) -> tuple[Any, Any]:
@@ -223,6 +241,11 @@ def separate_transactions(connection: object, own_transactions: OwnTransactions)
         if isinstance(connection, _Greenlet)
         else own_transactions
     )
+
+
+def repeated_message() -> InvalidArgument:
+    """Return the error for a message whose task the caller's transaction already has."""
+    return InvalidArgument("a message is already enqueued in your transaction: create a new one for each task")
 
 
 def no_transaction(advice: str) -> InvalidArgument:

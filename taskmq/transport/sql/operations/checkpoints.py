@@ -301,6 +301,7 @@ def _send_for_caller(session: Session, task_id: str, key: str, data: str) -> Sen
     """Store a message in the caller's transaction."""
     if session.caller is None:
         return _send(session, task_id, key, data)[0]
+    session.caller.may_need_rollback = lambda: False
 
     def read(source: Session) -> tuple[bool | None, dict[str, str], Sent | None]:
         """Return whether the task accepts messages (None if it is missing), its values, and any earlier result."""

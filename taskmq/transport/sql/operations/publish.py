@@ -8,8 +8,9 @@ changes only its own row, a count and the row of an unused idempotency key. On a
 the lock if nothing else would happen under the lock (see ``_accepts_without_lock``). On SQLite, which has a single
 writer, the same condition lets a single task be enqueued with only one read.
 
-The primary key of ``taskmq_keys`` decides between concurrent enqueues with one key. The later transaction waits for the
-earlier one, fails, and finds the key when it is retried. Existing keys, even expired ones, need the lock.
+The primary key of ``taskmq_keys`` decides between concurrent enqueues with one key. The later transaction fails, and
+finds the key when it is retried. The earlier one may be a caller's and stay open for long, so the later one waits
+between its attempts, when it holds no lock (``KeyInUse``). Existing keys, even expired ones, need the lock.
 
 In a batch on SQLite, a task costs 8 µs: 3 to validate and encode the message, 2 in this module and 3 for the insert.
 """
@@ -29,7 +30,6 @@ from taskmq.policy.order import sort_key
 from taskmq.transport.base import Receipt
 from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.limit_encoding import join
-from taskmq.transport.queue_config import check_room
 from taskmq.transport.sql.constants import (
     COUNT_READY,
     COUNT_SCHEDULED,
@@ -45,6 +45,7 @@ from taskmq.transport.sql.operations.debouncing import KeyHolders
 from taskmq.transport.sql.operations.idempotency import check_batch, holders_of, key_row, wanted_keys
 from taskmq.transport.sql.operations.queue_state import QueueState, known_handlers, locked_queues
 from taskmq.transport.sql.operations.quotas import Quota
+from taskmq.transport.sql.operations.reservations import check_queue_room
 from taskmq.transport.sql.rows import CountRow, InsertTarget, NewTask, Position, QueueRow
 from taskmq.transport.sql.session import Expected, Session
 
@@ -162,20 +163,19 @@ def add_unlocked(
     """Add tasks of registered handlers without locking their queues.
 
     A task that may start now becomes ready immediately if that changes only its own row, and at the next promotion
-    otherwise. The caller must lock queues that have ``max_queued`` (see publish_in_transaction.py).
+    otherwise. In a queue with ``max_queued``, the caller must have reserved room (reservations.py).
     """
-    tasks, deltas, counts = unlocked_rows(messages, queues, now)
+    tasks, deltas = unlocked_rows(messages, queues, now)
     session.append_tasks(tasks)
     session.add_deltas(deltas)
-    session.add_counts(counts)
 
 
 def unlocked_rows(
     messages: Sequence[Message], queues: Mapping[str, QueueRow], now: int
-) -> tuple[list[NewTask], list[CountRow], list[CountRow]]:
-    """Return the tasks that ``add_unlocked`` inserts, their count deltas, and their counts in locked queues."""
+) -> tuple[list[NewTask], list[CountRow]]:
+    """Return the tasks that ``add_unlocked`` inserts, and their count deltas."""
     accepts_without_lock = {name: _accepts_without_lock(row, now) for name, row in queues.items()}
-    tasks, unlocked, locked = [], Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
+    tasks, counts = [], Counter[tuple[int, int, int]]()
     for message in messages:
         row = queues[message.queue]
         handler_id = known_handlers(row.handlers)[handler_of(message)]
@@ -184,17 +184,15 @@ def unlocked_rows(
         ready = available_at <= now and is_independent and accepts_without_lock[message.queue]
         position = Position(-handler_id, READY, handler_id) if ready else Position(None, DUE, handler_id)
         tasks.append(new_task(row, message, 0, position, available_at, now))
-        counts = unlocked if row.max_queued is None else locked
         counts[handler_id, COUNT_READY if ready else COUNT_SCHEDULED, message.priority] += 1
-    deltas = [CountRow(*at, delta) for at, delta in sorted(unlocked.items())]
-    return tasks, deltas, [CountRow(*at, delta) for at, delta in sorted(locked.items())]
+    return tasks, [CountRow(*at, delta) for at, delta in sorted(counts.items())]
 
 
 def _check_room(queues: dict[str, QueueState], messages: Sequence[Message], quota: Quota | None, now: int) -> None:
     """Raise QueueFull if these new tasks would exceed a queue's ``max_queued`` or the quota, and charge the quota."""
     if any(queue_state.row.max_queued is not None for queue_state in queues.values()):
         for name, added_count in Counter(message.queue for message in messages).items():
-            check_room(name, queues[name].row.max_queued, queues[name].row.queued, added_count)
+            check_queue_room(queues[name].session, queues[name].row, added_count)
     if quota is not None:
         quota.submit(len(messages), now)
 

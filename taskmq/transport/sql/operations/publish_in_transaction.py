@@ -2,14 +2,14 @@
 
 The caller's transaction may stay open for a long time and may see stale data. At REPEATABLE READ, the default in MySQL
 and MariaDB, it sees a snapshot from its first read. Decisions therefore use reads in separate transactions, and the
-caller's transaction only inserts new rows: tasks, counts and keys. It blocks no other transaction, and it cannot cause
-a snapshot conflict (PostgreSQL, ``innodb_snapshot_isolation``) because it updates nothing.
+caller's transaction only inserts new rows: tasks, keys, and counts in rows of its own. It blocks no other transaction,
+and it cannot cause a snapshot conflict (PostgreSQL, ``innodb_snapshot_isolation``) because it updates no shared row.
 
 A task with a partition or a concurrency limit would change more than its own row, so it is stored as due. The next
 store transaction that opens the queue promotes it before doing anything else there. An idempotency key is a unique row
 that only one transaction can insert.
 
-The one exception is a queue with ``max_queued``, which stays locked until the caller commits so that the limit holds.
+In a queue with ``max_queued``, a separate transaction first reserves room for the tasks (reservations.py).
 
 Other threads or coroutines may use the caller's connection between two statements, and a rollback to a savepoint would
 undo their writes. A rejected call therefore deletes the keys that it has taken, and needs no rollback.
@@ -23,7 +23,6 @@ from typing import NamedTuple
 
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
-from taskmq.transport.queue_config import check_room
 from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.operations.idempotency import (
     At,
@@ -35,6 +34,7 @@ from taskmq.transport.sql.operations.idempotency import (
 )
 from taskmq.transport.sql.operations.publish import REJECTIONS, add_unlocked, handler_of, unlocked_rows
 from taskmq.transport.sql.operations.queue_state import known_handlers
+from taskmq.transport.sql.operations.reservations import reserve_room
 from taskmq.transport.sql.rows import KeyRow, QueueRow
 from taskmq.transport.sql.session import CallerTransaction, Expected, Session
 
@@ -52,10 +52,12 @@ def publish_in_caller_transaction(
     caller: CallerTransaction, messages: Sequence[Message], *, final: bool = False
 ) -> list[Receipt]:
     """Store the messages, all or none. ``final`` means that no later step of the call may have to undo this one."""
+    if final:
+        caller.may_need_rollback = lambda: False
     seen = _registered_state(caller, messages)
     if final and caller.insert_all and all(row.max_queued is None for row in seen.queues.values()):
         batch = check_batch(messages, _ids(seen.queues), seen.existing_ids, holders_of(seen.keys, seen.now), seen.now)
-        tasks, deltas, _ = unlocked_rows(batch.accepted, seen.queues, seen.now)
+        tasks, deltas = unlocked_rows(batch.accepted, seen.queues, seen.now)
         if not tasks or caller.insert_all(batch.keys, tasks, deltas):
             return batch.receipts
         seen = _registered_state(caller, messages)
@@ -72,31 +74,27 @@ def _publish_stepwise(
     caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState, acquired_keys: dict[At, str]
 ) -> list[Receipt]:
     """Store the messages with as many round trips as they need. ``acquired_keys`` receives their keys and task ids."""
-    bounded = {name: row for name, row in seen.queues.items() if row.max_queued is not None}
-    if bounded:
-        if any(row.queued for row in bounded.values()):
-            _reject_if_full(caller, messages, seen)
-        caller.lock_later(sorted(bounded))
     batch = _take_keys(caller, messages, seen, acquired_keys)
-    added_counts = Counter(message.queue for message in batch.accepted)
-    for name, row in bounded.items():
-        waiting = caller.count_waiting(sorted(known_handlers(row.handlers).values()))
-        check_room(name, row.max_queued, waiting, added_counts[name])
+    if bounded := [message for message in batch.accepted if seen.queues[message.queue].max_queued is not None]:
+        _, counts = unlocked_rows(bounded, seen.queues, seen.now)
+        deltas = [
+            row._replace(n=row.n + count.delta) for row, count in zip(caller.own_deltas(counts), counts, strict=True)
+        ]
+        added_counts = Counter(message.queue for message in bounded)
+        caller.own_transactions.write(lambda session: reserve_room(session, added_counts, deltas))
     if batch.accepted:
         add_unlocked(caller, batch.accepted, seen.queues, seen.now)
     return batch.receipts
 
 
-def _reject_if_full(caller: CallerTransaction, messages: Sequence[Message], seen: CommittedState) -> None:
-    """Reject what the committed state rules out, before taking a lock that would keep workers from making room."""
-    queue_ids = _ids(seen.queues)
-    holders = holders_of(seen.keys, seen.now)
-    # A key that only the caller sees is either its own or was released after its snapshot. ``_take_keys`` decides.
-    undecided_keys = holders_of(caller.find_keys(wanted_keys(messages, queue_ids)), seen.now).keys() - holders.keys()
-    decidable = [message for message in messages if (queue_ids[message.queue], message.key) not in undecided_keys]
-    batch = check_batch(decidable, queue_ids, seen.existing_ids, holders, seen.now)
-    for name, count in Counter(message.queue for message in batch.accepted).items():
-        check_room(name, seen.queues[name].max_queued, seen.queues[name].queued, count)
+def has_bounded_queue(caller: CallerTransaction, names: Sequence[str]) -> bool:
+    """Return whether one of these queues has ``max_queued``."""
+
+    def read(session: Session) -> bool:
+        assert session.unlocked_statements is not None
+        return any(row.max_queued is not None for row in session.unlocked_statements.read_queues_unlocked(names, ())[0])
+
+    return caller.own_transactions.read_committed(read)
 
 
 def _registered_state(caller: CallerTransaction, messages: Sequence[Message]) -> CommittedState:
@@ -140,7 +138,7 @@ def _needs_registration(seen: CommittedState, messages: Sequence[Message]) -> bo
 
 
 def _register(session: Session, messages: Sequence[Message]) -> None:
-    """Register new queues and handlers. Do not lock existing queues, whose lock the caller may hold."""
+    """Register new queues and handlers. Existing queues need no lock for that."""
     assert session.unlocked_statements is not None
     names = {message.queue for message in messages}
     rows, _ = session.unlocked_statements.read_queues_unlocked(sorted(names), ())

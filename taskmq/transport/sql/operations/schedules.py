@@ -117,10 +117,18 @@ class _CallerSchedules:
 
     def write_schedules(self, writes: Sequence[WriteSchedule]) -> list[bool]:
         self._has_written = True
-        return self._engine.within(self._connection, (), lambda session: write_schedules(session, writes))
+
+        def write(session: Session) -> list[bool]:
+            if session.caller is not None:
+                session.caller.may_need_rollback = lambda: False
+            return write_schedules(session, writes)
+
+        return self._engine.within(self._connection, (), write)
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
         def read(session: Session) -> list[ScheduleRow]:
+            if session.caller is not None:
+                session.caller.may_need_rollback = lambda: False
             if not self._has_written:  # a read after a write follows a conflict
                 rows = _read_schedules(session, names)
                 if _matches_committed_definitions(session, rows):

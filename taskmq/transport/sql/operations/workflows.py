@@ -35,7 +35,7 @@ from taskmq.transport.reconnect import until_stored
 from taskmq.transport.sql.constants import DUE, READY
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.publish import publish
-from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
+from taskmq.transport.sql.operations.publish_in_transaction import has_bounded_queue, publish_in_caller_transaction
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.quotas import Quota, of_submits
 from taskmq.transport.sql.rows import StageCount, WaitingTask
@@ -113,6 +113,8 @@ class SqlWorkflows:
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
 
         def work(session: Session) -> list[Receipt]:
+            if session.caller is not None:  # only a full queue rejects a later piece
+                session.caller.may_need_rollback = partial(has_bounded_queue, session.caller, queues)
             quota = of_submits(session, self._enforced)
             receipts = start(session, params, quota)
             if len(receipts) == len(params.messages):  # otherwise the root's key was already taken

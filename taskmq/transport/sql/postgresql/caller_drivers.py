@@ -14,7 +14,7 @@ from typing import Any, Protocol
 import psycopg
 from psycopg.rows import tuple_row
 
-from taskmq._utils.connections import bypassing_lock
+from taskmq._utils.connections import bypassing_lock, lockable_connection
 from taskmq.errors import InvalidArgument
 from taskmq.transport.sql.networked.user_connection import (
     Awaited,
@@ -40,6 +40,11 @@ class CallerConnection(Protocol):
         """Whether the connection has been closed or lost."""
         ...
 
+    @property
+    def backend_pid(self) -> int:
+        """The id that the server, or a pooler, has given the connection."""
+        ...
+
     def execute(self, statement: str, parameters: Parameters = ()) -> tuple[Rows, int]:
         """Run a statement, and return its rows and the number of rows that it has changed or returned."""
         ...
@@ -54,9 +59,9 @@ def caller_connection(value: object) -> Iterator[CallerConnection]:
     """Wrap the value of ``connection=``. Raise InvalidArgument for another type, or if there is no transaction."""
     connection = driver_connection(value, _is_connection, _ACCEPTED, ("psycopg", "asyncpg"))
     with ExitStack() as stack:
-        if isinstance(connection, psycopg.Connection):  # the driver's lock also keeps the caller's statements out
-            stack.enter_context(connection.lock)
-            connection = stack.enter_context(bypassing_lock(connection))
+        if (lockable := lockable_connection(connection)) is not None:
+            stack.enter_context(lockable.lock)
+            connection = stack.enter_context(bypassing_lock(lockable))
         else:
             stack.enter_context(connection_lock(connection))
         yield _DRIVERS[driver_of(connection)](connection)
@@ -68,7 +73,7 @@ def _is_connection(value: object) -> bool:
 
 class _Psycopg:
     def __init__(self, connection: Any) -> None:
-        if connection.pgconn.pipeline_status != psycopg.pq.PipelineStatus.OFF:
+        if connection.info.pipeline_status != psycopg.pq.PipelineStatus.OFF:
             raise InvalidArgument(
                 "the connection is in pipeline mode, which delays results and errors: "
                 "enqueue before or after the connection.pipeline() block, in the same transaction"
@@ -82,6 +87,10 @@ class _Psycopg:
     @property
     def closed(self) -> bool:
         return bool(self.connection.closed)
+
+    @property
+    def backend_pid(self) -> int:
+        return 0 if self.closed else int(self.connection.info.backend_pid)
 
     def execute(self, statement: str, parameters: Parameters = ()) -> tuple[Rows, int]:
         if self._raw and parameters:
@@ -114,6 +123,10 @@ class _Psycopg2:
     def closed(self) -> bool:
         return bool(self.connection.closed)
 
+    @property
+    def backend_pid(self) -> int:
+        return 0 if self.closed else int(self.connection.info.backend_pid)
+
     def execute(self, statement: str, parameters: Parameters = ()) -> tuple[Rows, int]:
         try:
             with self.connection.cursor(cursor_factory=self._driver.extensions.cursor) as cursor:
@@ -142,6 +155,10 @@ class _Asyncpg:
     @property
     def closed(self) -> bool:
         return bool(self.connection.is_closed())
+
+    @property
+    def backend_pid(self) -> int:
+        return 0 if self.closed else int(self.connection.get_server_pid())
 
     def execute(self, statement: str, parameters: Parameters = ()) -> tuple[Rows, int]:
         text, values = _with_typed_placeholders(statement, parameters)

@@ -13,13 +13,14 @@ import psycopg
 from psycopg.types.numeric import Int8Dumper
 
 from taskmq._utils.clock import Clock
+from taskmq._utils.connections import Bridge
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding, Wait
 from taskmq.transport.reconnect import DEAD_HOST_TIMEOUT
 from taskmq.transport.server_probe import is_silent
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.engine import ServerEngine
-from taskmq.transport.sql.networked.timeouts import PROBE_TIMEOUT, FailoverDetector
+from taskmq.transport.sql.networked.timeouts import PROBE_TIMEOUT, FailoverDetector, idle_transaction_timeout
 from taskmq.transport.sql.networked.user_connection import separate_transactions
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.caller_drivers import caller_connection
@@ -35,13 +36,14 @@ from taskmq.transport.sql.postgresql.errors import (
     translate_for_caller,
 )
 from taskmq.transport.sql.postgresql.listener import Listener, Notifier, channel
+from taskmq.transport.sql.postgresql.lock_holders import StalledSessions, session_tag
 from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.prefetch import QueueHints
 from taskmq.transport.sql.postgresql.sequences import advance_sequences
 from taskmq.transport.sql.postgresql.session import PgSession
 from taskmq.transport.sql.postgresql.settings import ALIVE, PLANS, Settings
 from taskmq.transport.sql.postgresql.shortlist import PgRanker
-from taskmq.transport.sql.postgresql.user_transaction import CallerSession
+from taskmq.transport.sql.postgresql.user_transaction import IDENTITY, CallerDatabase, CallerSession
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.transport import SqlTransport
@@ -51,8 +53,8 @@ K = TypeVar("K", bound=psycopg.Connection[Any])
 
 POLL_INTERVAL_WHEN_LISTENING, POLL_INTERVAL = 1.0, 0.05
 """An idle worker's poll interval in seconds, with and without a working LISTEN connection."""
-VERSION = """
-SELECT max(version), (SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid=c.relnamespace
+VERSION = f"""
+SELECT max(version), {IDENTITY}, (SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid=c.relnamespace
   WHERE c.oid=to_regclass('taskmq_schema')) FROM taskmq_schema
 """
 TRANSACTION_STATES = "SELECT id, pg_xact_status(id::xid8) FROM unnest(%(ids)s::text[]) id"
@@ -81,7 +83,8 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None = None) -> None:
         self.settings = settings
-        self._schema = ""
+        self._database = CallerDatabase(settings.server_name)
+        self._stall_timeout = idle_transaction_timeout(settings.read_timeout)
         self._begin = [BEGIN]
         if not settings.prepared:
             values = ", ".join(
@@ -111,7 +114,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         connection.adapters.register_dumper(int, Int8Dumper)  # a single integer type gives each statement a single plan
         if self.settings.prepared:
             connection.prepare_threshold = 0
-        connection.exchanger = Exchanger(connection, self.settings.prepared)
+        connection.exchanger = Exchanger(connection, self.settings.prepared, session_tag(self._stall_timeout))
         connection.exchanger.limit = self.settings.read_timeout
         host, port, address = connection.info.host, connection.info.port, connection.info.hostaddr
         # ``several`` means that the URL lists several hosts, so an unresponsive one can be left for another.
@@ -132,6 +135,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return is_unresponsive
 
     def _transaction(self, connection: PipelineConnection) -> PgSession:
+        connection.exchanger.on_overdue = self._stalled_sessions.check_in_background
         return PgSession(connection, self.namespace, self._begin, self._test_time(), self._hints)
 
     def _autocommit_session(self, connection: PipelineConnection) -> PgSession:
@@ -149,6 +153,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def _allow(self, connection: PipelineConnection, seconds: float) -> None:
         connection.exchanger.limit = seconds
+        connection.exchanger.on_overdue = lambda: None  # only a transaction waits for the locks of others
 
     def _undo(self, connection: PipelineConnection) -> None:
         try:
@@ -169,8 +174,19 @@ class PgEngine(ServerEngine[PipelineConnection]):
         return translate(error)
 
     def _schema_version(self) -> int:
-        ((version, self._schema),) = self._on_reader(lambda connection: self._rows(connection, VERSION, {}))
+        rows = self._on_reader(lambda connection: self._rows(connection, VERSION, {}))
+        ((version, self._database.identity.value, self._database.schema),) = rows
         return version or 0
+
+    def _open_pools(self) -> None:
+        super()._open_pools()
+        self._stalled_sessions = StalledSessions(self._run_on_reader, self._stall_timeout)
+
+    def _run_on_reader(self, pending: Sequence[Sent]) -> None:
+        self._on_reader(lambda connection: connection.exchanger.run(pending))
+
+    def end_stalled_sessions(self) -> None:
+        self._stalled_sessions.check_if_due()
 
     # ── notifications ──
 
@@ -179,7 +195,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         self._take_channel()
 
     def _take_channel(self) -> None:
-        self._channel = channel(self._schema, self.namespace)
+        self._channel = channel(self._database.schema, self.namespace)
         self._hints = QueueHints()
         self._notifier = Notifier(self._notify, self._channel, self._listener) if self.settings.listen else None
         self._commit_watcher = CommitWatcher(self._transaction_states, self.signal) if self.settings.listen else None
@@ -237,16 +253,18 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[Session], T]) -> T:
         self._check()
+        shield = connection.shield if isinstance(connection, Bridge) else lambda: None
         with map_errors(translate_for_caller), caller_connection(connection) as caller:
             own_transactions = separate_transactions(caller.connection, self)
-            session = CallerSession(
-                caller, self.namespace, own_transactions, self._schema, queues, self.settings.server_name
-            )
+            session = CallerSession(caller, self.namespace, own_transactions, self._database, queues, shield)
             try:
-                result = work(session)
-                transaction_id = session.release()
-            except BaseException:
+                with map_errors(translate_for_caller):
+                    result = work(session)
+                    transaction_id = session.release()
+            except BaseException as error:
                 session.roll_back()
+                if session.has_aborted and isinstance(error, TaskMQError):
+                    error.args = (f"{error}; your transaction is aborted: roll it back",)
                 raise
         if transaction_id is not None and self._commit_watcher is not None:
             self._commit_watcher.watch(transaction_id, queues, session.on_commit)

@@ -10,7 +10,9 @@ import psycopg
 from taskmq._utils.text import counted
 from taskmq.transport.base import Finding
 from taskmq.transport.sql.constants import DUE, IMMEDIATELY
-from taskmq.transport.sql.postgresql.pipeline import is_pooled
+from taskmq.transport.sql.networked.timeouts import LONG_LOCK_WAIT
+from taskmq.transport.sql.postgresql.lock_holders import GRANT, read_lock_holders
+from taskmq.transport.sql.postgresql.pipeline import PipelineConnection, is_pooled
 from taskmq.transport.sql.postgresql.settings import Settings
 
 Connection = psycopg.Connection[tuple[Any, ...]]
@@ -22,10 +24,12 @@ COSTLY_TRANSACTION, COSTLY_DEAD_ROWS = 5, 10_000
 MAX_CLEANUP_DELAY = 10
 """Seconds after which a due task that has not been promoted is reported."""
 
-# The oldest transaction that holds back vacuum, if it is old or costly as defined above.
+# The oldest transaction that holds back vacuum, if it is old or costly as defined above. One that waits for a
+# lock is not the cause.
 OLDEST = f"""
 SELECT pid, coalesce(usename, ''), coalesce(application_name, ''), state, extract(epoch FROM now()-xact_start)::bigint
 FROM pg_stat_activity WHERE coalesce(backend_xmin, backend_xid) IS NOT NULL AND pid<>pg_backend_pid()
+  AND wait_event_type IS DISTINCT FROM 'Lock'
   AND datname=current_database() AND (xact_start<now()-make_interval(secs => {OLD_TRANSACTION})
     OR xact_start<now()-make_interval(secs => {COSTLY_TRANSACTION}) AND age(coalesce(backend_xmin, backend_xid))>1
       AND pg_stat_get_dead_tuples(to_regclass('taskmq_tasks'))>={COSTLY_DEAD_ROWS})
@@ -65,7 +69,7 @@ GROUP BY kind ORDER BY kind DESC
 """
 
 
-def checkup(connection: Connection, settings: Settings, namespace: str) -> list[Finding]:
+def checkup(connection: PipelineConnection, settings: Settings, namespace: str) -> list[Finding]:
     """Return all problems found with the database."""
     return [
         *replica(connection),
@@ -73,6 +77,7 @@ def checkup(connection: Connection, settings: Settings, namespace: str) -> list[
         *durability(connection),
         *check_encoding(connection),
         *pooler(connection, settings),
+        *lock_holders(connection),
         *old_transactions(connection),
         *vacuum(connection),
         *promotion(connection, namespace),
@@ -147,6 +152,23 @@ def pooler(connection: Connection, settings: Settings) -> Iterator[Finding]:
             text="a pooler is in between (pgbouncer?): transaction mode breaks prepared statements and LISTEN",
             fix="add ?prepared=off to the URL, or connect to the server itself",
         )
+
+
+def lock_holders(connection: PipelineConnection) -> Iterator[Finding]:
+    """Report the sessions for whose locks taskmq waits, and stalled sessions that no process has ended."""
+    for holder in read_lock_holders(connection.exchanger.run):
+        is_awaited = holder.longest_wait is not None and (
+            holder.longest_wait >= LONG_LOCK_WAIT or (holder.waits_for_client and holder.age >= LONG_LOCK_WAIT)
+        )
+        if not is_awaited and not holder.is_stalled:
+            continue
+        text = f"a session ({holder.describe()}) holds locks that taskmq needs"
+        fix = f"end it: SELECT pg_terminate_backend({holder.pid});"
+        if holder.waits_for_client:
+            text += f", and has waited for its client for {counted(int(holder.age), 'second')}"
+        if holder.may_be_hidden_session or (holder.is_stalled and holder.user != holder.observer):
+            fix += f" taskmq ends another user's stalled sessions only after {GRANT} {holder.observer}"
+        yield Finding(check="lock", level="error", text=text, fix=fix)
 
 
 def old_transactions(connection: Connection) -> Iterator[Finding]:

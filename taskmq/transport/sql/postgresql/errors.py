@@ -12,14 +12,14 @@ import psycopg
 
 from taskmq.errors import (
     ConfigError,
-    InvalidArgument,
     RequestRejected,
     StoreFull,
     TaskMQError,
     TransportError,
     TransportUnavailable,
 )
-from taskmq.transport.reconnect import LockTimeout, RecoverableConfigError, ServerUnreachable
+from taskmq.transport.reconnect import LockTimeout, MissingPrivilege, RecoverableConfigError, ServerUnreachable
+from taskmq.transport.sql.networked.user_connection import repeated_message
 
 CONFLICTS = frozenset({"40001", "40P01"})
 """Serialization failure and deadlock. The transaction was rolled back and can be retried."""
@@ -94,7 +94,7 @@ def translate_for_caller(error: psycopg.Error) -> TaskMQError:
             f"your transaction conflicted with another one ({detail}): roll it back, and run that transaction again"
         )
     if error.sqlstate == "23505":  # unique violation
-        return InvalidArgument("a message is already enqueued in your transaction: create a new one for each task")
+        return repeated_message()
     return translate(error)
 
 
@@ -103,7 +103,7 @@ def translate(error: psycopg.Error) -> TaskMQError:
     state = error.sqlstate or ""
     detail = _server_message(error)
     if state == "42501":
-        return TransportError(f"the database user may not do this: {detail}; taskmq doctor says what to grant")
+        return MissingPrivilege(f"the database user may not do this: {detail}; taskmq doctor says what to grant")
     if state == "42P01":  # undefined table; a schema is invisible to users without USAGE
         return RecoverableConfigError(
             f"the database has no taskmq schema ({detail}): run taskmq migrate up, "

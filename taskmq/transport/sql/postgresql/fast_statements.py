@@ -143,6 +143,9 @@ class PlainStatements:
     def _defer(self, statement: str, parameters: Parameters = ()) -> Sent:
         raise NotImplementedError
 
+    def _defer_key_write(self, statement: str, parameters: Parameters) -> Sent:
+        raise NotImplementedError
+
     def keep_queues(self, names: Sequence[str]) -> None:
         guards = [f"{self.namespace}:{name}" for name in sorted(set(names))]
         self._defer(*((GUARD_ONE_SHARED, guards) if len(guards) == 1 else (GUARD_SHARED, (guards,))))
@@ -151,14 +154,15 @@ class PlainStatements:
         self.keep_queues([message.queue for message in messages])
         statement, parameters = plain_enqueue(messages)
         parameters.update(namespace=self.namespace, now=self.fixed_time, slot=system_random.choice(self.slots))
-        stored = self._defer(statement, parameters)
+        has_keys = any(message.key is not None for message in messages)
+        stored = (self._defer_key_write if has_keys else self._defer)(statement, parameters)
         return lambda: stored.count > 0
 
     def publish_locked(self, message: Message) -> Promise[bool]:
         self._defer(LOCK_FOR_TURN, {"namespace": self.namespace, "name": message.queue, "id": message.id})
         statement, parameters = plain_enqueue([message], locked=True)
         parameters.update(namespace=self.namespace, now=self.fixed_time, slot=system_random.choice(self.slots))
-        stored = self._defer(statement, parameters)
+        stored = (self._defer if message.key is None else self._defer_key_write)(statement, parameters)
         return lambda: stored.count > 0
 
     def extend_distinct(self, items: Sequence[Renewal]) -> Promise[list[Renewed]]:

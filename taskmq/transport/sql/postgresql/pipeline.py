@@ -103,9 +103,13 @@ class PipelineConnection(psycopg.Connection[tuple[Any, ...]]):
 
 
 class Exchanger:
-    """Runs pipelines on one connection. ``prepared`` means that the session persists between transactions."""
+    """Runs pipelines on one connection. ``prepared`` means that the session persists between transactions.
 
-    def __init__(self, connection: PipelineConnection, prepared: bool) -> None:
+    ``tag`` is a comment that precedes each statement (lock_holders.py).
+    """
+
+    def __init__(self, connection: PipelineConnection, prepared: bool, tag: bytes = b"") -> None:
+        self._tag = tag
         self._connection = connection
         self._pgconn = connection.pgconn
         self._prepared = prepared
@@ -117,6 +121,8 @@ class Exchanger:
         """The read timeout in seconds."""
         self.should_abandon: Callable[[float], bool] | None = None
         """Called periodically with the start time of an overdue wait. Returns whether to abandon the connection."""
+        self.on_overdue: Callable[[], None] = lambda: None
+        """Called periodically during an overdue wait. It must return immediately."""
         self._loader = Transformer(connection)
         self._read_poll = system.poller(self._pgconn.socket)
 
@@ -168,10 +174,11 @@ class Exchanger:
             if name is None and self._prepared and self._prepared_count < MAX_PREPARED:
                 self._prepared_count += 1
                 name = fresh[key] = b"taskmq_%d" % self._prepared_count
-                pgconn.send_prepare(name, text, types)
+                pgconn.send_prepare(name, self._tag + text, types)
                 expected.append((sent, key))
             if name is None:
-                pgconn.send_query_params(text, list(encoded_values), types)  # psycopg 3.2.1 accepts only a list
+                # psycopg 3.2.1 accepts only a list
+                pgconn.send_query_params(self._tag + text, list(encoded_values), types)
             else:
                 pgconn.send_query_prepared(name, list(encoded_values))
             expected.append((sent, None))
@@ -222,14 +229,12 @@ class Exchanger:
         """Wait for the server with a timeout, because a dead host or a dropped connection raises no error."""
         began, passed = monotonic(), 0.0
         while passed < self.limit:
-            remaining = self.limit - passed
-            if events := poller.poll(
-                1000 * (remaining if self.should_abandon is None else min(remaining, PROBE_INTERVAL))
-            ):
+            if events := poller.poll(1000 * min(self.limit - passed, PROBE_INTERVAL)):
                 return events
             passed = monotonic() - began
-            if passed < self.limit and self.should_abandon is not None and self.should_abandon(began):
+            if passed >= self.limit or (self.should_abandon is not None and self.should_abandon(began)):
                 break
+            self.on_overdue()
         raise psycopg.OperationalError(f"no answer for {monotonic() - began:.1f} s")
 
     def _next(self) -> Any:

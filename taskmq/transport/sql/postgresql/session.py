@@ -40,6 +40,7 @@ from taskmq.policy.limits import MAX_PARKED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part, with_terms
+from taskmq.transport.reconnect import KeyInUse
 from taskmq.transport.sql.constants import DUE, READY
 from taskmq.transport.sql.fast_session import FastStatements, Notice, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Statements
@@ -52,6 +53,7 @@ from taskmq.transport.sql.postgresql.read_ahead import ReadAhead, Row
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
+    DeltaRow,
     DueTask,
     Ending,
     Entry,
@@ -110,6 +112,7 @@ class PgSession(PlainStatements, NetworkedSession):
     ) -> None:
         super().__init__(namespace, [Sent(statement, ()) for statement in begin], fixed_time)
         self._connection = connection
+        self._key_writes: list[Sent] = []
         self._cache = ReadAhead()
         self._expected = _NOTHING
         self._notice: Notice | None = None
@@ -135,7 +138,18 @@ class PgSession(PlainStatements, NetworkedSession):
 
     def _exchange(self, pending: Sequence[Sent]) -> None:
         assert isinstance(self._connection, PipelineConnection)
-        self._connection.exchanger.run(pending)
+        try:
+            self._connection.exchanger.run(pending)
+        except psycopg.errors.LockNotAvailable as error:
+            if any(sent.failed for sent in self._key_writes):
+                raise KeyInUse from error
+            raise
+
+    def _defer_key_write(self, statement: str, parameters: Parameters) -> Sent:
+        self._defer(statements.SHORTEN_LOCK_TIMEOUT)
+        self._key_writes.append(self._defer(statement, parameters))
+        self._defer(statements.RESTORE_LOCK_TIMEOUT)
+        return self._key_writes[-1]
 
     def commit(self) -> None:
         """Send the deferred statements and commit.
@@ -252,6 +266,10 @@ class PgSession(PlainStatements, NetworkedSession):
                 statements.ADD_DELTAS,
                 [system_random.choice(self.slots), *(integers(column) for column in zip(*rows, strict=True))],
             )
+
+    def select_uncommitted(self, rows: Sequence[DeltaRow]) -> set[DeltaRow]:
+        slots = {slot for (slot,) in self._rows(statements.OWNED_SLOTS, (integers({row.slot for row in rows}),))}
+        return {row for row in rows if row.slot in slots}
 
     def fold_deltas(self, limit: int) -> None:
         """Merge the deltas of callers' transactions into the regular slots."""
@@ -549,4 +567,4 @@ class PgSession(PlainStatements, NetworkedSession):
 
     def write_keys(self, rows: Sequence[KeyRow]) -> None:
         if rows:
-            self._defer(statements.WRITE_KEYS, key_columns(rows))
+            self._defer_key_write(statements.WRITE_KEYS, key_columns(rows))

@@ -25,7 +25,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.postgresql.dialect import COUNTS
 from taskmq.transport.sql.rows import (
     ClaimedTask,
@@ -97,11 +97,12 @@ _NAMED_QUEUES = "namespace=%(namespace)s AND name = ANY(%(names)s)"
 _IN_ORDER = "ORDER BY queue_id+0"
 """Without the +0, the planner would scan the whole primary key index to avoid sorting a few queues."""
 LOCK = f"SELECT queue_id FROM taskmq_queues WHERE {_NAMED_QUEUES} {_IN_ORDER} FOR UPDATE"
+_QUEUED = count_expression(*COUNT_QUEUED, COUNT_RESERVED, tables=COUNTS)
 # The columns of QueueRow.
 QUEUES = f"""
 SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
   CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING, tables=COUNTS)}::bigint END, max_queued,
-  CASE WHEN max_queued IS NULL THEN 0 ELSE {count_expression(*COUNT_QUEUED, tables=COUNTS)}::bigint END,
+  CASE WHEN max_queued IS NULL THEN 0 ELSE {_QUEUED}::bigint END,
   rate, level, level_at, limited,
   (SELECT coalesce(json_agg(json_build_array(handler_id, h.name, version, keyed) ORDER BY handler_id), '[]')::text
     FROM taskmq_handlers h WHERE h.queue_id=q.queue_id),
@@ -126,7 +127,14 @@ ADD_COUNTS = f"""
 INSERT INTO taskmq_counts AS c(handler_id, kind, priority, n) SELECT handler_id, kind, priority, n FROM {_COUNTED}
 ON CONFLICT (handler_id, kind, priority) DO UPDATE SET n=c.n+excluded.n
 """
-WAITING = "SELECT n FROM {} WHERE handler_id = ANY(%s::bigint[]) AND kind = ANY(%s::smallint[])"
+OWN_DELTAS = f"""
+INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
+SELECT handler_id, kind, priority, n*0, %s FROM {_COUNTED}
+ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n RETURNING handler_id, kind, priority, slot, n
+"""
+SLOT_LOCKS = 0x746D71
+"""The first key of the advisory lock with which a caller's transaction owns a slot. The second key is the slot."""
+OWNED_SLOTS = f"SELECT slot FROM unnest(%s::int[]) slot WHERE NOT pg_try_advisory_xact_lock_shared({SLOT_LOCKS}, slot)"
 ADD_DELTAS = f"""
 INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
 SELECT handler_id, kind, priority, n, %s FROM {_COUNTED}
@@ -345,6 +353,12 @@ INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
 SELECT * FROM unnest(%s::bigint[], %s::text[], %s::text[], %s::text[], %s::bigint[])
 """
 ADD_KEYS = f"{WRITE_KEYS}ON CONFLICT DO NOTHING"
+# These enclose a statement that takes keys, which must not wait for a caller's transaction (``KeyInUse``).
+SHORTEN_LOCK_TIMEOUT = """
+SELECT set_config('taskmq.lock_timeout', current_setting('lock_timeout'), true),
+  set_config('lock_timeout', '25ms', true)
+"""
+RESTORE_LOCK_TIMEOUT = "SELECT set_config('lock_timeout', current_setting('taskmq.lock_timeout'), true)"
 # A transaction that completes a task holds a shared advisory lock, which others detect by failing to take it.
 LOCK_COMPLETION = "SELECT pg_advisory_xact_lock_shared(:key::bigint)"
 IS_COMPLETION_LOCKED = "SELECT 1 WHERE NOT pg_try_advisory_xact_lock(:key::bigint)"

@@ -27,6 +27,7 @@ Short column names, here and in rows.py:
 
 ``taskmq_count_deltas`` exists only on database servers. Count changes made without the queue lock go to one of a few
 rows there, so that producers do not contend with each other or with claims. The true count is the sum of both tables.
+Rows of the kind ``COUNT_RESERVED`` count no stored tasks (operations/reservations.py).
 On servers, tasks get their ``seq`` before they are written, from a sequence or ``taskmq_seqs``.
 
 ``ADDED`` lists later tables that earlier versions can ignore, and that therefore have no schema version. SQLite files

@@ -20,11 +20,12 @@ from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.paths import absolute_path
 from taskmq._utils.urls import without_secrets
-from taskmq.errors import ConfigError, InvalidArgument, TransportError
+from taskmq.errors import ConfigError, TransportError
 from taskmq.transport.base import Finding, Reserve, Reserved, Wait
 from taskmq.transport.capabilities import with_all_features
 from taskmq.transport.sql.constants import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
 from taskmq.transport.sql.fast_session import Notice
+from taskmq.transport.sql.networked.identity import OtherDatabase
 from taskmq.transport.sql.networked.user_connection import Awaited, connection_lock, driver_connection, no_transaction
 from taskmq.transport.sql.rows import QueueRanking
 from taskmq.transport.sql.schema.version import is_older
@@ -136,7 +137,14 @@ class SqliteEngine:
         other._session = SqliteSession(self._connection, namespace, self.clock)
         return other
 
-    def write(self, work: Callable[[SqliteSession], T], *, renewal: bool = False, long: bool = False) -> T:
+    def write(
+        self,
+        work: Callable[[SqliteSession], T],
+        *,
+        renewal: bool = False,
+        long: bool = False,
+        wait_for_keys: bool = True,
+    ) -> T:
         self._check()
 
         def run() -> T:
@@ -176,7 +184,7 @@ class SqliteEngine:
             cursor.row_factory = None  # the caller's connection may have its own row factory
             file = cursor.execute("PRAGMA database_list").fetchone()[2]
             if not os.path.exists(file) or not os.path.samefile(file, self.settings.path):
-                raise InvalidArgument(
+                raise OtherDatabase(
                     f"the connection is to {file or 'memory'}, and the tasks are in {self.settings.path}"
                 )
             user.execute("SAVEPOINT taskmq")
@@ -252,6 +260,9 @@ class SqliteEngine:
     def watch(self, task_id: str, timeout: float) -> bool:
         self._check()
         return self._wakeup.watch(self.reader, self._gate, self.namespace, task_id, timeout)
+
+    def end_stalled_sessions(self) -> None:
+        """Do nothing, because a file has no sessions."""
 
     def checkup(self) -> list[Finding]:
         from taskmq.transport.sql.sqlite.diagnostics import checkup  # imported lazily because workers never need it

@@ -1,0 +1,129 @@
+"""A process that stops in the middle of a request loses its locks, and ``doctor`` names a holder that keeps them."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+
+import psycopg
+import pytest
+
+from taskmq import App, TaskMQError
+from taskmq.transport.base import Maintain
+from taskmq.transport.sql.postgresql import diagnostics as postgresql_diagnostics
+from taskmq.transport.sql.postgresql import lock_holders
+from tests.support.waiting import until
+from tests.torture.proxy import Proxy, Silence
+from tests.transport.sql.helpers import claim
+from tests.transport.sql.server_faults import Mariadb, shared_server
+
+MARK = "x" * 1000
+
+
+@pytest.fixture(params=["postgresql", "mariadb"])
+def side(request):
+    return shared_server(request.param)
+
+
+@pytest.fixture
+def location(side):
+    return side.new_location()
+
+
+@contextmanager
+def lost_during(side, location, call, *, in_request, mark=MARK):
+    """Run ``call`` with an app whose connection goes silent inside the first marked request or response."""
+
+    def position(data, is_request):
+        return data.index(mark.encode()) if is_request == in_request and mark.encode() in data else None
+
+    is_mariadb = isinstance(side, Mariadb)
+    with closing(Proxy(side.server.socket if is_mariadb else f"{side.server.folder}/.s.PGSQL.5432")) as proxy:
+        url = f"postgresql://postgres@127.0.0.1:{proxy.port}/postgres?options=-csearch_path%3D{location}&"
+        url = f"mariadb://root@127.0.0.1:{proxy.port}/{location}?" if is_mariadb else url
+        proxy.silence = Silence(position)
+        with App(f"{url}read_timeout=3&timeout=0.1") as app:
+            app.store._engine.restart = 0  # a lost process does not repeat its call
+            if not is_mariadb:
+                app.store._engine._stalled_sessions.check_in_background = lambda: None
+
+            def call_and_fail():
+                with suppress(TaskMQError):
+                    call(app)
+
+            thread = threading.Thread(target=call_and_fail)
+            thread.start()
+            assert proxy.silence.has_begun.wait(30)
+            try:
+                yield
+            finally:
+                proxy.cut()
+                thread.join()
+
+
+def enqueue_large_batch(app):
+    app.enqueue_many([app.ref("h", queue="q", ordered_by=n).message(MARK * 200) for n in range(10)])
+
+
+@pytest.mark.parametrize("in_request", [True, False], ids=["request", "response"])
+def test_process_that_stops_within_a_packet_loses_the_queue_lock(side, location, in_request):
+    with App(side.url(location, timeout="5")) as app:
+        enqueue_large_batch(app)
+        call = enqueue_large_batch if in_request else lambda lost_app: claim(lost_app.store)
+        with lost_during(side, location, call, in_request=in_request):
+            app.ref("h", queue="q", ordered_by="other").enqueue()
+            assert claim(app.store)
+
+
+@pytest.mark.parametrize("side", ["postgresql"], indirect=True)
+def test_maintenance_ends_a_stalled_session_that_has_locked_a_schedule(side, location, monkeypatch):
+    monkeypatch.setattr(lock_holders, "MAINTENANCE_INTERVAL", 0.1)
+    with App(side.url(location)) as app:
+        app.schedule("a", app.ref("h").message(), every=60)
+
+        def is_unlocked():
+            app.store.maintain(Maintain())
+            return side.execute("SELECT 1 FROM taskmq_schedules FOR UPDATE SKIP LOCKED", location)
+
+        def redefine(lost_app):
+            lost_app.schedule("a", app.ref("h").message("changed"), every=60)
+
+        with lost_during(side, location, redefine, in_request=True, mark="SET versions"):
+            until(is_unlocked)
+
+
+@pytest.mark.parametrize("side", ["postgresql"], indirect=True)
+def test_missing_privilege_to_end_a_session_is_reported(side, location, caplog):
+    user = side.create_writer(location)
+    with App(side.url(location, user=user, read_timeout="3")) as app, ThreadPoolExecutor(1) as pool:
+        enqueue_large_batch(app)
+        with lost_during(side, location, enqueue_large_batch, in_request=True):
+            claimed = pool.submit(claim, app.store)
+            grant = f"GRANT pg_read_all_stats, pg_signal_backend TO {user}"
+            until(lambda: grant in caplog.text)
+        assert claimed.result(30)
+
+
+def test_doctor_names_the_holder_and_a_foreign_session_is_not_ended(side, location, monkeypatch):
+    monkeypatch.setattr(postgresql_diagnostics, "LONG_LOCK_WAIT", 1.5)
+    side.treat_transactions_as_old(monkeypatch)
+    with App(side.url(location, read_timeout="6")) as app, ThreadPoolExecutor(2) as pool:
+        app.ref("h", queue="q").enqueue()
+        with side.connect(location) as holder:
+            if isinstance(holder, psycopg.Connection):
+                holder.execute("SET application_name=taskmq")
+                session = f"pid {holder.info.backend_pid},"
+            else:
+                session = f"connection {holder._connection.thread_id()},"
+            holder.execute("SELECT 1 FROM taskmq_queues FOR UPDATE")
+            claims = [pool.submit(claim, app.store) for _ in range(2)]
+            findings = []
+
+            def has_lock_finding():
+                findings[:] = [finding for finding in app.store.checkup() if finding.check in ("lock", "snapshot")]
+                threading.Event().wait(0.2)  # MariaDB does not refresh its list of transactions while it is polled
+                return len(findings) == 2
+
+            until(has_lock_finding)
+            assert [session in finding.text for finding in findings] == [True, True]
+            holder.commit()
+        assert sum(len(future.result(30)) for future in claims) == 1
