@@ -98,9 +98,9 @@ def _state_text(state: State) -> str:
     return state.history + _encode(replace(state, history="")).decode()
 
 
-def read_all(store: Store, names: Sequence[str] = ()) -> list[Stored]:
+def read_all(store: Store, names: Sequence[str] = (), connection: Any = None) -> list[Stored]:
     """Return the named schedules, or all of them, ordered by name. Damaged ones are logged and omitted."""
-    return [stored for row in scheduling(store).schedules(names) if (stored := _read_or_log(row)) is not None]
+    return [stored for row in table_of(store, connection).schedules(names) if (stored := _read_or_log(row)) is not None]
 
 
 def _read_or_log(row: ScheduleRow) -> Stored | None:
@@ -143,17 +143,21 @@ Change = Callable[[policy.Schedule | None, int], policy.Schedule | None]
 """A function from the current schedule and time to the new schedule, or to None for no change."""
 
 
+def table_of(store: Store, connection: Any) -> ScheduleTable:
+    """Return the store's schedules, as the transaction of ``connection`` sees them if there is one."""
+    if connection is None:
+        return scheduling(store)
+    if supports(store, TransactionalSchedules):
+        return store.schedules_within(connection)
+    raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
+
+
 def change(store: Store, name: str, apply_change: Change, connection: Any = None) -> policy.Schedule | None:
     """Change a schedule, retrying on conflicts, and return it. The next poll computes its next tick.
 
     With ``connection``, the change is part of its transaction. Raise InvalidArgument if the stored schedule is damaged.
     """
-    if connection is None:
-        schedules: ScheduleTable = scheduling(store)
-    elif supports(store, TransactionalSchedules):
-        schedules = store.schedules_within(connection)
-    else:
-        raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
+    schedules = table_of(store, connection)
     for _ in range(MAX_TRIES):
         stored = next(map(read, schedules.schedules([name])), None)
         now = store.now()
@@ -166,9 +170,9 @@ def change(store: Store, name: str, apply_change: Change, connection: Any = None
     raise TransportUnavailable(f"schedule {name} keeps being changed by other processes; nothing was stored, try again")
 
 
-def delete(store: Store, name: str, check: Callable[[ScheduleRow], None] | None = None) -> bool:
+def delete(store: Store, name: str, check: Callable[[ScheduleRow], None] | None = None, connection: Any = None) -> bool:
     """Delete a schedule. Return False if it does not exist. ``check`` may raise to prevent the deletion."""
-    schedules = scheduling(store)
+    schedules = table_of(store, connection)
     while rows := schedules.schedules([name]):
         if check is not None:
             check(rows[0])
@@ -387,7 +391,7 @@ def task_of(schedule: policy.Schedule, tick: int) -> str | None:
     )
 
 
-def note_run(store: Store, message: Message) -> None:
+def note_run(store: Store, message: Message, connection: Any = None) -> None:
     """Add a manual run to its schedule's history, if the schedule still exists.
 
     The task has already been enqueued, so a failure is only logged.
@@ -400,6 +404,6 @@ def note_run(store: Store, message: Message) -> None:
         return schedule and schedule._replace(state=policy.with_decisions(schedule.state, [fired]))
 
     try:
-        change(store, tick.schedule, add_run)
+        change(store, tick.schedule, add_run, connection)
     except TaskMQError as error:
         log.warning("task %s is not in the history of schedule %s: %s", message.id, tick.schedule, error)

@@ -381,8 +381,8 @@ class App:
         Args:
             name: The schedule's name.
             message: The task to enqueue at each tick, as returned by ``task.message(...)``.
-            connection: Store the schedule in this connection's open transaction (SQL stores only). The methods of the
-                returned object find a new schedule only after the commit.
+            connection: Store the schedule in this connection's open transaction (SQL stores only). Until the commit,
+                the methods of the returned object find a new schedule only if they get the same connection.
             **options: Exactly one of ``cron`` (optionally with ``tz``), ``every`` and ``at``, plus any
                 ``ScheduleOptions``.
 
@@ -396,7 +396,7 @@ class App:
 
         check_name("schedule", name)
         if message is not None or options or connection is not None:
-            store_schedule(self, name, message, options, connection)
+            store_schedule(self, name, message, options, self._schedule_connection(connection))
         return Schedule(self, name)
 
     @property
@@ -736,6 +736,10 @@ class App:
         from taskmq.worker.execution.eager import apply  # imported lazily to keep startup fast
 
         return apply(self, message, caller)
+
+    def _schedule_connection(self, connection: Any = None) -> Any:
+        """Return the connection in whose transaction schedules are read and changed, or None."""
+        return connection
 
     def _open_store(self) -> Store:
         return self.store

@@ -330,12 +330,15 @@ class SchedulingApp(Publisher, Protocol):
     @property
     def store(self) -> Store: ...
 
+    def _schedule_connection(self, connection: Any = None) -> Any: ...
+
 
 class Schedule:
     """Controls for one schedule. Returned by ``app.schedule(name)``.
 
     Every method raises ``ScheduleNotFound`` if the schedule does not exist, and has an async variant, such as ``await
-    schedule.apause()``.
+    schedule.apause()``. With ``connection``, a change is part of that connection's open transaction (SQL stores only).
+    Inside Django's ``atomic()`` it is not needed.
     """
 
     def __init__(self, app: SchedulingApp, name: str) -> None:
@@ -349,13 +352,13 @@ class Schedule:
         """Return the schedule's status and the outcomes of its recent ticks."""
         return infos_of(self._app.store, [self._find()])[0]
 
-    def pause(self) -> None:
+    def pause(self, *, connection: Any = None) -> None:
         """Pause the schedule. Ticks that fall due while it is paused are never run."""
-        self._pause(True)
+        self._pause(True, connection)
 
-    def resume(self) -> None:
+    def resume(self, *, connection: Any = None) -> None:
         """Resume the schedule from the current time."""
-        self._pause(False)
+        self._pause(False, connection)
 
     def next(self, count: int = 10) -> list[datetime]:
         """Return the start times of the next ticks in the schedule's time zone, even if the schedule is paused.
@@ -393,12 +396,12 @@ class Schedule:
             return Handle(store, existing_task_id, message.queue, duplicate=True, typed=typed_by(self._app.handlers))
         handle: Handle[Any] = self._app.enqueue_many([message])[0]
         if not handle.duplicate:
-            note_run(store, message)
+            note_run(store, message, self._app._schedule_connection())
         return handle
 
-    def delete(self) -> None:
+    def delete(self, *, connection: Any = None) -> None:
         """Delete the schedule. A schedule that is declared in code is created again when the next worker starts."""
-        if not delete(self._app.store, self.name):
+        if not delete(self._app.store, self.name, connection=self._app._schedule_connection(connection)):
             self._not_found()
 
     ainfo = async_variant(info)
@@ -408,21 +411,21 @@ class Schedule:
     arun = async_variant(run)
     adelete = async_variant(delete)
 
-    def _pause(self, paused: bool) -> None:
+    def _pause(self, paused: bool, connection: Any) -> None:
         def set_paused(schedule: policy.Schedule | None, now: int) -> policy.Schedule | None:
             return policy.pause(schedule or self._not_found(), now, paused)
 
-        self._find()
-        change(self._app.store, self.name, set_paused)
+        self._find(connection)
+        change(self._app.store, self.name, set_paused, self._app._schedule_connection(connection))
 
-    def _find(self) -> Stored:
+    def _find(self, connection: Any = None) -> Stored:
         """Read the schedule. If this app declares it and no worker has stored it yet, store it first."""
-        store = self._app.store
-        matches = read_all(store, [self.name])
+        store, connection = self._app.store, self._app._schedule_connection(connection)
+        matches = read_all(store, [self.name], connection)
         declared = self._app.declared.get(self.name)
         if not matches and declared is not None:
             declare(store, {self.name: declared()})
-            matches = read_all(store, [self.name])
+            matches = read_all(store, [self.name])  # the transaction's snapshot may be older
         return matches[0] if matches else self._not_found()
 
     def _not_found(self) -> Any:

@@ -17,15 +17,28 @@ from taskmq._handlers.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.ids import new_workflow
 from taskmq._utils.validation import check_id, check_name
 from taskmq._workflows.builder import Plan, decoder
+from taskmq._workflows.runtime import cancel_tasks
 from taskmq.app import App
+from taskmq.control import DeadLetters, LimitControl, PartitionControl, QueueControl, TaskQuery
 from taskmq.debounce import for_store
+from taskmq.django import controls
 from taskmq.django.attempts import handler_of, watch
 from taskmq.django.database import IN_MEMORY, store_url
-from taskmq.django.deferred import DeferredHandle, DjangoHandle, after_commit, find_deferred, must_defer
+from taskmq.django.deferred import (
+    DeferredHandle,
+    DjangoHandle,
+    after_commit,
+    find_deferred,
+    must_defer,
+    pending_messages,
+    purge_pending,
+)
+from taskmq.django.duplicates import find_duplicates
 from taskmq.django.framework import Task
-from taskmq.django.joined import join
+from taskmq.django.joined import join, withdraw_uncommitted
 from taskmq.django.mapping import NORMAL, describe_priority, to_priority
 from taskmq.django.registry import tasks_for
+from taskmq.django.sharing import ask_server, has_same_vendor, is_same_file
 from taskmq.django.task import options_of
 from taskmq.django.testing import running_tests
 from taskmq.django.transactions import AtomicTransaction
@@ -55,7 +68,8 @@ class DjangoApp(App):
 
     * ``queues``: The backend's ``QUEUES``. Empty if any queue is allowed.
     * ``database``: The alias of the database whose transactions it follows.
-    * ``shared``: Whether that database is also the store. Otherwise ``settings`` or the environment names a URL.
+    * ``shared``: Whether that database gives the store's address. Otherwise ``settings`` or the environment names a
+      URL, which may lead to the same database (sharing.py).
     * ``test_url``: The store that tests use. None means the memory store.
     * ``options``: Default options for Django's tasks.
     """
@@ -77,7 +91,9 @@ class DjangoApp(App):
         self._alias = alias
         self._queues = queues
         self._database = database
-        self._shared = shared
+        self._real_url = self.config.url
+        self._shared: bool | None = shared or None
+        """Whether the real store is in Django's database, or None if that is not known yet."""
         self._options = options
         self._tasks = tasks_for(alias)
         self._test_config = replace(self.config, url=test_url or IN_MEMORY)
@@ -162,6 +178,61 @@ class DjangoApp(App):
             options["tz"] = zone_for(self._open_store(), check_name("schedule", name), expression)
         return App.schedule(cast(App, _InTransaction(self)), name, cast(Message, message), **options)
 
+    def _schedule_connection(self, connection: Any = None) -> Any:
+        """Return Django's connection by default, if the store or the sandbox can follow its transaction."""
+        if connection is None and self._imitates_shared_store() and getattr(self.store, "assumes_commit", False):
+            return connections[self._database]
+        return self._driver_connection() if connection is None else connection
+
+    # ── controls ──
+
+    def tasks(self, **filters: Any) -> TaskQuery:
+        """Return a query as ``App.tasks`` does. Inside ``atomic()``, its changes are made only if the block commits."""
+        return controls.DjangoTaskQuery(self, super().tasks(**filters))
+
+    def queue(self, name: str) -> QueueControl:
+        """Return a queue's controls, which follow ``atomic()``."""
+        return controls.DjangoQueueControl(self, super().queue(name))
+
+    def partition(self, queue: str, code: str | int | UUID) -> PartitionControl:
+        """Return a partition's controls, which follow ``atomic()``."""
+        return controls.DjangoPartitionControl(self, super().partition(queue, code))
+
+    def limit(self, key: str | int | UUID) -> LimitControl:
+        """Return a limit key's controls, which follow ``atomic()``."""
+        return controls.DjangoLimitControl(self, super().limit(key))
+
+    def dead_letters(self, queue: str) -> DeadLetters:
+        """Return a queue's failed tasks, whose changes follow ``atomic()``."""
+        return controls.DjangoDeadLetters(self, check_name("queue", queue))
+
+    def _defers_changes(self) -> bool:
+        connection = connections[self._database]
+        if not must_defer(connection):
+            return False
+        return self._imitates_shared_store() or (connection.vendor != "sqlite" and self._shared_store() is not None)
+
+    def _after_commit(self, action: Callable[[], object]) -> None:
+        if self._defers_changes():
+            after_commit(connections[self._database], action)
+        else:
+            action()
+
+    def _purge_uncommitted(self, queue: str, partition: str | None) -> int:
+        connection = connections[self._database]
+        task_ids = {
+            message.id
+            for message in pending_messages(connection)
+            if message.queue == queue and partition in (None, message.partition and message.partition.code)
+        }
+        if task_ids:
+            purge_pending(connection, task_ids)
+        withdrawn_ids: list[str] = []
+        if self._defers_changes() and (store := self._shared_store()) is not None:
+            withdrawn_ids = withdraw_uncommitted(store, connection, queue, partition)
+            after_commit(connection, partial(cancel_tasks, store, withdrawn_ids))
+        return len(task_ids) + len(withdrawn_ids)
+
     # ── transactions ──
 
     def enqueue_many(self, messages: Iterable[Message], *, connection: Any = None) -> list[Handle[Any]]:
@@ -172,18 +243,17 @@ class DjangoApp(App):
         ]
         for message in deferrable_messages:
             for_store(message)  # reject conflicting options now, and not after the commit
-        enqueue = partial(super().enqueue_many, batch)
         if connection is None and self.defers() and all(isinstance(message, Message) for message in batch):
-            return self._defer(enqueue, batch, self._typed)
+            return self._defer_messages(batch)
         if deferrable_messages and connection is None and must_defer(connections[self._database]):
             # A waiting task could start before the commit and miss its changes, so these cannot join the transaction.
             ids = {message.id for message in deferrable_messages}
             joined = iter(self.enqueue_many([message for message in batch if getattr(message, "id", None) not in ids]))
-            deferred = iter(
-                self._defer(partial(super().enqueue_many, deferrable_messages), deferrable_messages, self._typed)
-            )
+            deferred = iter(self._defer_messages(deferrable_messages))
             return [next(deferred if message.id in ids else joined) for message in batch]
-        handles = enqueue(connection=self._driver_connection() if connection is None else connection)
+        handles = super().enqueue_many(
+            batch, connection=self._driver_connection() if connection is None else connection
+        )
         return self._following_transactions(handles)
 
     def _prepare_for_group(self, message: Message, carriers: ExitStack) -> Message:
@@ -211,7 +281,7 @@ class DjangoApp(App):
         if deferred is None:
             return self._following_transactions([super().handle(task_id)])[0]
         handle: DeferredHandle[Any] = DeferredHandle(self._open_store, task_id, None, False, self._typed)
-        handle.deferred, handle.transaction = deferred, self._transaction
+        handle.deferred, handle._app = deferred, self
         return handle
 
     def why(self, task_id: str | UUID) -> str:
@@ -228,43 +298,79 @@ class DjangoApp(App):
 
     def _following_transactions(self, handles: list[Handle[R]]) -> list[Handle[R]]:
         """Return handles that read the store and send messages in the caller's transaction at that time."""
-        is_shared = self._store is not None and self._shared_store() is not None
+        is_shared = self._store is not None and self._shared is not False and self._may_share()
         return [self._follower(handle, self._open_store if is_shared else handle._source) for handle in handles]
 
     def _follower(self, handle: Handle[R], store: Store | Callable[[], Store]) -> Handle[R]:
         follower: DjangoHandle[R] = DjangoHandle(store, handle.id, handle._queue, handle.duplicate, handle._typed)
-        follower.transaction = self._transaction
+        follower._app = self
         return follower
+
+    def _defer_messages(self, messages: list[Message]) -> list[Handle[Any]]:
+        enqueue = super().enqueue_many
+        originals = self._find_duplicates(messages, lambda message: enqueue([message])[0].id)
+        new_messages = [message for message in messages if message.id not in originals]
+
+        def store(purged_ids: Collection[str]) -> dict[str, Handle[Any]]:
+            remaining = [message for message in new_messages if message.id not in purged_ids]
+            return {message.id: handle for message, handle in zip(remaining, enqueue(remaining), strict=True)}
+
+        handles = iter(self._defer(store, new_messages, self._typed))
+        return [
+            self._duplicate(originals[message.id]) if message.id in originals else next(handles) for message in messages
+        ]
+
+    def _defer_workflow(self, plan: Plan, decode: Callable[[Any], Any], options: PublishOptions) -> Handle[Any]:
+        workflow, plan.raised_priorities = new_workflow(), self._raised_priorities
+        root, typed = plan._root(workflow, options), typed_by({}, self.config._keyring, decode)
+        steps = [call.message(workflow, gated=False, guards=()) for call in plan.calls]
+
+        def start(purged_ids: Collection[str] = ()) -> dict[str, Handle[Any]]:
+            if root.id in purged_ids:
+                return {}
+            receipt, queue = plan.start(self._enqueue_store, options, self.hooks, self._carriers, workflow)
+            if not receipt.duplicate and (step_ids := [step.id for step in steps if step.id in purged_ids]):
+                cancel_tasks(self.store, step_ids)
+            return {root.id: Handle(self.store, receipt.id, queue, receipt.duplicate)}
+
+        if originals := self._find_duplicates([root], lambda _: start()[root.id].id):
+            return self._duplicate(originals[root.id], typed)
+        return self._defer(start, [root], typed, steps)[0]
 
     def _defer(
         self,
-        enqueue: Callable[[], list[Handle[Any]]],
+        store: Callable[[Collection[str]], Mapping[str, Handle[Any]]],
         messages: list[Message],
         typed: Callable[[TaskInfo], Any],
         steps: Iterable[Message] = (),
     ) -> list[Handle[Any]]:
+        """Call ``store`` after the commit. It gets the ids of purged messages, and returns handles by message id."""
         handles: list[DeferredHandle[Any]] = [
             DeferredHandle(self._open_store, message.id, message.queue, False, typed) for message in messages
         ]
 
         def commit() -> None:
-            for handle, stored in zip(handles, enqueue(), strict=True):
-                handle.id, handle.duplicate, handle._source = stored.id, stored.duplicate, stored._source
+            stored_handles = store(deferred.purged_ids)
+            for handle in handles:
+                if (stored := stored_handles.get(handle.id)) is not None:
+                    handle.id, handle.duplicate, handle._source = stored.id, stored.duplicate, stored._source
 
         deferred = after_commit(connections[self._database], commit, [*messages, *steps])
         for handle in handles:
-            handle.deferred, handle.transaction = deferred, self._transaction
+            handle.deferred, handle._app = deferred, self
         return list(handles)
 
-    def _defer_workflow(self, plan: Plan, decode: Callable[[Any], Any], options: PublishOptions) -> Handle[Any]:
-        workflow, plan.raised_priorities = new_workflow(), self._raised_priorities
+    def _find_duplicates(self, messages: Sequence[Message], enqueue: Callable[[Message], str]) -> dict[str, str]:
+        """Return the originals of duplicate messages, if a test's store stands for one in Django's database."""
+        if not self._imitates_shared_store():
+            return {}
+        joined_messages = [message for message in messages if not held_until_started(message)]
+        return find_duplicates(self.store, joined_messages, pending_messages(connections[self._database]), enqueue)
 
-        def start() -> list[Handle[Any]]:
-            receipt, queue = plan.start(self._enqueue_store, options, self.hooks, self._carriers, workflow)
-            return [Handle(self.store, receipt.id, queue, receipt.duplicate)]
-
-        steps = (call.message(workflow, gated=False, guards=()) for call in plan.calls)
-        return self._defer(start, [plan._root(workflow, options)], typed_by({}, self.config._keyring, decode), steps)[0]
+    def _duplicate(self, task_id: str, typed: Callable[[TaskInfo], Any] | None = None) -> Handle[Any]:
+        handle = self.handle(task_id)
+        handle.duplicate, handle._typed = True, typed or self._typed
+        return handle
 
     def _matching_old_keys(self, message: Message) -> Message:
         """Make the message's idempotency key match a task from a release whose default priority was 0."""
@@ -273,10 +379,38 @@ class DjangoApp(App):
             return message
         return msgspec.structs.replace(message, same=msgspec.structs.replace(message, priority=0).digests())
 
+    def _may_share(self) -> bool:
+        """Return whether the real store is in use, and is the same kind of database as Django's."""
+        is_real = self.config is not self._test_config and isinstance(self._store, SqlTransport)
+        return is_real and has_same_vendor(self._real_url, connections[self._database])
+
     def _shared_store(self) -> SqlTransport | None:
-        """Return the store if it is in Django's database. During tests it is not."""
-        store = self._enqueue_store if self._shared else None
-        return store if self.config is not self._test_config and isinstance(store, SqlTransport) else None
+        """Return the store if it is in Django's database. During tests it is not.
+
+        If a URL names a server, this must first be called inside a transaction.
+        """
+        connection = connections[self._database]
+        if self._shared is None and (connection.vendor == "sqlite" or not has_same_vendor(self._real_url, connection)):
+            self._shared = is_same_file(self._real_url, connection)
+        if self._shared is False:
+            return None
+        store = cast(SqlTransport, self._enqueue_store)
+        if not self._may_share():
+            return None
+        if self._shared is None:
+            self._shared = ask_server(store, connection) is None
+        return store if self._shared else None
+
+    def _imitates_shared_store(self) -> bool:
+        """Return whether this is a transaction in a test, whose store stands for one in Django's database."""
+        connection = connections[self._database]
+        if (
+            not must_defer(connection)
+            or self.config.eager
+            or not (self._shared or has_same_vendor(self._real_url, connection))
+        ):
+            return False
+        return getattr(self.store, "assumes_commit", False) or self.config is self._test_config
 
     def _driver_connection(self) -> Any:
         """Return the driver's connection of the current transaction, or None if the store cannot join one."""

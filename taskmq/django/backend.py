@@ -32,6 +32,7 @@ from taskmq.django.framework import (
 )
 from taskmq.django.mapping import info_of_message, to_priority, to_result
 from taskmq.django.registry import declared_queues, is_declared, register, tasks_for
+from taskmq.django.sharing import is_same_file, reason_to_defer
 from taskmq.django.sqlite import configured_mode
 from taskmq.django.task import TaskmqTask
 from taskmq.django.testing import running_tests
@@ -58,9 +59,8 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
     * The settings of ``Config``, such as ``url``, ``namespace`` and ``lease``.
     * ``retry``, ``timeout``, ``expires`` and ``retention``, as defaults for tasks whose decorators do not set them.
     * ``database``: An alias of ``DATABASES``, by default ``"default"``. A task that is enqueued inside a transaction on
-      this database exists only if the transaction commits. If no URL is set, here or in ``TASKMQ_URL``, this database
-      is the store and the task is part of the transaction. Any other store receives the task immediately after the
-      commit.
+      this database exists only if the transaction commits. If no URL is set, here or in ``TASKMQ_URL``, or it leads
+      to this database, the task is part of the transaction. Any other store receives it immediately after the commit.
     * ``test_url``: The store to use during Django's tests, by default ``"memory://"``.
 
     Django's ``@task`` also accepts the options of ``@app.task``, as in ``@task(retry=Retry(max_attempts=5))``, except
@@ -87,7 +87,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
     @property
     def supports_get_result(self) -> bool:
         """Return False on RabbitMQ, which cannot look up a task that is waiting."""
-        url = self._test_url if running_tests() else self._settings.get("url") or configured_value("url")
+        url = self._test_url if running_tests() else self._url
         return not str(url).startswith(("amqp:", "amqps:"))
 
     @property
@@ -112,21 +112,31 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             _ = self.app.handlers
         except (ConfigError, InvalidArgument, ImproperlyConfigured) as error:
             yield checks.Error(f"TASKS[{self.alias!r}]: {error}", id="taskmq.E001")
-        if self._store_alias in connections:
-            connection = connections[self._store_alias]
-            if self.shares_sqlite_file(connection) and configured_mode(connection) == "DEFERRED":
-                yield checks.Warning(
-                    f"DATABASES[{self._store_alias!r}] has transaction_mode DEFERRED, and workers write to the same "
-                    'SQLite file. Transactions that read before they write will fail with "database is locked".',
-                    hint=f"Remove transaction_mode, or set 'url' in TASKS[{self.alias!r}]['OPTIONS'] to another store.",
-                    id="taskmq.W001",
-                )
+            return
+        if self._database not in connections:
+            return
+        connection = connections[self._database]
+        if self.shares_sqlite_file(connection) and configured_mode(connection) == "DEFERRED":
+            yield checks.Warning(
+                f"DATABASES[{self._database!r}] has transaction_mode DEFERRED, and workers write to the same "
+                'SQLite file. Transactions that read before they write will fail with "database is locked".',
+                hint=f"Remove transaction_mode, or set 'url' in TASKS[{self.alias!r}]['OPTIONS'] to another store.",
+                id="taskmq.W001",
+            )
+        if self._url and not running_tests() and (reason := reason_to_defer(self.app._real_url, connection)):
+            yield checks.Info(
+                f"TASKS[{self.alias!r}] enqueues only after a transaction on DATABASES[{self._database!r}] has "
+                f"committed, so a crash at that moment loses the task: {reason}.",
+                hint="To make tasks part of the transaction, store them in that database. To accept this, add "
+                "'taskmq.I001' to SILENCED_SYSTEM_CHECKS.",
+                id="taskmq.I001",
+            )
 
     def shares_sqlite_file(self, connection: Any) -> bool:
         """Return whether this connection of Django's is to an SQLite file that is also the store."""
-        return (
-            connection.alias == self._store_alias and connection.vendor == "sqlite" and not connection.is_in_memory_db()
-        )
+        if connection.alias != self._database or connection.vendor != "sqlite" or connection.is_in_memory_db():
+            return False
+        return self._store_alias is not None or is_same_file(str(self._url), connection)
 
     def validate_task(self, task: Task) -> None:
         """Validate a task and register it. Without ``QUEUES``, the valid queues are those that decorators name."""
@@ -162,6 +172,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
             task_enqueued.send(type(self), task_result=result)
 
         if app.defers():
+            object.__setattr__(result, "id", handle.id)
             after_commit(connections[self._database], announce)
         else:
             announce()
@@ -187,6 +198,10 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
         """Create the store's tables in a database that Django has just migrated, if that database is the store."""
         if database == self._store_alias and (url := store_url(database)) != IN_MEMORY:
             open_schema(url).up()
+
+    @property
+    def _url(self) -> Any:
+        return self._settings.get("url") or configured_value("url")
 
     @cached_property
     def _store_alias(self) -> str | None:

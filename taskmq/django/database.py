@@ -13,6 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from taskmq._utils.extras import how_to_install
+from taskmq.transport.passwords import DriverArguments
 
 IN_MEMORY = "memory://"
 """The store for an in-memory database, such as a test database."""
@@ -20,6 +21,8 @@ IN_MEMORY = "memory://"
 logins = SimpleNamespace()
 """The password callbacks of the databases that are used as stores."""
 
+_ROTATED = ("user", "host", "hostaddr", "port", "sslcert", "sslkey", "sslpassword")
+"""The parameters besides the password that a secrets service may replace."""
 _MYSQL_PASSED = ("unix_socket", "connect_timeout", "read_timeout")
 _MYSQL_HANDLED = {"user", "password", "passwd", "database", "db", "host", "port", "ssl", "ssl_mode", *_MYSQL_PASSED}
 _MYSQL_IRRELEVANT = {
@@ -42,19 +45,23 @@ def store_url(alias: str) -> str:
     raise _unusable(alias, f"taskmq has no store for {connection.display_name}")
 
 
-def _login_callback(alias: str) -> dict[str, str]:
-    """Return the URL option that makes each new connection ask Django's backend for its user and password.
+def _login_callback(alias: str, parameters: dict[str, Any]) -> dict[str, str]:
+    """Return the URL option that makes each new connection ask Django's backend for its credentials and address.
 
     A backend may return a short-lived token as the password, so the URL must not contain it.
     """
     name = re.sub(r"\W", lambda character: f"_{ord(character[0]):x}_", f"of_{alias}")
-    setattr(logins, name, partial(_current_login, alias))
+    setattr(logins, name, partial(_current_login, alias, parameters))
     return {"password_callback": f"{__name__}:logins.{name}"}
 
 
-def _current_login(alias: str) -> tuple[str | None, str]:
+def _current_login(alias: str, first_parameters: dict[str, Any]) -> DriverArguments:
+    """Return the current password, and the parameters that have changed since the URL was made."""
     parameters = connections[alias].get_connection_params()
-    return str(parameters.get("user") or "") or None, _password(parameters)
+    changed = {
+        name: parameters[name] for name in _ROTATED if parameters.get(name) not in (None, first_parameters.get(name))
+    }
+    return DriverArguments(changed | ({"password": password} if (password := _password(parameters)) else {}))
 
 
 def _password(parameters: dict[str, Any]) -> str:
@@ -70,8 +77,8 @@ def _libpq(alias: str, connection: Any) -> dict[str, Any]:
 
     libpq_keywords = {option.keyword.decode() for option in Conninfo.get_defaults()}
     parameters = {name: value for name, value in connection.get_connection_params().items() if name in libpq_keywords}
-    if parameters.pop("password", None):
-        parameters |= _login_callback(alias)
+    parameters.pop("password", None)
+    parameters |= _login_callback(alias, dict(parameters))
     if connection.settings_dict.get("DISABLE_SERVER_SIDE_CURSORS"):  # implies a pooler in transaction mode
         parameters["prepared"] = "off"
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
@@ -88,8 +95,7 @@ def _mysql(alias: str, parameters: dict[str, Any]) -> str:
     if re.search(r"\bSET\s+ROLE\b", parameters.get("init_command") or "", re.IGNORECASE):
         raise _unusable(alias, "the store cannot apply the SET ROLE in init_command")
     options = _mysql_tls(alias, parameters) | {name: parameters[name] for name in _MYSQL_PASSED if parameters.get(name)}
-    if _password(parameters):
-        options |= _login_callback(alias)
+    options |= _login_callback(alias, parameters)
     user, database = (
         quote(str(name), safe="")
         for name in (parameters.get("user", ""), parameters.get("database") or parameters.get("db", ""))

@@ -5,18 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
+from taskmq._handlers import early_start
 from taskmq._handlers.messages import Outgoing, check_sendable
 from taskmq._handlers.transactions import Transaction
 from taskmq._utils.durations import Duration
-from taskmq._workflows.runtime import ROOT
+from taskmq._workflows.runtime import ROOT, cancel_tasks
 from taskmq.django.mapping import info_of_message
 from taskmq.django.testing import in_own_savepoint, in_test_case
 from taskmq.errors import TaskMQError, TaskNotFound, TransportError
 from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Store
 from taskmq.transport.checkpoints import joining_of
 
 R = TypeVar("R")
@@ -29,6 +31,8 @@ class Deferred:
         self._connection = connection
         self._action = action
         self.messages = {message.id: message for message in messages}
+        self.purged_ids: set[str] = set()
+        """The messages that the transaction has purged again. This is known only at the commit."""
         self.done = False
 
     @property
@@ -43,14 +47,59 @@ class Deferred:
             self._action()
 
 
-class DjangoHandle(Handle[R]):
-    """A handle whose messages exist only if Django's current transaction commits."""
+class FollowedApp(Protocol):
+    """The members of ``DjangoApp`` that its handles use."""
 
-    __slots__ = ("transaction",)
-    transaction: Callable[[], Transaction | None]
+    @property
+    def store(self) -> Store: ...
+
+    def _transaction(self) -> Transaction | None: ...
+
+    def _defers_changes(self) -> bool: ...
+
+    def _after_commit(self, action: Callable[[], object]) -> None: ...
+
+
+class DjangoHandle(Handle[R]):
+    """A handle whose messages and changes exist only if Django's current transaction commits (see controls.py)."""
+
+    __slots__ = ("_app",)
+    _app: FollowedApp
+
+    def cancel(self) -> TaskState:
+        """Cancel the task, after the commit if a change has to wait for it."""
+        if not self._app._defers_changes():
+            return super().cancel()
+        state = self._committed_state("cancel")
+        self._app._after_commit(partial(cancel_tasks, self._app.store, [self.id]))
+        return state if state.terminal or state is TaskState.RUNNING else TaskState.CANCELLED
+
+    def run_now(self) -> bool:
+        """Make the task due, after the commit if a change has to wait for it."""
+        if not self._app._defers_changes():
+            return super().run_now()
+        if is_delayed := self.state() in (TaskState.SCHEDULED, TaskState.RETRYING):
+            self._app._after_commit(partial(early_start.run_now, self._app.store, [self.id]))
+        return is_delayed
+
+    def retry(self, *, start_over: bool = False, from_checkpoint: str | None = None) -> bool:
+        """Enqueue a FAILED task again, after the commit if a change has to wait for it."""
+        retry = partial(super().retry, start_over=start_over, from_checkpoint=from_checkpoint)
+        if not self._app._defers_changes():
+            return retry()
+        task = self._store.get([self.id])[0]
+        if has_failed := task is not None and task.state is TaskState.FAILED:
+            self._app._after_commit(retry)
+        return has_failed
+
+    def _committed_state(self, action: str) -> TaskState:
+        state = self.state()
+        if self._app.store.get([self.id]) == [None]:
+            raise uncommitted_error(self.id, action)
+        return state
 
     def _send(self, outgoing: Outgoing, connection: Any) -> None:
-        transaction = self.transaction() if connection is None else None
+        transaction = self._app._transaction() if connection is None else None
         if transaction is None:
             super()._send(outgoing, connection)
         elif transaction.connection is not None:
@@ -128,6 +177,33 @@ def after_commit(connection: Any, action: Callable[[], object], messages: Sequen
 def find_deferred(connection: Any, task_id: str) -> Deferred | None:
     """Return the callback that will enqueue this task when the connection's transaction commits."""
     return next((deferred for deferred in _pending_callbacks(connection) if task_id in deferred.messages), None)
+
+
+def pending_messages(connection: Any) -> Iterator[Message]:
+    """Yield the messages that will be enqueued when the connection's transaction commits."""
+    purged_ids: set[str] = set()
+    for deferred in _pending_callbacks(connection):
+        if isinstance(deferred, _Purge):
+            purged_ids |= deferred.purged_ids
+        yield from (message for message in deferred.messages.values() if message.id not in purged_ids)
+
+
+class _Purge(Deferred):
+    """A callback that runs before all others, and tells them which of their messages the transaction has purged."""
+
+
+def purge_pending(connection: Any, task_ids: set[str]) -> None:
+    """Keep these pending messages from being enqueued, unless the current savepoint is rolled back."""
+    callbacks = list(_pending_callbacks(connection))
+
+    def announce() -> None:
+        for deferred in callbacks:
+            deferred.purged_ids |= task_ids
+
+    purge = _Purge(connection, announce, ())
+    purge.purged_ids = task_ids
+    connection.on_commit(purge)
+    connection.run_on_commit.insert(0, connection.run_on_commit.pop())
 
 
 def _pending_callbacks(connection: Any) -> Iterator[Deferred]:

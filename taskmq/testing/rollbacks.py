@@ -1,4 +1,4 @@
-"""Notice the rollback of a SQLAlchemy transaction, so that a sandbox can drop the tasks that were enqueued in it."""
+"""Notice the rollback of a SQLAlchemy or Django transaction, so that a sandbox can undo the writes of taskmq in it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from taskmq._utils.connections import Bridge, current_session
 
 
 def on_rollback(connection: Any, undo: Callable[[], None]) -> None:
-    """Call ``undo`` if the current transaction or savepoint is rolled back. Only SQLAlchemy announces that."""
+    """Call ``undo`` if the current transaction or savepoint is rolled back. A driver does not announce that."""
+    if hasattr(connection, "run_on_commit"):
+        _follow_django(connection, undo)
+        return
     if "sqlalchemy" not in sys.modules:
         return
     from sqlalchemy import Connection
@@ -22,6 +25,41 @@ def on_rollback(connection: Any, undo: Callable[[], None]) -> None:
         _follow_session(source, undo)
     elif isinstance(source, Connection):
         _follow_connection(source, undo)
+
+
+def _follow_django(connection: Any, undo: Callable[[], None]) -> None:
+    if connection.in_atomic_block:
+        if not isinstance(connection.rollback, _DjangoRollback):
+            connection.rollback = _DjangoRollback(connection, connection.rollback, {})
+            connection.savepoint_rollback = _DjangoRollback(
+                connection, connection.savepoint_rollback, connection.rollback.undos
+            )
+        undos = connection.rollback.undos
+
+        def forget() -> None:
+            undos.pop(forget, None)
+
+        undos[forget] = undo
+        connection.on_commit(forget)
+
+
+class _DjangoRollback:
+    """Replaces a rollback method of a connection. Django has no hook for that, but discards its commit callbacks.
+
+    ``undos`` has the function to call when each of these callbacks is discarded.
+    """
+
+    def __init__(self, connection: Any, method: Callable[..., None], undos: dict[object, Callable[[], None]]) -> None:
+        self._connection = connection
+        self._method = method
+        self.undos = undos
+
+    def __call__(self, *arguments: Any) -> None:
+        self._method(*arguments)
+        remaining = {id(callback) for _, callback, *_ in self._connection.run_on_commit}
+        for callback in reversed(list(self.undos)):
+            if id(callback) not in remaining:
+                self.undos.pop(callback)()
 
 
 def _follow_session(session: Any, undo: Callable[[], None]) -> None:

@@ -77,11 +77,11 @@ class SandboxStore(MemoryTransport):
         return receipts
 
     def publish_within(self, params: Publish, connection: Any) -> list[Receipt]:
-        """Enqueue immediately, and drop the tasks again if SQLAlchemy rolls the transaction back."""
+        """Enqueue immediately, and drop the tasks again if SQLAlchemy or Django rolls the transaction back."""
         return self._drop_on_rollback(self.publish(params), connection)
 
     def schedules_within(self, connection: Any) -> ScheduleTable:
-        """Change schedules immediately, and restore them if SQLAlchemy rolls the transaction back."""
+        """Change schedules immediately, and restore them if SQLAlchemy or Django rolls the transaction back."""
         return _RestoredOnRollback(self, self._schedule_history, connection)
 
     def start_steps(self, params: Start, connection: Any = None) -> list[Receipt]:
@@ -179,6 +179,9 @@ class _RestoredOnRollback:
         if write in writes:
             del writes[writes.index(write) :]
             with suppress(TransportError):  # the sandbox has ended
-                for row in self._table.schedules([write.name]):
-                    undo = WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=old_row)
-                    self._table.write_schedules([undo])
+                revision = next((row.revision for row in self._table.schedules([write.name])), None)
+                if revision is not None or old_row is not None:
+                    queue = write.queue if old_row is None else old_row.queue
+                    self._table.write_schedules(
+                        [WriteSchedule(name=write.name, seen=revision, queue=queue, row=old_row)]
+                    )

@@ -435,6 +435,18 @@ def test_schedule_is_created_and_changed_with_the_transaction(shared_db, connect
     assert stored_intervals(app) == {"a": 120}
 
 
+def test_schedule_is_paused_and_deleted_with_the_transaction(shared_db):
+    schedule = shared_db.app.schedule("a", shared_db.send.message(), every=60)
+    with opened(shared_db, "driver") as connection:
+        schedule.pause(connection=connection)
+        schedule.delete(connection=connection)
+        connection.rollback()
+        assert schedule.info().status == "waiting"
+        schedule.delete(connection=connection)
+        connection.commit()
+    assert stored_intervals(shared_db.app) == {}
+
+
 @pytest.mark.parametrize("shared_db", ["postgresql", "mariadb"], indirect=True)
 def test_open_transactions_create_schedules_without_blocking_each_other(shared_db):
     app, message = shared_db.app, shared_db.send.message()
@@ -458,6 +470,7 @@ def test_schedule_in_a_sandbox_follows_a_rollback_and_other_stores_reject_a_conn
         app.schedule("a", message, every=180, connection=session)
         app.schedule("b", message, every=60, connection=session)
         app.schedule("b", message, every=120, connection=session)
+        app.schedule("a").delete(connection=session)
         session.rollback()
         assert stored_intervals(app) == {"a": 60}
 

@@ -1,0 +1,57 @@
+"""Give a test the answer that an enqueue inside ``atomic()`` gets from a store in Django's database.
+
+A test's store receives the tasks only at the commit, but duplicates and rejections must show at the call.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+
+from msgspec.structs import replace
+
+from taskmq._utils.ids import new_id
+from taskmq.errors import IdempotencyConflict
+from taskmq.message import Message
+from taskmq.transport.base import Publish, Store
+from taskmq.transport.idempotency import refusal
+from taskmq.transport.queue_config import check_room
+
+
+def find_duplicates(
+    store: Store, messages: Sequence[Message], pending: Iterable[Message], enqueue: Callable[[Message], str]
+) -> dict[str, str]:
+    """Return the id of the task that each duplicate message repeats, by message id. Raise the store's rejections.
+
+    ``pending`` are the transaction's earlier messages. ``enqueue`` is called only for a key that the store already has,
+    and returns the id of its task.
+    """
+    pending = list(pending)
+    holders = {(message.queue, message.key): message for message in pending if message.key is not None}
+    originals: dict[str, str] = {}
+    for message in messages:
+        if message.key is None or message.debounce is not None:
+            continue
+        if _is_key_taken(store, message):
+            originals[message.id] = enqueue(message)
+        elif (holder := holders.setdefault((message.queue, message.key), message)) is not message:
+            if holder.digests()[0] not in message.digests():
+                raise refusal([(message, holder.id)])
+            originals[message.id] = holder.id
+    added_counts = Counter(message.queue for message in messages if message.id not in originals)
+    for stats in store.stats(list(added_counts)) if added_counts else ():
+        queued = (
+            stats.ready + stats.scheduled + stats.retrying + sum(message.queue == stats.name for message in pending)
+        )
+        check_room(stats.name, stats.config.max_queued, queued, added_counts[stats.name])
+    return originals
+
+
+def _is_key_taken(store: Store, message: Message) -> bool:
+    """Return whether a stored task has the message's key. Two messages that contradict each other are never stored."""
+    first, second = (replace(message, id=new_id(), handler=name, content=None, same=()) for name in ("first", "second"))
+    try:
+        store.publish(Publish(messages=[first, second]))
+    except IdempotencyConflict as conflict:
+        return conflict.task_id != first.id
+    raise AssertionError("the store has accepted two tasks with one key")

@@ -1,0 +1,242 @@
+"""Every write of taskmq follows ``atomic()`` if the store is Django's database, and the sandbox behaves alike."""
+
+import uuid
+from contextlib import ExitStack, contextmanager, suppress
+from types import SimpleNamespace
+
+import pytest
+
+from taskmq import IdempotencyConflict, QueueFull, ScheduleNotFound, TaskState
+from taskmq.outcome import Dead
+from taskmq.testing import Sandbox
+from taskmq.testing.mariadb_server import mariadb_server
+from taskmq.testing.sql_servers import postgres_server
+from taskmq.transport.base import Settle, Settlement
+from taskmq.transport.registry import open_schema
+from tests.django import test_backend
+from tests.django.test_backend import add_database, django_test_run, mariadb, postgresql, sqlite
+from tests.transport.sql.helpers import claim, work_off
+
+site, tasks, backend = test_backend.site, test_backend.tasks, test_backend.backend
+
+
+def url_of(settings):
+    """Return a URL for a database of Django's, as a user would write it."""
+    if "sqlite" in settings["ENGINE"]:
+        return f"sqlite:///{settings['NAME']}"
+    if "mysql" in settings["ENGINE"]:
+        return mariadb_server().url(settings["NAME"])
+    return postgres_server().url(settings["OPTIONS"]["options"].partition("=")[2])
+
+
+@pytest.fixture(params=[sqlite, postgresql, mariadb, "sandbox"])
+def shop(request, backend, tmp_path, monkeypatch):
+    """An app whose TASKMQ_URL names Django's database, or its sandbox in a TestCase."""
+    from django.db import transaction
+
+    alias, is_sandbox = f"shop_{uuid.uuid4().hex}", request.param == "sandbox"
+    settings = (sqlite if is_sandbox else request.param)(tmp_path)
+    connection = add_database(alias, settings)
+    open_schema(url_of(settings)).up()
+    monkeypatch.setenv("TASKMQ_URL", url_of(settings))
+
+    @contextmanager
+    def rolled_back():
+        with suppress(ZeroDivisionError), transaction.atomic(using=alias):
+            yield
+            _ = 1 / 0
+
+    with ExitStack() as stack:
+        stack.callback(connection.close)
+        app = stack.enter_context(backend(database=alias))
+        if is_sandbox:
+            stack.enter_context(django_test_run())
+            test_case = transaction.atomic(using=alias)
+            test_case._from_testcase = True
+            stack.enter_context(test_case)
+            stack.enter_context(Sandbox(app))
+        yield SimpleNamespace(
+            app=app,
+            send=app.ref("h", queue="q"),
+            atomic=lambda: transaction.atomic(using=alias),
+            rolled_back=rolled_back,
+            connection=connection,
+        )
+
+
+def messages_of_check():
+    from django.core.checks import run_checks
+
+    return [message.msg for message in run_checks() if message.id == "taskmq.I001"]
+
+
+@pytest.mark.parametrize("shop", [sqlite, postgresql, mariadb], indirect=True)
+def test_task_is_in_the_transaction_when_a_url_names_the_database(shop):
+    assert messages_of_check() == []
+    with shop.atomic(), shop.connection.cursor() as cursor:
+        handle = shop.send.enqueue()
+        cursor.execute("SELECT id FROM taskmq_tasks")
+        assert list(cursor.fetchall()) == [(handle.id,)]
+
+
+@pytest.mark.parametrize("cause", ["memory", "database", "privilege"])
+def test_check_says_when_tasks_are_enqueued_after_the_commit(backend, tmp_path, cause):
+    from django.db import transaction
+
+    server, alias = postgres_server(), f"other_{uuid.uuid4().hex}"
+    settings = postgresql(tmp_path)
+    url = "memory://" if cause == "memory" else url_of(settings)
+    open_schema(url_of(settings)).up()
+    if cause == "database":
+        settings["NAME"] = "template1"
+    elif cause == "privilege":
+        server.execute(f"CREATE ROLE {alias} LOGIN")
+        settings["USER"] = alias
+    connection = add_database(alias, settings)
+    with backend(database=alias, url=url) as app:
+        (message,) = messages_of_check()
+        assert ("may not write" if cause == "privilege" else "not in that database") in message
+        with transaction.atomic(using=alias):
+            handle = app.ref("h").enqueue()
+            connection.cursor().execute("SELECT 1")
+        assert handle.state() is TaskState.QUEUED
+    connection.close()
+
+
+def test_duplicates_and_rejections_show_at_the_call(shop):
+    keyed = shop.send.using(key="k")
+    shop.app.queue("small").configure(max_queued=1)
+    with shop.rolled_back():
+        keyed.enqueue(0)
+    with shop.atomic():
+        first, second = keyed.enqueue(1), keyed.enqueue(1)
+        workflow = shop.app.start(shop.send.step(), key="w")
+        shop.send.using(queue="small").enqueue()
+        with pytest.raises(QueueFull):
+            shop.send.using(queue="small").enqueue()
+        with pytest.raises(IdempotencyConflict):
+            keyed.enqueue(2)
+    with shop.atomic():
+        third = keyed.enqueue(1)
+        assert [(handle.id, handle.duplicate) for handle in (first, second, third)] == [
+            (first.id, False),
+            (first.id, True),
+            (first.id, True),
+        ]
+        repeated = shop.app.start(shop.send.step(), key="w")
+        assert (repeated.id, repeated.duplicate) == (workflow.id, True)
+        with pytest.raises(IdempotencyConflict):
+            keyed.enqueue(2)
+
+
+def test_schedules_follow_the_transaction(shop):
+    app, message = shop.app, shop.send.message()
+    with shop.rolled_back():
+        assert app.schedule("a", message, every=60).info().status == "waiting"
+    with pytest.raises(ScheduleNotFound):
+        app.schedule("a").info()
+    with shop.atomic():
+        schedule = app.schedule("a", message, every=60)
+    with shop.rolled_back():
+        schedule.pause()
+        schedule.run()
+        assert schedule.info().status == "paused"
+        schedule.delete()
+    assert (schedule.info().status, list(schedule.info().decisions)) == ("waiting", [])
+    with shop.atomic():
+        schedule.delete()
+    assert app.store.schedules() == []
+
+
+def test_controls_follow_the_transaction(shop):
+    app = shop.app
+    failed = shop.send.enqueue()
+    app.store.settle(Settle(items=[Settlement(delivery, Dead("no")) for delivery in claim(app.store)]))
+    waiting, delayed = shop.send.enqueue(), shop.send.using(delay=600).enqueue()
+    tagged, customer = shop.send.using(tags=["t"]).enqueue(), shop.send.using(partition="p").enqueue()
+    handles = [app.handle(handle.id) for handle in (failed, waiting, delayed, tagged, customer)]
+
+    def change():
+        app.queue("q").pause()
+        app.partition("q", "other").pause()
+        return [
+            failed.retry(),
+            waiting.cancel(),
+            delayed.run_now(),
+            app.tasks(tag="t").cancel_all(),
+            app.partition("q", "p").purge(),
+            app.queue("q").configure(max_running=3).max_running,
+        ]
+
+    def observe():
+        config, other = app.queue("q").stats().config, app.partition("q", "other").info()
+        return [
+            *(handle.state() for handle in handles),
+            config.paused,
+            config.max_running,
+            bool(other and other.paused),
+        ]
+
+    before = observe()
+    with shop.rolled_back():
+        change()
+        app.dead_letters("q").purge()
+        app.queue("q").purge()
+    assert observe() == before
+    with shop.atomic():
+        assert change() == [True, "CANCELLED", True, 1, 1, 3]
+    assert observe() == ["QUEUED", "CANCELLED", "QUEUED", "CANCELLED", "CANCELLED", True, 3, True]
+
+
+def assert_purge_covers_the_transactions_tasks(app, atomic, rolled_back):
+    send = app.ref("h", queue="q", partition="p")
+    send.enqueue()
+    with atomic():
+        send.enqueue()
+        other = app.ref("h", queue="q").enqueue()
+        assert app.partition("q", "p").purge() == 2
+        later = send.enqueue()
+    assert set(work_off(app.store)) == {other.id, later.id}
+    with atomic():
+        kept = send.enqueue()
+        with rolled_back():
+            app.partition("q", "p").purge()
+    assert list(work_off(app.store)) == [kept.id]
+    with atomic():
+        app.ref("h", queue="q").enqueue()
+        assert app.queue("q").purge() == 1
+    assert not work_off(app.store)
+
+
+def test_purge_covers_the_tasks_of_its_transaction(shop):
+    assert_purge_covers_the_transactions_tasks(shop.app, shop.atomic, shop.rolled_back)
+
+
+@pytest.mark.parametrize("shop", [sqlite], indirect=True)
+def test_purge_covers_tasks_that_wait_for_the_commit(shop, backend):
+    with backend(database=shop.connection.alias, url="memory://") as app:
+        assert_purge_covers_the_transactions_tasks(app, shop.atomic, shop.rolled_back)
+
+
+@pytest.mark.parametrize("shop", [postgresql, mariadb], indirect=True)
+def test_purged_tasks_do_not_run_if_the_process_dies_at_the_commit(shop):
+    with shop.atomic():
+        shop.send.enqueue()
+        shop.send.using(partition="p").enqueue()
+        shop.app.queue("q").purge()
+        shop.connection.run_on_commit.clear()
+    assert not work_off(shop.app.store)
+
+
+def test_each_new_connection_asks_django_for_the_user_and_address(site, monkeypatch):
+    from django.db.utils import ConnectionHandler
+
+    from taskmq.django import database
+    from taskmq.transport.sql.postgresql.settings import Settings
+
+    settings = {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "USER": "blue", "HOST": "first"}
+    monkeypatch.setattr(database, "connections", ConnectionHandler({"default": {}, "main": settings}))
+    url = database.store_url("main")
+    assert Settings(url).password() == {}
+    settings |= {"USER": "green", "HOST": "second"}
+    assert Settings(url).password() == {"user": "green", "host": "second"}
