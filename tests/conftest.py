@@ -6,6 +6,7 @@ Also restore SIGINT at the start, because a background job ignores it and the te
 from __future__ import annotations
 
 import gc
+import re
 import signal
 import sys
 import zlib
@@ -16,6 +17,9 @@ import pytest
 
 from tests.simulation.patches import simulate
 from tests.sizes import TEST_ALL, repetitions
+
+_REAL_TIME_CASE = re.compile(r"^[^@]*(processes|postgresql|mariadb|redis|rabbitmq)")
+"""The cases of a simulated test that need real processes or servers, as they appear in the id of a case."""
 
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -48,10 +52,12 @@ def pytest_collection() -> Generator[None, object, object]:
 @pytest.fixture(autouse=True)
 def _simulated_time(request: pytest.FixtureRequest) -> Iterator[None]:
     """Run a test that is marked ``simulated``, and its fixtures, on simulated threads and clocks."""
-    if not request.node.get_closest_marker("simulated") or request.node.get_closest_marker("real_time"):
+    node = request.node
+    needs_real_time = node.get_closest_marker("real_time") or _REAL_TIME_CASE.search(node.name.partition("[")[2])
+    if needs_real_time or not node.get_closest_marker("simulated"):
         yield
         return
-    with simulate(seed=zlib.crc32(request.node.name.partition("@")[0].encode())) as world:
+    with simulate(seed=zlib.crc32(node.name.partition("@")[0].encode())) as world:
         yield
     for _, error in world.escaped_errors:
         raise error

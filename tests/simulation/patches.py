@@ -23,6 +23,7 @@ import pytest
 
 from taskmq._handlers import long_task_runtime
 from taskmq._utils import ids, system
+from taskmq.worker.execution import eager
 from tests.simulation.runtime import EPOCH, EventLoop, Lock, World
 
 UPTIME = 1000.0
@@ -65,6 +66,10 @@ def _monotonic(world: World, *_: int) -> float:
     return UPTIME + world.now
 
 
+def _refuse_file_events(world: World, path: str) -> None:
+    raise OSError("a wait for file events would block all threads, so SQLite's waiters must poll")
+
+
 class _StepThreads:
     """Gives each simulated process its own pool of threads for steps."""
 
@@ -92,6 +97,7 @@ _REPLACEMENTS = {
         _replace(time.time, lambda world: EPOCH + world.now),
         _replace(time.time_ns, lambda world: EPOCH * 10**9 + round(world.now * 1e9)),
         _replace(os.urandom, lambda world, size: world.entropy.randbytes(size)),
+        _replace(system.FileWatcher, _refuse_file_events),
         _replace(asyncio.new_event_loop, lambda world: EventLoop()),
     )
 }
@@ -111,8 +117,10 @@ def simulate(seed: int, **options: Any) -> Iterator[World]:
                     patch.setitem(vars(module), name, _REPLACEMENTS[id(value)])
         patch.setattr(threading.Thread, "start", _START_THREAD)
         patch.setattr(random.Random, "seed", _SEED)
+        patch.setattr(sys, "_current_frames", world.current_frames)
         patch.setitem(sys.modules, "uvloop", None)
         patch.setattr(long_task_runtime, "_threads", _StepThreads())
+        patch.setattr(eager, "_idle_loops", [])
         patch.setattr(ids, "_last_ms", 0)
         World.active = world
         try:

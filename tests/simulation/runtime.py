@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 from random import Random
+from types import FrameType
 
 from greenlet import getcurrent, greenlet
 
@@ -141,6 +142,11 @@ class World:
         finally:
             self.atomic_depth -= 1
 
+    def current_frames(self) -> dict[int, FrameType]:
+        """Return the frame at which each blocked thread waits, as ``sys._current_frames`` does."""
+        frames = {ident: thread.greenlet.gr_frame for ident, thread in self._threads.items()}
+        return {ident: _first_foreign_frame(frame) for ident, frame in frames.items() if frame is not None}
+
     def abandon_threads(self) -> list[SimulatedThread]:
         """Stop all remaining threads for good, and return them."""
         threads = list(self._threads.values())
@@ -176,6 +182,12 @@ class World:
         thread.wake_count += 1
         self.current = thread
         return thread
+
+
+def _first_foreign_frame(frame: FrameType) -> FrameType:
+    while frame.f_globals["__name__"] in (__name__, "tests.simulation.patches") and frame.f_back is not None:
+        frame = frame.f_back
+    return frame
 
 
 def _switch_to(coroutine: greenlet) -> None:

@@ -46,5 +46,5 @@ def site() -> Iterator[Callable[..., Site]]:
 
 @pytest.fixture
 def frequent_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Renew the default lease every 30 ms. A lease that is short itself would expire on a busy machine."""
+    """Renew the default lease every 30 ms, for tests in real time. A short lease would expire on a busy machine."""
     monkeypatch.setattr("taskmq.worker.claiming.heartbeat.BEATS_PER_LEASE", 1000)

@@ -1,4 +1,4 @@
-"""Wait for the heartbeats of a worker that uses the ``frequent_heartbeats`` fixture."""
+"""Wait in real time for the heartbeats of a worker that uses the ``frequent_heartbeats`` fixture."""
 
 from __future__ import annotations
 

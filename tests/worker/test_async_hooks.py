@@ -13,6 +13,8 @@ from taskmq import App
 from taskmq.message import Message
 from taskmq.testing.signals import TIMEOUT
 
+pytestmark = pytest.mark.simulated
+
 MakeSite = Callable[..., Any]
 
 

@@ -40,6 +40,8 @@ from tests.support.waiting import until
 from tests.worker import batch_handlers
 from tests.worker.conftest import Site
 
+pytestmark = pytest.mark.simulated
+
 QUICK = Retry(base=0.001, jitter=False)
 NEVER_FULL = 3600
 
@@ -123,6 +125,7 @@ def test_batches_are_full_and_ordered_on_every_store(name: str, app: App, tmp_pa
     assert {len(call) for call in task.calls} == {20}
 
 
+@pytest.mark.real_time
 def test_batches_larger_than_one_server_claim_are_full(app: App, tmp_path: Path) -> None:
     app._store = SteeredStore(FakeClock(SystemClock().now()), tmp_path)
     try:
@@ -136,6 +139,7 @@ def test_batches_larger_than_one_server_claim_are_full(app: App, tmp_path: Path)
 
 
 @GROUP
+@pytest.mark.real_time
 def test_rabbitmq_batches_unordered_tasks_and_runs_ordered_ones_alone(app: App, tmp_path: Path) -> None:
     app._store = rabbitmq_with_state(FakeClock(SystemClock().now()), tmp_path)
     task = recording(app, size=5, wait=NEVER_FULL)
@@ -381,6 +385,7 @@ def _logged(log: Path) -> list[list[int]]:
     return [json.loads(line) for line in log.read_text().splitlines()]
 
 
+@pytest.mark.real_time
 def test_process_pool_isolates_an_item_that_kills_its_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each half waits for a new child, and is not handed back however long that child takes to start."""
     monkeypatch.setenv("BATCH_LOG", str(tmp_path / "log"))
@@ -395,6 +400,7 @@ def test_process_pool_isolates_an_item_that_kills_its_process(tmp_path: Path, mo
 
 @pytest.mark.parametrize("ordered_by", [None, "x"])
 @every_nth_case(2)
+@pytest.mark.real_time
 def test_item_that_kills_the_worker_takes_no_other_with_it(tmp_path: Path, ordered_by: str | None) -> None:
     url, log, kills = f"sqlite:///{tmp_path}/q.db", tmp_path / "log", batch_handlers.KILLS
     environment = {**os.environ, "BATCH_URL": url, "BATCH_LOG": str(log), "BATCH_LEASE": "0.5"}

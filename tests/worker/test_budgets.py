@@ -16,6 +16,8 @@ from taskmq.transport.base import Capabilities, Reserve, Settle, Settlement
 from tests.support.waiting import until
 from tests.worker import budget_handlers
 
+pytestmark = pytest.mark.simulated
+
 
 @pytest.mark.parametrize("pool", ["solo", "threads", "asyncio", "processes"])
 def test_every_pool_reports_costs_and_pauses_keys(pool: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,6 +16,8 @@ from taskmq.worker.core import unhandled
 from tests.stores import STORES
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.simulated
+
 KINDS = ("memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")
 
 
@@ -65,32 +67,26 @@ def test_worker_runs_only_known_handlers(two: tuple[App, App]) -> None:
     assert {old.get(handle.id).attempt for handle in handles} == {1}
 
 
-def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_does_not_reclaim_unhandled_tasks(two: tuple[App, App]) -> None:
     app, other = two
     supported = app.task(name="known")(lambda: None)
     strange = other.task(name="strange")(lambda: None)
     with app.worker(concurrency=2) as worker:
         waits = [strange.enqueue(), strange.enqueue()]
         until(lambda: worker._unhandled.pairs == (("strange", ""),))
-        # A review drops the exclusion of a task that has not been handed back yet.
-        until(lambda: all(app.get(handle.id).state is TaskState.QUEUED for handle in waits))
-        monkeypatch.setattr(unhandled, "REVIEW_INTERVAL", 0.02)
-        worker._unhandled._review_at = 0.0
         ended([supported.enqueue() for _ in range(20)])
-        time.sleep(0.1)
+        time.sleep(2 * unhandled.REVIEW_INTERVAL)
         assert max(app.get(handle.id).epoch for handle in waits) == 1
         assert {app.get(handle.id).state for handle in waits} == {TaskState.QUEUED}
         assert f"no worker of its queue knows the handler strange: {worker.name}" in app.why(waits[0].id)
         with other.worker():
             ended(waits)
-        until(lambda: worker._unhandled.pairs == ())
+        time.sleep(unhandled.REVIEW_INTERVAL + 1)
+        assert worker._unhandled.pairs == ()
 
 
-def test_signature_mismatch_waits_then_fails(
-    two: tuple[App, App], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_signature_mismatch_waits_then_fails(two: tuple[App, App], caplog: pytest.LogCaptureFixture) -> None:
     """No matching worker appears. Meanwhile ``why``, the log and ``doctor`` name the mismatch."""
-    monkeypatch.setattr(unhandled.UnhandledTasks, "review", lambda *_: None)  # no task fails during the checks
     old = App("memory://", misfit_wait=1.5)
     old._store = two[0].store
     task = old.task(name="send")(lambda to: to)
@@ -107,9 +103,8 @@ def test_signature_mismatch_waits_then_fails(
         (finding,) = [finding for finding in old.doctor() if finding.check == "misfits"]
         assert "worker w1" in finding.text
         assert expected_error in finding.text
-        monkeypatch.undo()
         until(lambda: all(old.get(handle.id).state is TaskState.FAILED for handle in handles))
-    assert time.monotonic() - began >= 1.5
+    assert 1.5 <= time.monotonic() - began < 3
     assert {old.get(handle.id).reason for handle in handles} == {"arguments"}
 
 
@@ -131,5 +126,5 @@ def test_unhandled_task_does_not_wake_idle_worker(two: tuple[App, App], monkeypa
         original = app.store.reserve
         monkeypatch.setattr(app.store, "reserve", reserve)
         time.sleep(0.5)
-        assert claims <= 2
+        assert claims == 0
         supported.enqueue().result(timeout=10)

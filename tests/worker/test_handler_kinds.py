@@ -13,6 +13,8 @@ import pytest
 from taskmq import TaskInfo, TaskState
 from taskmq.testing.signals import TIMEOUT
 
+pytestmark = pytest.mark.simulated
+
 POOLS = ["threads", "solo", "asyncio", "processes"]
 TIMES = 4
 

@@ -16,6 +16,8 @@ from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.simulated
+
 QUIET_PERIOD = 2.5
 """Longer than any interval of a worker without the option."""
 
@@ -82,6 +84,7 @@ def test_idle_worker_notices_the_schedule_that_its_last_task_added(tmp_path):
             until(lambda: ticks)
 
 
+@pytest.mark.real_time
 def test_message_in_a_postgresql_transaction_wakes_its_task_without_maintenance(tmp_path):
     url = STORES["postgresql"][0](tmp_path.name)
     with App(url) as app:

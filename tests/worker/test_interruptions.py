@@ -23,6 +23,7 @@ from taskmq.worker.lifecycle.os_signals import SignalWaiter
 from tests.stores import STORES, rabbitmq
 
 
+@pytest.mark.simulated
 @pytest.mark.parametrize(
     "store",
     ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster", pytest.param("rabbitmq", marks=GROUP)],

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-import threading
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -15,9 +15,10 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.faulty import Faulty
 from taskmq.testing.signals import Gate, Record
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
-from tests.support.waiting import until
-from tests.worker.heartbeats import outlast_lease, wait_for_renewal
 
+pytestmark = pytest.mark.simulated
+
+SHORT_LEASE = 1.5
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
 
@@ -110,9 +111,8 @@ def test_an_earlier_attempt_costs_no_extra_call(site: MakeSite) -> None:
 
 
 @POOLS
-@pytest.mark.usefixtures("frequent_heartbeats")
-def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, clock: FakeClock, pool: str) -> None:
-    deployment = site(clock)
+def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, pool: str) -> None:
+    deployment = site(lease=SHORT_LEASE)
     app: App = deployment.app
     gate = Gate()
 
@@ -124,7 +124,7 @@ def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, clock: FakeClo
     options = {} if pool == "solo" else {"concurrency": 1}
     with app.worker(pool=pool, prefetch=1, **options) as worker:
         gate.arrivals.wait()
-        outlast_lease(deployment.faulty, clock)
+        time.sleep(3 * SHORT_LEASE)
         app.store.maintain(Maintain())
         assert app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries == []
         gate.open()
@@ -133,9 +133,8 @@ def test_heartbeats_keep_the_lease_of_a_long_task(site: MakeSite, clock: FakeClo
     assert [app.get(handle.id).attempt for handle in handles] == [1, 1]
 
 
-@pytest.mark.usefixtures("frequent_heartbeats")
 def test_a_slow_maintenance_round_delays_no_heartbeat(site: MakeSite) -> None:
-    deployment = site()
+    deployment = site(lease=SHORT_LEASE)
     app: App = deployment.app
     gate = Gate()
 
@@ -159,25 +158,21 @@ def test_thread_timeout_sets_cancelled_flag(site: MakeSite) -> None:
     """Nothing can end a thread, so a handler that runs longer than its timeout sees ``cancelled``."""
     app: App = site().app
     saw = Record[bool]()
-    pause = threading.Lock()
-    pause.acquire()
 
-    @app.task(timeout=0.01)
+    @app.task(timeout=2)
     def slow() -> None:
-        for _ in range(2000):
-            if current().cancelled:
-                break
-            pause.acquire(timeout=0.005)
+        time.sleep(1.9)
+        saw.add(current().cancelled)
+        time.sleep(0.7)
         saw.add(current().cancelled)
 
     slow.enqueue()
     with app.worker():
-        assert saw.wait() == [True]
+        assert saw.wait(2) == [False, True]
 
 
-@pytest.mark.usefixtures("frequent_heartbeats")
 def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
-    deployment = site()
+    deployment = site(lease=SHORT_LEASE)
     app: App = deployment.app
     gate = Gate()
 
@@ -188,7 +183,7 @@ def test_heartbeats_report_started_tasks(site: MakeSite) -> None:
     handles = app.enqueue_many([long.message() for _ in range(2)])
     with app.worker(concurrency=1, prefetch=1) as worker:
         gate.arrivals.wait()
-        wait_for_renewal(deployment.faulty)
+        time.sleep(SHORT_LEASE / 2)
         last = deployment.faulty.answered("extend")[-1].params[0]
         gate.open()
         assert worker.drain(10)
@@ -214,23 +209,17 @@ def test_shortest_lease_sets_heartbeat_interval(site: MakeSite) -> None:
 
 
 @POOLS
-@pytest.mark.usefixtures("frequent_heartbeats")
 def test_a_cancel_reaches_a_running_handler(site: MakeSite, pool: str) -> None:
-    app: App = site().app
+    app: App = site(lease=SHORT_LEASE).app
     arrivals, saw = Record[str](), Record[bool]()
 
     @app.task
     def patient() -> None:
         arrivals.add("here")
-        for _ in range(2000):
-            if current().cancelled:
-                break
-            pause.acquire(timeout=0.005)
+        time.sleep(SHORT_LEASE / 2)
         saw.add(current().cancelled)
         raise ValueError("stopped half-way")
 
-    pause = threading.Lock()
-    pause.acquire()
     handle = patient.enqueue()
     with app.worker(pool=pool) as worker:
         arrivals.wait()
@@ -240,9 +229,8 @@ def test_a_cancel_reaches_a_running_handler(site: MakeSite, pool: str) -> None:
     assert app.get(handle.id).state is TaskState.CANCELLED
 
 
-@pytest.mark.usefixtures("frequent_heartbeats")
 def test_a_held_task_that_is_cancelled_never_starts(site: MakeSite) -> None:
-    deployment = site()
+    deployment = site(lease=SHORT_LEASE)
     app: App = deployment.app
     gate = Gate()
 
@@ -254,7 +242,7 @@ def test_a_held_task_that_is_cancelled_never_starts(site: MakeSite) -> None:
     with app.worker(concurrency=1, prefetch=1) as worker:
         gate.arrivals.wait()
         app.store.cancel([handles[1].id])
-        wait_for_renewal(deployment.faulty)
+        time.sleep(SHORT_LEASE / 2)
         gate.open()
         assert worker.drain(10)
     assert len(gate.arrivals.items) == 1
@@ -288,10 +276,9 @@ def test_a_worker_whose_lease_is_lost_is_fenced(
     assert (worker.stats.lost, worker.stats.succeeded) == (1, 0)
 
 
-@pytest.mark.usefixtures("frequent_heartbeats")
 def test_lost_lease_sets_cancelled_flag(site: MakeSite, clock: FakeClock) -> None:
     """A running handler whose lease is lost sees ``cancelled``; a held one is never started."""
-    deployment = site(clock)
+    deployment = site(clock, lease=SHORT_LEASE)
     app: App = deployment.app
     gate, saw = Gate(), Record[bool]()
 
@@ -300,19 +287,12 @@ def test_lost_lease_sets_cancelled_flag(site: MakeSite, clock: FakeClock) -> Non
         gate.pass_through()
         saw.add(current().cancelled)
 
-    other_claim, other_deliveries = Reserve(queues=("default",), limit=5, worker="other", lease=10**12), []
-
-    def take_over_both_tasks() -> bool:
-        """Return False if a heartbeat has renewed the leases just before the claim."""
-        clock.advance(31)
-        other_deliveries.extend(app.store.reserve(other_claim).deliveries)
-        return len(other_deliveries) == 2
-
     app.enqueue_many([slow.message() for _ in range(2)])
     with app.worker(concurrency=1, prefetch=1, name="mine"):
         gate.arrivals.wait()
-        until(take_over_both_tasks)
-        wait_for_renewal(deployment.faulty)
+        clock.advance(2 * SHORT_LEASE)
+        assert len(app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries) == 2
+        time.sleep(SHORT_LEASE / 2)
         gate.open()
         assert saw.wait() == [True]
     assert len(gate.arrivals.items) == 1

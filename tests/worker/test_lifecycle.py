@@ -13,6 +13,8 @@ import pytest
 from taskmq import App, InvalidArgument, QueueConfig, TaskMQError, current
 from taskmq.testing.signals import Gate, Record
 
+pytestmark = pytest.mark.simulated
+
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
 
@@ -151,7 +153,7 @@ def test_delayed_task_starts_when_due(site: MakeSite) -> None:
         began = time.monotonic()
         work.using(delay=0.3).enqueue("later")
         assert ran.wait(2) == ["now", "later"]
-        assert time.monotonic() - began > 0.29
+        assert 0.3 <= time.monotonic() - began < 0.31
 
 
 @POOLS

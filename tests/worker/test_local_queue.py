@@ -15,6 +15,8 @@ from taskmq.testing.signals import Record
 from taskmq.worker.core.jobs import Job, jobs_of
 from taskmq.worker.core.local_queue import LocalQueue
 
+pytestmark = pytest.mark.simulated
+
 _ids = count()
 
 

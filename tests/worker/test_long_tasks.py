@@ -15,6 +15,8 @@ from taskmq import App, Retry, current
 from taskmq.testing.signals import TIMEOUT
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.simulated
+
 POOLS = ["threads", "solo", "asyncio", "processes"]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import defaultdict
 from collections.abc import Callable
 from typing import Any
@@ -9,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from taskmq import App, Defer, QueueConfig, Retry, RetryLater, current
+from taskmq import App, Defer, QueueConfig, Retry, RetryLater, TaskState, current
 from taskmq.message import Delivery
 from taskmq.outcome import Yield
 from taskmq.testing.clock import FakeClock
@@ -17,6 +18,8 @@ from taskmq.testing.faulty import Call, Faulty
 from taskmq.testing.signals import Gate, Record
 from taskmq.transport.base import Reserve, Settlement
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.simulated
 
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
@@ -128,10 +131,8 @@ def test_prefetched_tasks_behind_long_task_are_released(site: MakeSite, pool: st
         first, *prefetched = app.enqueue_many([work.message(number) for number in range(11)])
         prefetched_ids = [handle.id for handle in prefetched]
         gate.arrivals.wait()
-        deployment.faulty.calls.wait_until(lambda _: len(settled(deployment.faulty, Yield)) >= 10, "ten hand-backs")
-        # On a very busy machine even the first may go back once, before its thread has come to start it.
-        back = [item.delivery.id for item in settled(deployment.faulty, Yield) if item.delivery.id != first.id]
-        assert back == prefetched_ids[::-1]
+        time.sleep(0.05)
+        assert [item.delivery.id for item in settled(deployment.faulty, Yield)] == prefetched_ids[::-1]
         other = app.store.reserve(Reserve(queues=("default",), limit=20, worker="other"))
         assert [delivery.id for delivery in other.deliveries] == prefetched_ids
         assert all(delivery.attempt == 1 for delivery in other.deliveries)
@@ -139,7 +140,6 @@ def test_prefetched_tasks_behind_long_task_are_released(site: MakeSite, pool: st
         first.result(timeout=10)
 
 
-@pytest.mark.usefixtures("frequent_heartbeats")
 def test_a_fixed_prefetch_keeps_what_it_holds(site: MakeSite) -> None:
     deployment = site()
     app: App = deployment.app
@@ -153,11 +153,22 @@ def test_a_fixed_prefetch_keeps_what_it_holds(site: MakeSite) -> None:
     app.enqueue_many([work.message(number) for number in range(6)])
     with app.worker(concurrency=1, prefetch=5) as worker:
         gate.arrivals.wait()
-        # Two heartbeats are further apart than a job may be held with prefetch="auto".
-        deployment.faulty.calls.wait_until(lambda _: len(deployment.faulty.answered("extend")) >= 2, "two heartbeats")
+        time.sleep(5)
         gate.open()
         assert worker.drain(10)
     assert settled(deployment.faulty, Yield) == []
+
+
+def test_fixed_prefetch_is_kept_after_a_batch_has_waited_for_a_slot(site: MakeSite) -> None:
+    """The claim that ends the gathering fills both slots, so the batch is a third job in flight."""
+    app: App = site().app
+    work = app.task(name="work")(lambda: time.sleep(1))
+    app.batch(name="index", size=3, wait=5)(lambda items: time.sleep(1))
+    app.handlers["index"].enqueue(1)
+    app.enqueue_many([work.message() for _ in range(12)])
+    with app.worker(concurrency=2, prefetch=0):
+        time.sleep(3.5)
+        assert len(list(app.tasks(state=TaskState.RUNNING))) == 2
 
 
 @POOLS

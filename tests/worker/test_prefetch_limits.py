@@ -1,10 +1,13 @@
 """A fixed prefetch does not hold tasks that count toward a rate from their claim."""
 
+import time
+
 import pytest
 
 from taskmq import App, Limit, QueueConfig
 from taskmq.testing.signals import Gate
-from tests.support.waiting import until
+
+pytestmark = pytest.mark.simulated
 
 
 @pytest.mark.parametrize("limited_by", ["key", "queue"])
@@ -18,9 +21,8 @@ def test_busy_worker_hands_back_limited_tasks(limited_by):
 
     handles = app.enqueue_many([call.message() for _ in range(4)])
     with app.worker(concurrency=1, prefetch=8) as worker:
-        try:
-            until(lambda: worker.stats.handed_back >= 3, "the held tasks are not handed back")
-        finally:
-            gate.open()
-        assert [handle.result(timeout=30) for handle in handles] == [None] * 4
+        time.sleep(0.05)
+        assert worker.stats.handed_back == 3
+        gate.open()
+        assert [handle.result(timeout=1) for handle in handles] == [None] * 4
     app.close()

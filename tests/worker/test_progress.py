@@ -15,6 +15,8 @@ from taskmq.state import Progress
 from taskmq.testing.faulty import Faulty
 from taskmq.testing.signals import Gate, Record
 
+pytestmark = pytest.mark.simulated
+
 MakeSite = Callable[..., Any]
 
 

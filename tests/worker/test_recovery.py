@@ -16,19 +16,12 @@ from taskmq.outcome import Ack, Dead
 from taskmq.outcome import Retry as RetryOutcome
 from taskmq.schedules import list_schedules
 from taskmq.transport.base import Extend, Renewal, Reserve
-from taskmq.worker.claiming import fetch, isolation
+from taskmq.worker.claiming import isolation
 from taskmq.worker.core import problems
 from taskmq.worker.execution import loop
-from taskmq.worker.services import declarations
 from tests.support.waiting import until
 
-
-@pytest.fixture(autouse=True)
-def _short_intervals(monkeypatch):
-    monkeypatch.setattr(declarations, "RESTORE_INTERVAL", 0.0)
-    monkeypatch.setattr(declarations, "MAX_RESTORE_INTERVAL", 0.0)
-    monkeypatch.setattr(problems, "REPORT_AFTER", 0.0)
-    monkeypatch.setattr(problems, "RESTART_AFTER", 0.0)
+pytestmark = pytest.mark.simulated
 
 
 # ── tasks that were in a crash ──
@@ -57,7 +50,7 @@ def test_last_attempt_after_crash_runs_alone(site, clock, pool):
     crash(app, clock, 3)
     app.enqueue_many(work.message(f"fresh-{number}") for number in range(8))
     with app.worker(concurrency=4, pool=pool) as worker:
-        assert worker.drain(20)
+        assert worker.drain(3)
     assert len(neighbours) == 11
     assert [neighbours[f"suspect-{number}"] for number in range(3)] == [set()] * 3
     assert any(neighbours.values())
@@ -65,24 +58,22 @@ def test_last_attempt_after_crash_runs_alone(site, clock, pool):
 
 def test_tasks_with_attempts_to_spare_run_together_after_crash(site, clock):
     app, barrier = site(clock).app, threading.Barrier(3)
-    work = app.task(name="work")(lambda: barrier.wait(20))
+    work = app.task(name="work")(lambda: barrier.wait(3))
     handles = app.enqueue_many(work.message() for _ in range(3))
     crash(app, clock, 3)
     with app.worker(concurrency=3) as worker:
-        assert worker.drain(20)
+        assert worker.drain(3)
     assert [(handle.state(), handle.info().attempt) for handle in handles] == [(TaskState.SUCCEEDED, 2)] * 3
 
 
-def test_long_isolated_task_does_not_stop_other_tasks(site, clock, monkeypatch):
-    monkeypatch.setattr(isolation, "QUIET_PERIOD", 0.1)
+def test_long_isolated_task_does_not_stop_other_tasks(site, clock):
     app = site(clock).app
     child = app.task(name="child")(lambda: "done")
-    parent = app.task(name="parent", retry=Retry(max_attempts=2))(lambda: child.enqueue().result(timeout=20))
+    parent = app.task(name="parent", retry=Retry(max_attempts=2))(lambda: child.enqueue().result())
     handle = parent.enqueue()
     crash(app, clock, 1)
     with app.worker(concurrency=2):
-        until(lambda: handle.state().terminal)
-    assert handle.result() == "done"
+        assert handle.result(timeout=isolation.QUIET_PERIOD + 1) == "done"
 
 
 def test_shutdown_hands_back_tasks_that_wait_to_run_alone(site, clock):
@@ -97,7 +88,7 @@ def test_shutdown_hands_back_tasks_that_wait_to_run_alone(site, clock):
     crash(app, clock, 2)
     worker = app.worker(concurrency=2)
     with worker:
-        assert started.wait(20)
+        assert started.wait(3)
     assert (first.state(), second.state(), second.info().attempt) == (TaskState.SUCCEEDED, TaskState.QUEUED, 1)
 
 
@@ -123,7 +114,7 @@ def test_only_the_task_with_the_rejected_result_fails(site):
     reject_settles(shop, lambda outcomes: Ack(b'"bad"') in outcomes)
     handles = shop.app.enqueue_many(echo.message("bad" if number == 7 else "good") for number in range(20))
     with shop.app.worker(concurrency=4, prefetch=20) as worker:
-        assert worker.drain(20)
+        assert worker.drain(3)
     rejected = handles.pop(7).info()
     assert (rejected.state, rejected.reason, rejected.attempt) == (TaskState.FAILED, "rejected", 1)
     assert "the store does not like this" in rejected.error
@@ -148,11 +139,11 @@ def test_rejected_error_text_is_simplified_and_the_task_is_retried(site):
 
 def test_settle_that_fails_for_its_size_is_split_and_fails_no_task(site):
     shop, barrier = site(), threading.Barrier(8)
-    work = shop.app.task(name="work")(lambda: barrier.wait(20))
+    work = shop.app.task(name="work")(lambda: barrier.wait(3))
     reject_settles(shop, lambda outcomes: len(outcomes) > 1, TransportError)
     handles = shop.app.enqueue_many(work.message() for _ in range(8))
     with shop.app.worker(concurrency=8) as worker:
-        assert worker.drain(20)
+        assert worker.drain(3)
     assert {(handle.state(), handle.info().attempt) for handle in handles} == {(TaskState.SUCCEEDED, 1)}
 
 
@@ -160,7 +151,7 @@ def test_error_that_may_be_an_outage_never_replaces_an_outcome(site):
     shop, failures = site(), iter(range(5))
     reject_settles(shop, lambda outcomes: Ack(b"1") in outcomes and next(failures, None) is not None, TransportError)
     with shop.app.worker(queues="default"):
-        assert shop.app.task(name="work")(lambda: 1).enqueue().result(timeout=20) == 1
+        assert shop.app.task(name="work")(lambda: 1).enqueue().result(timeout=3) == 1
 
 
 def test_rejected_progress_does_not_cost_the_lease_or_the_result(site):
@@ -176,7 +167,7 @@ def test_rejected_progress_does_not_cost_the_lease_or_the_result(site):
     store.extend = checked_extend
     work = shop.app.task(name="work")(lambda: current().progress(1, 2) or "done")
     with shop.app.worker():
-        assert work.enqueue().result(timeout=20) == "done"
+        assert work.enqueue().result(timeout=3) == "done"
 
 
 def test_claim_whose_response_was_lost_costs_no_attempt(site):
@@ -187,7 +178,7 @@ def test_claim_whose_response_was_lost_costs_no_attempt(site):
     with shop.app.worker():
         shop.faulty.faults.wait_until(lambda operations: "reserve" in operations, "a lost claim")
         shop.faulty.heal()
-        assert handle.result(timeout=20) == 1
+        assert handle.result(timeout=3) == 1
 
 
 # ── a store that loses its data ──
@@ -208,23 +199,15 @@ def stored(app):
     return {info.name: info.status == "paused" for info in list_schedules(app.store)}, limits
 
 
-def test_missing_declarations_are_restored_and_operators_changes_stay(app, tmp_path, monkeypatch):
-    restore, check_lock = declarations.Declarations.restore_queue_settings, threading.Lock()
-
-    def restore_with_lock(self):
-        with check_lock:
-            restore(self)
-
-    monkeypatch.setattr(declarations.Declarations, "restore_queue_settings", restore_with_lock)
+def test_missing_declarations_are_restored_and_operators_changes_stay(app, tmp_path):
     with app.worker():
         until(lambda: len(stored(app)[0]) == 3)
         app.schedule("paused").pause()
         app.schedule("deleted").delete()
         app.queue("changed").configure(max_running=9)
-        with check_lock:  # a check that has already listed the queue would store it again
-            app.queue("deleted").delete()
+        app.queue("deleted").delete()
         assert app.store.delete_queue("lost")
-        with closing(sqlite3.connect(tmp_path / "tasks.db", timeout=20)) as connection, connection:
+        with closing(sqlite3.connect(tmp_path / "tasks.db", timeout=3)) as connection, connection:
             connection.execute("DELETE FROM taskmq_schedules WHERE name='lost'")
         until(lambda: all("lost" in names for names in stored(app)))
         assert stored(app) == ({"paused": True, "lost": False}, {"changed": 9, "lost": 2})
@@ -253,16 +236,18 @@ def probe_error(check):
 
 @pytest.mark.parametrize(("error", "needs_restart"), [(TransportError, True), (None, False)])
 def test_worker_that_cannot_store_outcomes_says_so(site, error, needs_restart):
-    shop = site(lease=1)
+    shop = site()
     failure = {"error": lambda: error("permission denied")} if error else {}
     shop.faulty.fail("settle", "settle_and_reserve", **failure)
     handle = shop.app.task(name="work")(lambda: None).enqueue()
     with shop.app.worker() as worker:
         until(lambda: any("cannot store outcomes" in finding.text for finding in shop.app.doctor()))
         until(lambda: "cannot store outcomes" in probe_error(worker._check_ready))
-        until(lambda: bool(probe_error(worker._check_alive)) is needs_restart)
+        assert not probe_error(worker._check_alive)
+        time.sleep(problems.RESTART_AFTER)
+        assert bool(probe_error(worker._check_alive)) is needs_restart
         shop.faulty.heal()
-        handle.result(timeout=20)
+        handle.result(timeout=3)
         until(lambda: not probe_error(worker._check_ready))
 
 
@@ -271,7 +256,8 @@ def test_worker_that_cannot_fire_its_schedules_is_not_ready(site):
     shop.app.every("1h")(shop.app.task(name="report")(lambda: None))
     shop.faulty.fail("due_schedules", error=lambda: TransportError("permission denied"))
     with shop.app.worker() as worker:
-        until(lambda: "cannot fire its schedules: permission denied" in probe_error(worker._check_alive))
+        time.sleep(problems.RESTART_AFTER + 1)
+        assert "cannot fire its schedules: permission denied" in probe_error(worker._check_alive)
 
 
 def test_worker_whose_slots_are_all_past_their_timeout_is_not_alive(site):
@@ -282,12 +268,12 @@ def test_worker_whose_slots_are_all_past_their_timeout_is_not_alive(site):
         until(lambda: worker.running == 1)
         assert worker._pool.problem() is None
         stuck.enqueue()
-        until(lambda: "exceeded its timeout" in probe_error(worker._check_alive))
+        time.sleep(problems.RESTART_AFTER + 1)
+        assert "exceeded its timeout" in probe_error(worker._check_alive)
         release.set()
 
 
-def test_coroutine_that_blocks_the_event_loop_is_logged(site, monkeypatch, caplog):
-    monkeypatch.setattr(loop, "WARN_AFTER", 600.0)  # a loop that is only slow must not cause the warning
+def test_coroutine_that_blocks_the_event_loop_is_logged(site, caplog):
     app, started, release = site().app, threading.Event(), threading.Event()
 
     @app.task
@@ -298,21 +284,22 @@ def test_coroutine_that_blocks_the_event_loop_is_logged(site, monkeypatch, caplo
 
     with caplog.at_level(logging.WARNING), app.worker(pool="asyncio") as worker:
         download.enqueue()
-        assert started.wait(20)
-        monkeypatch.setattr(loop, "WARN_AFTER", 0.1)
-        until(lambda: "has blocked the event loop" in caplog.text)
+        assert started.wait(3)
+        time.sleep(loop.WARN_AFTER - 0.1)
+        assert not caplog.text
+        time.sleep(1.2)
+        assert "has blocked the event loop" in caplog.text
         assert "blocks the event loop" in probe_error(worker._check_ready)
         release.set()
     assert "in download" in caplog.text
 
 
-def test_job_for_a_free_slot_is_not_handed_back_while_its_thread_wakes(site, monkeypatch):
-    monkeypatch.setattr(fetch, "FREE_SLOT_HOLD", 60.0)
+def test_job_for_a_free_slot_is_not_handed_back_while_its_thread_wakes(site):
     app = site().app
     work = app.task(name="work")(lambda: None)
     worker = app.worker(concurrency=1)
     take = worker._queue.take_nowait
     worker._queue.take_nowait = lambda: time.sleep(0.1) or take()
     with worker:
-        work.enqueue().result(timeout=20)
+        work.enqueue().result(timeout=3)
     assert worker.stats.handed_back == 0

@@ -14,6 +14,8 @@ from taskmq.testing.signals import TIMEOUT
 from tests.sizes import every_nth_case
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.simulated
+
 PROGRAM = """
 import asyncio, os
 from taskmq import App
@@ -57,6 +59,7 @@ def worker_command(folder, pool):
 
 @pytest.mark.parametrize("pool", POOLS, ids="".join)
 @every_nth_case(2)
+@pytest.mark.real_time
 def test_a_worker_opens_resources_once_and_claims_nothing_if_one_fails(pool, tmp_path):
     command = worker_command(tmp_path, pool)
     with App(f"sqlite:///{tmp_path}/tasks.db") as app:
@@ -75,6 +78,7 @@ def test_a_worker_opens_resources_once_and_claims_nothing_if_one_fails(pool, tmp
     assert events == ["open-settings", "open-client", "close-client", "close-settings"]
 
 
+@pytest.mark.real_time
 def test_doctor_names_a_worker_whose_start_hook_has_raised_in_a_child(tmp_path):
     (tmp_path / "bad-hook").touch()
     command = worker_command(tmp_path, ["processes"])
@@ -86,7 +90,7 @@ def test_doctor_names_a_worker_whose_start_hook_has_raised_in_a_child(tmp_path):
 
 
 def test_doctor_names_a_worker_whose_async_start_hook_has_raised():
-    app = App("memory://", lease=1)
+    app = App("memory://")
 
     @app.on("worker_start")
     async def connect(worker):

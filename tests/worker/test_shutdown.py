@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -22,6 +23,9 @@ from taskmq.testing.signals import TIMEOUT, Gate, Record
 from taskmq.transport.base import Reserve
 from tests.sizes import every_nth_case
 
+pytestmark = pytest.mark.simulated
+
+SHORT_LEASE = 1.5
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
 ALL_POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio", "processes"])
@@ -46,9 +50,8 @@ def one_thread(pool: str) -> dict[str, Any]:
 
 
 @POOLS
-@pytest.mark.usefixtures("frequent_heartbeats")
 def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, pool: str) -> None:
-    deployment = site()
+    deployment = site(lease=SHORT_LEASE)
     app: App = deployment.app
     gate = Gate()
 
@@ -68,11 +71,8 @@ def test_stop_releases_prefetched_and_finishes_running_tasks(site: MakeSite, poo
         other = app.store.reserve(Reserve(queues=("default",), limit=10, worker="other")).deliveries
         assert [delivery.id for delivery in other] == prefetched_ids
         assert not worker.join(0)
-        # Through the grace the lease of the running one is kept.
-        before = len(deployment.faulty.answered("extend"))
-        deployment.faulty.calls.wait_until(
-            lambda _: len(deployment.faulty.answered("extend")) >= before + 4, "four heartbeats"
-        )
+        time.sleep(3 * SHORT_LEASE)
+        assert app.get(handles[0].id).lease_until > app.store.now()
         gate.open()
         assert worker.join(TIMEOUT)
     assert app.get(handles[0].id).result == 0
@@ -205,6 +205,7 @@ def test_store_outage_does_not_block_shutdown(site: MakeSite) -> None:
     assert worker.join(TIMEOUT)
 
 
+@pytest.mark.real_time
 def test_a_store_that_hangs_does_not_hold_up_the_process(
     site: MakeSite, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -319,6 +320,7 @@ def process(tmp_path: Path, pool: str) -> Process:
 @ALL_POOLS
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 @every_nth_case(3)
+@pytest.mark.real_time
 def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number: signal.Signals) -> None:
     """SIGTERM in the middle of 300 tasks: exit code 0, none left running, and each is executed exactly once."""
     with App(process.url) as app:
@@ -348,6 +350,7 @@ def test_a_signal_drains_loses_nothing_and_exits_with_0(process: Process, number
 
 @ALL_POOLS
 @every_nth_case(3)
+@pytest.mark.real_time
 def test_a_second_signal_ends_the_grace(process: Process) -> None:
     with App(process.url) as app:
         handle = app.ref("stuck").enqueue()
@@ -363,6 +366,7 @@ def test_a_second_signal_ends_the_grace(process: Process) -> None:
         assert (task.state, task.attempt) == (TaskState.QUEUED, 0)
 
 
+@pytest.mark.real_time
 def test_run_restores_signal_handlers() -> None:
     app = App("memory://")
 

@@ -9,6 +9,8 @@ import pytest
 
 from taskmq import App, ConfigError, InvalidArgument, Retry, SoftTimeout, TaskFailed
 
+pytestmark = pytest.mark.simulated
+
 app = App("memory://")
 
 
@@ -31,6 +33,7 @@ def sleep(seconds: float) -> str:
     return "slept"
 
 
+@pytest.mark.real_time
 def test_function_is_interrupted_in_the_processes_pool() -> None:
     handles = [clean_up.enqueue(), sleep.using(soft_timeout=0.05).enqueue(60)]
     in_time, slow = sleep.using(soft_timeout=1).enqueue(0), sleep.enqueue(1.2)
@@ -59,9 +62,9 @@ def test_coroutine_is_interrupted_and_its_task_group_is_cancelled(pool: str) -> 
             await asyncio.sleep(60)
 
         with local.worker(pool=pool):
-            assert wait.enqueue().result(30) is True
+            assert wait.enqueue().result(1) is True
             with pytest.raises(TaskFailed, match="SoftTimeout: the attempt took longer"):
-                careless.enqueue().result(30)
+                careless.enqueue().result(1)
 
 
 def test_thread_pool_rejects_a_function_with_a_soft_timeout_at_start() -> None:
@@ -74,7 +77,7 @@ def test_thread_pool_fails_a_task_with_its_own_soft_timeout_without_running_it()
         calls: list[int] = []
         record = local.task(name="record")(lambda: calls.append(1))
         with local.worker(), pytest.raises(TaskFailed, match="use pool processes"):
-            record.using(soft_timeout=1).enqueue().result(30)
+            record.using(soft_timeout=1).enqueue().result(1)
     assert not calls
 
 

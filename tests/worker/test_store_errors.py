@@ -11,9 +11,11 @@ from typing import Any
 import pytest
 
 from taskmq import App, ConfigError, Retry, TaskState, TransportError
-from taskmq.testing.clock import FakeClock
 from taskmq.testing.signals import Gate, Record
 
+pytestmark = pytest.mark.simulated
+
+SHORT_LEASE = 1.5
 MakeSite = Callable[..., Any]
 POOLS = pytest.mark.parametrize("pool", ["threads", "solo", "asyncio"])
 EVERYTHING = (
@@ -50,9 +52,7 @@ def test_work_continues_after_the_store_is_back(site: MakeSite, pool: str) -> No
             lambda operations: sum(operation.startswith("settle") for operation in operations) >= 4, "four tries"
         )
         deployment.faulty.heal()
-        back = monotonic()
-        assert worker.drain(10)
-        assert monotonic() - back < 5
+        assert worker.drain(2.1)  # the longest delay between two tries is 2 s
     assert ran == dict.fromkeys(range(50), 1)
     assert {app.get(handle.id).state for handle in handles} == {TaskState.SUCCEEDED}
     assert worker.stats.succeeded == 50
@@ -77,9 +77,9 @@ def test_a_worker_starts_while_the_store_fails(site: MakeSite) -> None:
 
 
 @pytest.mark.parametrize("pool", ["threads", "solo"])
-def test_recoverable_config_error_does_not_stop_worker(site: MakeSite, clock: FakeClock, pool: str) -> None:
+def test_recoverable_config_error_does_not_stop_worker(site: MakeSite, pool: str) -> None:
     """A store that refuses a running worker – another password, a right that is gone – is asked until it does not."""
-    deployment = site(clock, lease=0.5)
+    deployment = site(lease=SHORT_LEASE)
     app: App = deployment.app
     ran = Record[int]()
 
@@ -183,6 +183,7 @@ def test_a_programming_error_stops_the_whole_worker(
     assert "a fault of ours" in caplog.text
 
 
+@pytest.mark.real_time
 def test_thread_crash_exits_with_1(site: MakeSite) -> None:
     deployment = site()
     app: App = deployment.app
@@ -195,10 +196,9 @@ def test_thread_crash_exits_with_1(site: MakeSite) -> None:
     assert app.worker().run() == 1
 
 
-@pytest.mark.usefixtures("frequent_heartbeats")
 def test_running_tasks_settle_after_heartbeat_crash(site: MakeSite) -> None:
     """A worker that stops because a thread has died still settles what ends within its leases."""
-    deployment = site()
+    deployment = site(lease=SHORT_LEASE)
     app: App = deployment.app
     gate = Gate()
 
@@ -236,6 +236,6 @@ def test_closed_store_does_not_delay_shutdown(site: MakeSite) -> None:
     gate.open()
     began = monotonic()
     worker.stop()
-    assert monotonic() - began < 10
+    assert monotonic() - began < 1.5
     with pytest.raises(TransportError):
         _ = app.store

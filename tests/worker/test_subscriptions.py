@@ -15,6 +15,8 @@ from taskmq.transport.queue_config import queue_names
 from taskmq.worker.claiming import subscription
 from tests.stores import STORES
 
+pytestmark = pytest.mark.simulated
+
 KINDS = ("memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")
 
 

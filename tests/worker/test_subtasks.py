@@ -12,6 +12,8 @@ from taskmq import App, Retry
 from taskmq.client import Client, Credentials
 from taskmq.testing.signals import TIMEOUT
 
+pytestmark = pytest.mark.simulated
+
 MakeSite = Callable[..., Any]
 ONCE = Retry(max_attempts=1)
 

@@ -15,6 +15,8 @@ from taskmq.transport.base import Transport, Wait
 from taskmq.worker.claiming.waiter import Waiter, pause_before
 from taskmq.worker.core.backoff import SharedFailures
 
+pytestmark = pytest.mark.simulated
+
 
 class Store:
     """Only what a waiter needs: ``alarm`` decides how each wait ends."""

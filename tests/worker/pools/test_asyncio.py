@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections import defaultdict
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -12,19 +13,19 @@ from typing import Any
 import pytest
 
 from taskmq import App, Retry, TaskState, current
-from taskmq.testing.clock import FakeClock
 from taskmq.testing.signals import TIMEOUT, Gate, Record
 from taskmq.transport.base import Maintain, Reserve
-from tests.worker.heartbeats import outlast_lease
 
+pytestmark = pytest.mark.simulated
+
+SHORT_LEASE = 1.5
 MakeSite = Callable[..., Any]
 mark: ContextVar[str] = ContextVar("mark", default="none")
 
 
-@pytest.mark.usefixtures("frequent_heartbeats")
-def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite, clock: FakeClock) -> None:
+def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite) -> None:
     """A coroutine that blocks for many leases keeps its lease, and those of the coroutines it holds up."""
-    deployment = site(clock)
+    deployment = site(lease=SHORT_LEASE)
     app: App = deployment.app
     gate, waits = Gate(), Record[int]()
 
@@ -40,7 +41,7 @@ def test_a_handler_that_blocks_the_loop_loses_no_lease(site: MakeSite, clock: Fa
     handles = [waiting.enqueue(), blocking.enqueue(), waiting.enqueue()]
     with app.worker(pool="asyncio", prefetch=8) as worker:
         gate.arrivals.wait()
-        outlast_lease(deployment.faulty, clock)
+        time.sleep(3 * SHORT_LEASE)
         app.store.maintain(Maintain())
         assert app.store.reserve(Reserve(queues=("default",), limit=5, worker="other")).deliveries == []
         gate.open()
@@ -133,9 +134,8 @@ def test_a_coroutine_over_its_timeout_is_stopped(site: MakeSite) -> None:
     assert "taskmq/worker" not in (task.traceback or "")
 
 
-@pytest.mark.usefixtures("frequent_heartbeats")
 def test_an_operator_s_cancel_ends_a_coroutine(site: MakeSite) -> None:
-    app: App = site().app
+    app: App = site(lease=SHORT_LEASE).app
     arrivals, cleaned = Record[int](), Record[bool]()
 
     @app.task
