@@ -20,7 +20,7 @@ QUICK   := $(wildcard tests/test_*.py) $(addprefix tests/,config handlers import
 	-k "not (redis or postgresql or mariadb or pytest_plugin or crowd)"
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-all test-releases test-windows types-win32 types-darwin lint packages servers torture simulate test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
+.PHONY: help demo quick test test-extended test-all test-releases test-windows types-win32 types-darwin lint packages servers torture simulate test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
 
 help:  ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -35,6 +35,9 @@ test:  ## run before each commit: check and the test suite
 	@$(MAKE) --no-print-directory --jobs=2 packages $(VENV)/ready
 	@$(MAKE) --no-print-directory --jobs=2 check $(VENV)/compiled
 	@$(MAKE) --no-print-directory pytest
+
+test-extended: packages $(VENV)/ready  ## run the checks that do not fit into make test; CI runs both
+	@$(MAKE) --no-print-directory pytest ARGS="-m extended $(ARGS)"
 
 # Each platform has its own cache.
 # The test servers run only on POSIX systems, so errors in them are not reported for Windows.

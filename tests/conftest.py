@@ -1,4 +1,4 @@
-"""Report the number of skipped tests by reason at the end of a run. ``pytest -rs`` lists each one.
+"""Select the tests of a run, and report its sample and the number of skipped tests by reason.
 
 Also restore SIGINT at the start, because a background job ignores it and the tests' workers would inherit that.
 """
@@ -16,7 +16,7 @@ from collections.abc import Generator, Iterator
 import pytest
 
 from tests.simulation.patches import simulate
-from tests.sizes import TEST_ALL, repetitions
+from tests.sizes import SAMPLE, TEST_ALL, omitted_tests
 
 _REAL_TIME_CASE = re.compile(r"^[^@]*(processes|postgresql|mariadb|redis|rabbitmq)")
 """The cases of a simulated test that need real processes or servers, as they appear in the id of a case."""
@@ -27,12 +27,14 @@ if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keep each file in one process, so that its fixtures are built once, and deselect what ``make test-all`` runs."""
+    """Keep each file in one process, so that its fixtures are built once, and deselect the tests of longer runs."""
     for item in items:
         if not item.get_closest_marker("xdist_group"):
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition(".py")[0].replace("/", "-")))
     if not TEST_ALL:
-        deselected = dict.fromkeys(repetitions(items))
+        deselected = dict.fromkeys(omitted_tests(items))
+        if config.option.markexpr != "extended":
+            deselected |= dict.fromkeys(item for item in items if item.get_closest_marker("extended"))
         config.hook.pytest_deselected(items=list(deselected))
         items[:] = [item for item in items if item not in deselected]
 
@@ -74,6 +76,8 @@ def _unload_test_modules(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    if not TEST_ALL:
+        terminalreporter.line(f"sampled cases: set TEST_SAMPLE={SAMPLE} to run the same ones at another commit")
     skipped = terminalreporter.stats.get("skipped", ())
     reasons = Counter(report.longrepr[2].removeprefix("Skipped: ") for report in skipped)
     if reasons:

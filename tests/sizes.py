@@ -1,25 +1,46 @@
-"""Test sizes. ``make test`` uses the small ones; ``make test-all`` sets TASKMQ_TEST_ALL and uses the large ones."""
+"""Test sizes and samples.
+
+``make test`` uses the small sizes and a sample that the commit chooses, so that successive commits run every case.
+``make test-extended`` adds the checks that do not fit its time.
+``make test-all`` sets TASKMQ_TEST_ALL and runs everything.
+"""
 
 from __future__ import annotations
 
 import os
 import re
+import subprocess
 import zlib
 from collections.abc import Iterator, Sequence
+from pathlib import Path
+from random import Random
 from typing import TypeVar
 
 import pytest
 
 T = TypeVar("T")
 
-TEST_ALL = bool(os.environ.get("TASKMQ_TEST_ALL"))
 
+def _current_commit() -> str:
+    try:
+        command = ["git", "rev-parse", "--short=8", "HEAD"]
+        return subprocess.run(
+            command, cwd=Path(__file__).parent, capture_output=True, text=True, check=True
+        ).stdout.strip()
+    except (OSError, subprocess.CalledProcessError):  # not a checkout
+        return "0"
+
+
+TEST_ALL = bool(os.environ.get("TASKMQ_TEST_ALL"))
+SAMPLE = os.environ["TEST_SAMPLE"] = os.environ.get("TEST_SAMPLE") or _current_commit()
+"""The seed of every sample. All processes of a test run inherit it."""
+
+extended = pytest.mark.extended
+"""Marks a check that does not fit into ``make test``. ``make test-extended`` runs it, and so does CI."""
 exhaustive = pytest.mark.exhaustive
 """Marks a test that only ``make test-all`` runs, because it repeats another one with a different driver or size."""
-
-
 every_nth_case = pytest.mark.every_nth_case
-"""``@every_nth_case(3)`` makes ``make test`` run only the first, fourth, seventh … case of a parametrized test."""
+"""``@every_nth_case(3)`` makes ``make test`` run a third of the cases of a test that repeats one situation."""
 
 _VARIANT_STORE = re.compile(r"mariadb|redis-cluster|nolua")
 """The stores that share most of their code with PostgreSQL or Redis, as they appear in the id of a test's case."""
@@ -31,11 +52,21 @@ def size(small: T, large: T) -> T:
     return large if TEST_ALL else small
 
 
-def repetitions(items: Sequence[pytest.Item]) -> Iterator[pytest.Item]:
-    """Yield the tests that only ``make test-all`` runs.
+def sample(name: str, population: Sequence[T], count: int) -> Sequence[T]:
+    """Return this commit's sample of a population, or everything under ``make test-all``."""
+    return size(Random(f"{SAMPLE} {name}").sample(population, count), population)
+
+
+def every_nth(name: str, population: Sequence[T], step: int) -> Sequence[T]:
+    """Return every n-th item, and at least one, from a position that the commit chooses."""
+    return population[_hash(name) % min(step, len(population)) :: step]
+
+
+def omitted_tests(items: Sequence[pytest.Item]) -> Iterator[pytest.Item]:
+    """Yield the tests that only ``make test-all`` runs at this commit.
 
     Besides the marked tests, these are the cases on a variant store, for two of three tests that run on other stores
-    too. The sample depends only on the names of the tests.
+    too.
     """
     cases_by_test: dict[str, list[pytest.Item]] = {}
     for item in items:
@@ -45,6 +76,11 @@ def repetitions(items: Sequence[pytest.Item]) -> Iterator[pytest.Item]:
         cases = [case for case in cases if not case.get_closest_marker("exhaustive")]
         variants = [case for case in cases if hasattr(case, "callspec") and _VARIANT_STORE.search(case.callspec.id)]
         if cases and (marker := cases[0].get_closest_marker("every_nth_case")):
-            yield from (case for index, case in enumerate(cases) if index % marker.args[0])
-        elif len(variants) < len(cases) and zlib.crc32(test.encode()) % _VARIANT_SHARE:
-            yield from variants
+            selected_cases = set(every_nth(test, cases, marker.args[0]))
+            yield from (case for case in cases if case not in selected_cases)
+        elif len(variants) < len(cases) and _hash(test) % _VARIANT_SHARE:
+            yield from (case for case in variants if not case.get_closest_marker("extended"))
+
+
+def _hash(name: str) -> int:
+    return zlib.crc32(f"{SAMPLE} {name}".encode())

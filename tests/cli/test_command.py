@@ -76,7 +76,6 @@ def test_worker_runs_tasks_and_exits_cleanly_on_sigterm(taskmq: Taskmq, shop: Pa
         ((), "no app is configured"),
     ],
 )
-@every_nth_case(3)
 def test_invalid_worker_option_prints_one_line_error(
     shop: Path, arguments: tuple[str, ...], expected_error: str
 ) -> None:

@@ -1,7 +1,8 @@
-"""Run the conformance suite on MariaDB. ``make test`` runs every sixth family."""
+"""Run the conformance suite on MariaDB."""
 
-from taskmq.testing.conformance import FAMILIES, conformance
-from tests.sizes import size
+from taskmq.testing.conformance import conformance
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import extended
 from tests.stores import STORES
 
-globals().update(conformance(STORES["mariadb"], size(FAMILIES[1::6], FAMILIES)))
+globals().update(sample_each_family(conformance(STORES["mariadb"]), 3, others=extended))

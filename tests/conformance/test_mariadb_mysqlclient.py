@@ -10,7 +10,8 @@ from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.testing.mysqldb import need_mysqldb
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
-from tests.sizes import size
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import exhaustive
 
 
 def _opened(clock: FakeClock, folder: Path) -> Store:
@@ -20,4 +21,4 @@ def _opened(clock: FakeClock, folder: Path) -> Store:
 
 
 FAMILIES = ("publish", "idempotency", "settle", "runs", "limits")
-globals().update(conformance(_opened, supports=size(("publish", "settle"), FAMILIES)))
+globals().update(sample_each_family(conformance(_opened, FAMILIES), 3, others=exhaustive))

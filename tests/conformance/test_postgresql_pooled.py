@@ -9,7 +9,8 @@ from taskmq.testing.conformance import conformance
 from taskmq.testing.pgbouncer import pgbouncer
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
-from tests.sizes import size
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import exhaustive
 
 
 def _opened(clock: FakeClock, folder: Path) -> Store:
@@ -18,4 +19,4 @@ def _opened(clock: FakeClock, folder: Path) -> Store:
 
 
 FAMILIES = ("publish", "order", "turns", "settle", "leases", "limits", "watch", "processes", "checkpoints")
-globals().update(conformance(_opened, supports=size(("publish", "settle", "watch"), FAMILIES)))
+globals().update(sample_each_family(conformance(_opened, FAMILIES), 4, others=exhaustive))

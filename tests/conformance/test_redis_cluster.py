@@ -1,13 +1,10 @@
-"""Run the conformance suite on Redis Cluster, except for its declared limitations.
+"""Run the conformance suite on Redis Cluster, except for its declared limitations."""
 
-``make test`` runs every fourth family.
-"""
-
-from taskmq.testing.conformance import FAMILIES, conformance
+from taskmq.testing.conformance import conformance
 from taskmq.transport.redis.cluster.transport import RedisClusterTransport
-from tests.sizes import size
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import extended
 from tests.stores import STORES
 
-globals().update(
-    conformance(STORES["redis-cluster"], size(FAMILIES[::4], FAMILIES), limited=RedisClusterTransport.limitations)
-)
+tests = conformance(STORES["redis-cluster"], limited=RedisClusterTransport.limitations)
+globals().update(sample_each_family(tests, 3, others=extended))

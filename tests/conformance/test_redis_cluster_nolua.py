@@ -2,12 +2,13 @@
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.redis.cluster.transport import RedisClusterTransport
-from tests.sizes import size
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import exhaustive
 from tests.stores import STORES
 
 FAMILIES = (
     *("publish", "idempotency", "settle", "retries", "leases", "runs", "limits", "rates", "locks", "control", "watch"),
     *("workflows", "steps", "schedules"),
 )
-SELECTED = size(("publish", "settle", "steps"), FAMILIES)
-globals().update(conformance(STORES["redis-cluster-nolua"], SELECTED, limited=RedisClusterTransport.limitations))
+tests = conformance(STORES["redis-cluster-nolua"], FAMILIES, limited=RedisClusterTransport.limitations)
+globals().update(sample_each_family(tests, 6, others=exhaustive))

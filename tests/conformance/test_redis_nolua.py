@@ -1,7 +1,8 @@
-"""Run the conformance suite on Redis with lua=off. ``make test`` runs every sixth family."""
+"""Run the conformance suite on Redis with lua=off."""
 
-from taskmq.testing.conformance import FAMILIES, conformance
-from tests.sizes import size
+from taskmq.testing.conformance import conformance
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import exhaustive
 from tests.stores import STORES
 
-globals().update(conformance(STORES["redis-nolua"], size(FAMILIES[::6], FAMILIES)))
+globals().update(sample_each_family(conformance(STORES["redis-nolua"]), 8, others=exhaustive))

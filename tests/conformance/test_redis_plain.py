@@ -1,11 +1,12 @@
 """Run one conformance family for each script and include on Redis with EVALSHA instead of functions."""
 
 from taskmq.testing.conformance import conformance
-from tests.sizes import size
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import exhaustive
 from tests.stores import STORES
 
 FAMILIES = (
     *("publish", "idempotency", "settle", "retries", "leases", "cancel", "hold", "dead_letters", "limits", "gates"),
     *("rates", "turns", "runs", "stats", "workers", "locks", "control", "progress"),
 )
-globals().update(conformance(STORES["redis-plain"], size(FAMILIES[::3], FAMILIES)))
+globals().update(sample_each_family(conformance(STORES["redis-plain"], FAMILIES), 4, others=exhaustive))

@@ -1,19 +1,12 @@
 """Run the conformance suite through a server, except for its declared limitations."""
 
 from taskmq.client.limitations import LIMITATIONS
-from taskmq.testing.conformance import FAMILIES, conformance
+from taskmq.testing.conformance import conformance
+from tests.conformance.sampling import sample_each_family
 from tests.server.suite import SteeredStore, stop_server
-from tests.sizes import TEST_ALL
+from tests.sizes import extended
 
-BEHIND = {
-    *("fairness", "turns", "partitions", "runs", "gates", "rates", "limits", "partition_limits", "parking", "missed"),
-    *("poison", "concurrency", "crowds"),
-}
-"""Rules that the store behind the server applies in one transaction, as ``test_sqlite.py`` asks it to. They take more
-than half of the suite's time. ``make test`` runs every fourth of the other families, and ``make test-all`` runs all."""
-
-families = set(FAMILIES) if TEST_ALL else set(FAMILIES[::4]) - BEHIND
-globals().update(conformance(SteeredStore, supports=families, limited=LIMITATIONS))
+globals().update(sample_each_family(conformance(SteeredStore, limited=LIMITATIONS), 6, others=extended))
 
 
 def teardown_module() -> None:

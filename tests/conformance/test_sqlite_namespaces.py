@@ -2,14 +2,14 @@
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.registry import open_store
-from tests.sizes import size
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import exhaustive
 
 FAMILIES = ("idempotency", "limits", "parking", "stats", "watch", "control", "locks", "workers", "lifecycle")
-globals().update(
-    conformance(
-        lambda clock, folder: open_store(
-            f"sqlite:///{folder.parent}/q.db?synchronous=off", namespace=folder.name, clock=clock
-        ),
-        size(FAMILIES[::3], FAMILIES),
-    )
+tests = conformance(
+    lambda clock, folder: open_store(
+        f"sqlite:///{folder.parent}/q.db?synchronous=off", namespace=folder.name, clock=clock
+    ),
+    FAMILIES,
 )
+globals().update(sample_each_family(tests, 3, others=exhaustive))

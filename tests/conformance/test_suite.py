@@ -28,7 +28,6 @@ from tests.conformance import (  # noqa: F401
     workflow_mutants,
 )
 from tests.conformance.mutants import MUTANTS
-from tests.sizes import every_nth_case
 
 
 def memory(clock: FakeClock, folder: Path) -> MemoryTransport:
@@ -44,7 +43,6 @@ def limited(limitations: Mapping[str, str]) -> Callable[[FakeClock, Path], Memor
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-@every_nth_case(2)
 def test_a_faulty_store_is_caught(name: str, tmp_path: Path) -> None:
     families, plant = MUTANTS[name]
     for scenario in scenarios(families).values():

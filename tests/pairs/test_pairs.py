@@ -5,7 +5,6 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from random import Random
 
 import pytest
 
@@ -16,7 +15,7 @@ from tests.pairs.backends import open_backend
 from tests.pairs.features import FEATURES
 from tests.pairs.scenario import Feature, Scenario, is_rejection
 from tests.pairs.selection import ALL_PAIRS, groups
-from tests.sizes import TEST_ALL, size
+from tests.sizes import TEST_ALL, sample
 
 GROUPS = groups(size=5)
 DEPLOYMENTS = [{"deploy_after": runs, "crashes": crashes} for runs in (1, 2) for crashes in (False, True)]
@@ -32,11 +31,6 @@ def folder() -> Iterator[Path]:
 def case(store: str, features: Sequence[type[Feature]], *values: object):
     name = "+".join(feature.__name__ for feature in features)
     return pytest.param(store, features, *values, id=f"{store}-{name}", marks=[GROUP] * store.startswith("rabbitmq"))
-
-
-def sample(store: str, population: Sequence, count: int) -> Sequence:
-    """Return a seeded sample, or everything under ``make test-all``."""
-    return size(Random(store).sample(population, count), population)
 
 
 def verify(store: str, features: Sequence[type[Feature]], folder: Path, **deployment) -> None:

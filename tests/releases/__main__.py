@@ -23,10 +23,8 @@ import traceback
 from pathlib import Path
 
 from tests.releases.prune import drop_unchanged_tests, prune_folder
-from tests.releases.upgrade import ROOT, STORES, check_budget, check_upgrade
+from tests.releases.upgrade import RELEASES, ROOT, STORES, check_budget, check_upgrade, extract
 
-RELEASES = ("6114b79", "a19ad39", "4f55eea9")
-"""The commits of 0.1.0 (the first two) and 1.0.0."""
 PARTS = ("tests", "examples", "manual", "store", "upgrade")
 WITHOUT_STORE = "6114b79"
 """The memory store of this release predates schedules and workflows, and uses helpers that the next one replaced."""
@@ -83,12 +81,12 @@ def main() -> int:
 
 def _unpack(release: str, folder: Path) -> None:
     """Write a release's files to ``project``, except for its package, which goes to ``package``."""
-    archive = subprocess.run(["git", "archive", release], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        sys.exit(f"cannot read the release {release} from git; in a shallow clone, run git fetch --unshallow")
     project = folder / "project"
     project.mkdir()
-    subprocess.run(["tar", "-x", "-C", project], input=archive.stdout, check=True)
+    try:
+        extract(release, project)
+    except LookupError as error:
+        sys.exit(str(error))
     shutil.move(project / "taskmq", folder / "package" / "taskmq")
     (project / "taskmq").symlink_to(ROOT / "taskmq")  # some tests put their project's folder on the path
     for path in project.glob("tests/**/test_*.py"):

@@ -18,10 +18,20 @@ from taskmq.testing.sql_servers import postgres_server
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
+RELEASES = ("6114b79", "a19ad39", "4f55eea9", "388bc299")
+"""The commits of 0.1.0 (the first two), 1.0.0 and 1.1.0."""
 TIMEOUT = 120.0
 GROUPS = ("plain", "delayed", "retry", "limited", "large", "ordered")
 BATCH_SIZE, PARTITIONS = 60, 3
 """As in ``program.py``, which cannot be imported without a store."""
+
+
+def extract(release: str, folder: Path, *paths: str) -> None:
+    """Write a release's files from git to a folder. Raise LookupError if git does not have the release."""
+    archive = subprocess.run(["git", "archive", release, *paths], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        raise LookupError(f"cannot read the release {release} from git; in a shallow clone, run git fetch --unshallow")
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
 
 
 def _postgresql(_folder: Path) -> str:

@@ -14,7 +14,7 @@ from tests.pairs.features import FEATURES as PAIR_FEATURES
 from tests.simulation.features import FEATURES
 from tests.simulation.operations import OPERATIONS
 from tests.simulation.scenario import scenario_of
-from tests.sizes import every_nth_case, size
+from tests.sizes import extended, size
 
 SERVERS = {"redis": redis_server, "postgresql": postgres_server}
 
@@ -40,8 +40,9 @@ def test_promises_hold(store: str, seeds: str) -> None:
     simulate(store, "--seeds", seeds)
 
 
-@pytest.mark.parametrize("name", OPERATIONS)
-@every_nth_case(3)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[extended] * name.startswith("worker")) for name in OPERATIONS]
+)
 def test_promises_hold_whichever_store_call_fails(name: str) -> None:
     simulate("memory", "--operation", name)
 

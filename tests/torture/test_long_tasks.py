@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.sizes import exhaustive
+from tests.sizes import extended
 from tests.torture.cell import torment
 from tests.torture.long_tasks import Findings
 
@@ -41,7 +41,7 @@ def test_each_violation_is_found(event: dict[str, Any], credit: str, finding: st
     assert [*findings.lost(), *findings.repeated()] == ([finding] if finding else [])
 
 
-@exhaustive
+@extended
 def test_killed_worker_repeats_no_stored_step_and_no_credit(tmp_path: Path) -> None:
     verdict = torment("postgresql", ["kill-worker"], tmp_path, ["checkpoints", "credits"])
     assert verdict.passed, verdict

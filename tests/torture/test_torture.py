@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sizes import every_nth_case, exhaustive
+from tests.sizes import extended
 from tests.torture.cell import stage_incident, torment
 
 
@@ -16,8 +16,8 @@ from tests.torture.cell import stage_incident, torment
         ("sqlite", ["kill-producer", "freeze"]),
         ("redis", ["restart", "kill-worker"]),
         ("postgresql", ["answers", "clock"]),
-        pytest.param("server", ["restart"], marks=exhaustive),
-        pytest.param("websocket", ["stall"], marks=exhaustive),
+        pytest.param("server", ["restart"], marks=extended),
+        pytest.param("websocket", ["stall"], marks=extended),
     ],
 )
 def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, faults: list[str]) -> None:
@@ -31,12 +31,11 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
     [
         ("redis", "data-loss"),
         ("postgresql", "long-outage"),
-        ("mariadb", "rejected-outcome"),
-        ("sqlite", "missing-code"),
-        pytest.param("sqlite", "crashing-task", marks=exhaustive),
+        pytest.param("mariadb", "rejected-outcome", marks=extended),
+        pytest.param("sqlite", "missing-code", marks=extended),
+        pytest.param("sqlite", "crashing-task", marks=extended),
     ],
 )
-@every_nth_case(2)
 def test_workers_recover_from_incident(tmp_path: Path, store: str, incident: str) -> None:
     verdict = stage_incident(store, incident, tmp_path)
     assert verdict.passed, verdict

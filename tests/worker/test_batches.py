@@ -34,7 +34,6 @@ from taskmq.testing.clock import FakeClock
 from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.transport.base import Maintain
 from tests.server.suite import SteeredStore, stop_server
-from tests.sizes import every_nth_case
 from tests.stores import STORES, rabbitmq_with_state
 from tests.support.waiting import until
 from tests.worker import batch_handlers
@@ -399,7 +398,6 @@ def test_process_pool_isolates_an_item_that_kills_its_process(tmp_path: Path, mo
 
 
 @pytest.mark.parametrize("ordered_by", [None, "x"])
-@every_nth_case(2)
 @pytest.mark.real_time
 def test_item_that_kills_the_worker_takes_no_other_with_it(tmp_path: Path, ordered_by: str | None) -> None:
     url, log, kills = f"sqlite:///{tmp_path}/q.db", tmp_path / "log", batch_handlers.KILLS

@@ -12,7 +12,6 @@ import pytest
 
 from taskmq import App, Retry
 from taskmq.state import TaskState
-from tests.sizes import every_nth_case
 
 WORKER = textwrap.dedent("""
     import os, signal, sys
@@ -69,7 +68,6 @@ LAST_ATTEMPT = ("before mark", "after mark")
     ("point", "budget"),
     [(point, 1) for point in (*ANYTIME, *LAST_ATTEMPT)] + [(point, 3) for point in ANYTIME],
 )
-@every_nth_case(2)
 def test_worker_kill_respects_max_attempts(tmp_path: Path, point: str, budget: int) -> None:
     """With ``max_attempts=1`` no handler starts twice; with more, all succeed and neighbours keep their attempts."""
     url, log = f"sqlite:///{tmp_path / 'q.db'}", tmp_path / "log"

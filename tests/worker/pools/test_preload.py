@@ -205,7 +205,6 @@ def test_program_of_a_finished_task_survives_the_replacement_of_its_child(app, t
 
 
 @pytest.mark.parametrize("blocking_file", ["block-hook", "block-async-hook"])
-@every_nth_case(2)
 def test_pool_continues_while_the_hook_of_a_crashed_task_hangs(app, tmp_path, blocking_file):
     (tmp_path / "short-hook-timeout").touch()
     (tmp_path / blocking_file).touch()

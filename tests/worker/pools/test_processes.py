@@ -259,7 +259,6 @@ def test_heartbeats_renew_lease_and_report_start(crew: MakeCrew, clock: FakeCloc
         ("exit0", "exited with code 0"),
     ],
 )
-@every_nth_case(3)
 def test_a_crash_costs_one_attempt_of_one_task(crew: MakeCrew, failure: str, expected_error: str) -> None:
     """The task that crashed is tried again, and each of its neighbours runs exactly once, at its first attempt."""
     rig = crew()
@@ -671,7 +670,6 @@ def test_a_script_without_a_guard_is_refused_in_its_children(tmp_path: Path) -> 
     ],
     ids=["it raises", "it has no app"],
 )
-@every_nth_case(2)
 def test_a_worker_whose_children_never_come_up_ends(tmp_path: Path, start: str, broken: bool, error: str) -> None:
     """An app that fails to import in the children is reported with its error, a few times, and the exit code is 1."""
     ended = run(tmp_path, start, broken)
@@ -728,7 +726,6 @@ def test_death_by_shutdown_is_logged_once(crew: MakeCrew, caplog: pytest.LogCapt
 
 
 @pytest.mark.parametrize("end", ["timeout", "crash", "shutdown"])
-@every_nth_case(2)
 def test_subprocesses_end_with_their_handler(crew: MakeCrew, end: str) -> None:
     rig = crew()
     encode = rig.tasks.encode.using(timeout=0.5 if end == "timeout" else 60)

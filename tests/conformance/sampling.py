@@ -1,0 +1,21 @@
+"""Choose the scenarios that ``make test`` runs on a slow store, or on a variant of a store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from taskmq.testing.conformance import FAMILIES, scenarios
+from tests.sizes import every_nth
+
+Tests = dict[str, Callable[..., None]]
+
+
+def sample_each_family(tests: Tests, step: int, *, others: pytest.MarkDecorator) -> Tests:
+    """Leave every n-th test of each family unmarked, and give the others a mark that ``make test`` deselects."""
+    for family in FAMILIES:
+        if names := [f"test_{name}" for name in scenarios([family]) if f"test_{name}" in tests]:
+            for name in set(names) - set(every_nth(family, names, step)):
+                others(tests[name])
+    return tests

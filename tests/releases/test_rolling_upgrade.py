@@ -1,0 +1,24 @@
+"""A rolling upgrade from the last release. ``make test-releases`` also upgrades from the earlier ones."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.releases.upgrade import RELEASES, STORES, check_upgrade, extract
+
+
+@pytest.fixture(scope="module")
+def package_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("release")
+    try:
+        extract(RELEASES[-1], folder, "taskmq")
+    except LookupError as error:
+        pytest.skip(str(error))
+    return folder
+
+
+@pytest.mark.parametrize("store", STORES)
+def test_upgrade_loses_repeats_and_reorders_no_task(store: str, package_folder: Path, tmp_path: Path) -> None:
+    check_upgrade(store, package_folder, tmp_path)
