@@ -24,9 +24,7 @@ T = TypeVar("T")
 def _current_commit() -> str:
     try:
         command = ["git", "rev-parse", "--short=8", "HEAD"]
-        return subprocess.run(
-            command, cwd=Path(__file__).parent, capture_output=True, text=True, check=True
-        ).stdout.strip()
+        return subprocess.check_output(command, cwd=Path(__file__).parent, stderr=subprocess.DEVNULL, text=True).strip()
     except (OSError, subprocess.CalledProcessError):  # not a checkout
         return "0"
 
