@@ -30,7 +30,7 @@ from taskmq.queue import Partition, QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, LimitInfo, PartitionInfo, QueueStats, Store
 from taskmq.transport.checkpoints import has_checkpoints, is_remote
-from taskmq.transport.limit_control import SUPPORTED_STORES, ControlsLimits
+from taskmq.transport.limit_control import SUPPORTED_STORES, ControlsLimits, ResetsPartitions
 from taskmq.transport.markers import require, supports
 from taskmq.transport.purge import SupportsPurge
 from taskmq.transport.queue_config import delete_queue
@@ -209,7 +209,7 @@ class PartitionControl(StoreUser):
         self.code = code
 
     def info(self) -> PartitionInfo | None:
-        """Return the partition's status, or None if it has no queued or running tasks and is not blocked or stopped."""
+        """Return the partition's status, or None if it is empty and is not blocked, stopped or configured."""
         return next(iter(self._store.partitions(self.queue, [self.code])), None)
 
     def pause(self) -> None:
@@ -223,7 +223,7 @@ class PartitionControl(StoreUser):
     def configure(self, *, weight: int | None = None, max_running: int | EllipsisType | None = ...) -> bool:
         """Change the settings of a live partition.
 
-        They apply until the partition is empty, or a task that sets them becomes due.
+        They replace the settings that tasks declare until ``reset`` is called, even if the partition becomes empty.
 
         Args:
             weight: The partition's share of claims within the queue.
@@ -241,6 +241,19 @@ class PartitionControl(StoreUser):
         return _limit_store(self._store, "change a partition").change_partition(
             self.queue, self.code, weight, 0 if max_running is None else settings.max_running
         )
+
+    def reset(self) -> bool:
+        """Remove the settings of ``configure``, so that those which the partition's tasks declare apply again.
+
+        Returns:
+            False if the partition has no such settings.
+
+        Raises:
+            ConfigError: The store is RabbitMQ or a server.
+
+        """
+        store = _limit_store(self._store, "reset a partition")
+        return supports(store, ResetsPartitions) and store.reset_partition(self.queue, self.code)
 
     def release(self) -> bool:
         """Retry the failed task that holds the partition, in its original position and with a new retry budget.
@@ -272,6 +285,7 @@ class PartitionControl(StoreUser):
     apause = async_variant(pause)
     aresume = async_variant(resume)
     aconfigure = async_variant(configure)
+    areset = async_variant(reset)
     arelease = async_variant(release)
     askip_head = async_variant(skip_head)
     apurge = async_variant(purge)

@@ -26,7 +26,7 @@ _COLUMNS = ("partition", "waiting", "running", "weight", "state", "worker")
 
 @click.group("partition")
 def command() -> None:
-    """List, pause, resume, configure, release, skip and purge partitions.
+    """List, pause, resume, configure, reset, release, skip and purge partitions.
 
     The CODE of an ordered partition starts with "!".
     You can omit the "!" while only the ordered partition of that name is active.
@@ -59,7 +59,7 @@ def intended_code(store: Store, queues: Sequence[str], code: str) -> str:
 def list_partitions(target: Target, queue: str, stopped: bool, limit: int | None, as_json: bool) -> None:
     """List a queue's active partitions.
 
-    A partition is active if it has queued or running tasks, or is blocked or stopped.
+    A partition is active if it has queued or running tasks, or is blocked, stopped or configured.
     """
     page = limit if limit is not None and limit <= MAX_PAGE_SIZE else None
     with opened_store(target) as store:
@@ -115,7 +115,7 @@ def resume(target: Target, queue: str, code: str) -> None:
 def configure(target: Target, queue: str, code: str, weight: int | None, max_running: str | None) -> None:
     """Change the settings of an active partition.
 
-    They apply until the partition is empty, or a task that sets them becomes due.
+    They replace the settings that tasks declare until "taskmq partition reset", even if the partition becomes empty.
     """
     settings: dict[str, Any] = {} if weight is None else {"weight": weight}
     if max_running is not None:
@@ -126,6 +126,21 @@ def configure(target: Target, queue: str, code: str, weight: int | None, max_run
         if not partition.configure(**settings):
             raise CliError(f"partition {code} of queue {queue} is empty or does not exist", NOT_FOUND)
     echo(f"partition {code} of queue {queue} is changed")
+
+
+@command.command("reset")
+@target_options
+@_queue
+@_code
+def reset(target: Target, queue: str, code: str) -> None:
+    """Remove the settings of "taskmq partition configure".
+
+    The settings that the partition's tasks declare apply again.
+    """
+    with _open_partition(target, queue, code) as partition:
+        if not partition.reset():
+            raise CliError(f"partition {code} of queue {queue} has no settings of an operator", NOT_FOUND)
+    echo(f"partition {code} of queue {queue} has the settings of its tasks again")
 
 
 @command.command("release")

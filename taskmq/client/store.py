@@ -121,7 +121,9 @@ class ServerStore(ServerCheckpoints):
     """A thread-safe store that calls a server. ``transport/base.py`` specifies the operations."""
 
     name = "server"
-    capabilities = Capabilities(durable=True, shared=True, reruns=True, debounce=True, batches=True, topics=True)
+    capabilities = Capabilities(
+        durable=True, shared=True, reruns=True, debounce=True, batches=True, topics=True, fairness=True
+    )
     limitations: Mapping[str, str] = LIMITATIONS
     max_batch_bytes = MAX_REQUEST_BYTES
     max_page_size = store_api.MAX_TASKS

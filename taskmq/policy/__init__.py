@@ -2,6 +2,7 @@
 
 * ``order``: The order of tasks within one ready list.
 * ``partition_fairness``: Which partition of a queue goes next.
+* ``partition_settings``: Whether a task or an operator decides a partition's settings.
 * ``claim``: Which tasks one claim takes, across all queues.
 * ``lease``: What happens to a task when its lease expires.
 * ``retry``: What happens to a task when an attempt fails.

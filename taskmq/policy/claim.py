@@ -24,7 +24,8 @@ A batch equals n single claims
     ``choose(queues, n)`` returns what n calls with 1 would return at the same instant. An ordered partition contributes
     its head and then drops out. Only if nothing else is eligible are the remaining slots filled with *followers*: the
     next tasks of the ordered partitions claimed in this batch, one from each in rotation. Followers take no turn, but
-    count as served.
+    count as served. A head that has started stays the head although a more urgent task has arrived, and then has no
+    followers, because a run must be in the order of its sort keys.
 
 Batch handlers
     ``take_batches`` then adds followers beyond n: each ordered head of a batch handler brings the next tasks of that
@@ -52,8 +53,8 @@ from heapq import heappop, heappush
 from typing import Any, Protocol
 
 from taskmq._utils.validation import MAX_PRIORITY
-from taskmq.policy.order import Key, is_aging
-from taskmq.policy.partition_fairness import after_turn
+from taskmq.policy.order import Key, band_of, is_aging
+from taskmq.policy.partition_fairness import Clocks, after_turn
 
 CATCH_UP = 10.0
 """The maximum number of turns that a queue may catch up on the leader of its priority level (settings.md)."""
@@ -111,11 +112,11 @@ class Flow:
 
     ``ref`` is the store's own object for the flow, which this module does not read.
 
-    After ``choose``, ``taken`` is the number of picked tasks, ``tag`` is the value to store, and ``keys[position:]``
-    are the keys that remain.
+    After ``choose``, ``taken`` is the number of picked tasks, ``tag`` and ``tag_priority`` are the values to store,
+    and ``keys[position:]`` are the keys that remain.
     """
 
-    __slots__ = ("code", "keys", "ordered", "position", "read", "ref", "room", "tag", "taken", "weight")
+    __slots__ = ("code", "keys", "ordered", "position", "read", "ref", "room", "tag", "tag_priority", "taken", "weight")
 
     def __init__(
         self,
@@ -133,6 +134,7 @@ class Flow:
         self.keys = keys
         self.read = read
         self.tag = tag
+        self.tag_priority: int | None = None
         self.weight = weight
         self.ordered = ordered
         self.room = room
@@ -161,13 +163,13 @@ class Queue:
       end.
     * ``plain``: The flow of the unpartitioned tasks, if any. It is not in ``flows``.
     * ``served``: The queue's count of turns, which is compared between queues as ``served / weight``.
-    * ``v``: The queue's virtual time (partition_fairness.py).
+    * ``clocks``: The queue's clocks (partition_fairness.py) if it is strict and has partitions, and otherwise None.
     * ``ref``: The store's own object for the queue, which this module does not read.
-    * ``turns``: Whether virtual time applies, which it does in a strict queue that has partitions.
+    * ``turns``, ``v``: Used instead of ``clocks`` by third-party stores that keep a single virtual time.
     * ``room``: How many more of its tasks may start, or None for no limit.
     * ``gate``: The check for each head, or None if no check is needed.
 
-    After ``choose``, ``served`` and ``v`` are the values to store, ``taken`` is the number of picked tasks, and
+    After ``choose``, ``served`` and ``clocks`` are the values to store, ``taken`` is the number of picked tasks, and
     ``parked`` lists the tasks to park, in order.
     """
 
@@ -177,6 +179,7 @@ class Queue:
         "_last_picked",
         "_last_read_key",
         "aging",
+        "clocks",
         "flows",
         "gate",
         "name",
@@ -201,6 +204,7 @@ class Queue:
         plain: Flow | None = None,
         weight: float = 1,
         served: float = 0.0,
+        clocks: Clocks | None = None,
         v: int = 0,
         aging: bool = False,
         turns: bool = False,
@@ -211,6 +215,7 @@ class Queue:
         self.name = name
         self.weight = weight
         self.served = served
+        self.clocks = clocks
         self.v = v
         self.aging = aging
         self.turns = turns
@@ -237,13 +242,21 @@ class Queue:
     def _push(self, flow: Flow) -> None:
         """Push the flow onto the heap with its next key, if it has one that this claim may take."""
         key = flow.head()
-        if key is not None and flow.room != 0 and (self.gate is None or not self.gate.hides(key)):
+        if key is None or flow.room == 0:
+            return
+        if self.clocks is not None:
+            if flow is self.plain:
+                flow.tag = self.clocks.unpartitioned_tags[band_of(key)]
+            else:
+                self.clocks.stamp(flow, band_of(key))
+        if self.gate is None or not self.gate.hides(key):
             heappush(self._heap, (self._heap_key(flow), flow))
 
     def _admit(self) -> None:
         """Push the newly read flows onto the heap."""
         for flow in self.flows[self._admitted_count :]:
-            flow.head()
+            if (key := flow.head()) is not None:
+                flow.tag_priority = band_of(key)
             self._last_read_key = self._heap_key(flow)
             self._push(flow)
         self._admitted_count = len(self.flows)
@@ -294,7 +307,13 @@ class Queue:
         flow = heappop(self._heap)[1]
         key = flow.keys[flow.position]
         self._record_pick(flow, key)
-        if self.turns:
+        if self.clocks is not None:
+            priority = band_of(key)
+            self.clocks.take_turn(priority, flow.tag)
+            flow.tag_priority = None  # a partition is stamped when it can start its next task
+            if flow is self.plain:
+                self.clocks.stamp_unpartitioned(priority)
+        elif self.turns:
             self.v, flow.tag = after_turn(self.v, flow.tag, flow.weight)
         if not flow.ordered:
             self._last_picked = flow
@@ -302,7 +321,7 @@ class Queue:
 
     def is_line(self) -> bool:
         """Return whether the queue has no partitions and no gate, so that its ready list alone gives the order."""
-        return not self.turns and self.read is None and not self.flows and self.gate is None
+        return self.clocks is None and not self.turns and self.read is None and not self.flows and self.gate is None
 
     def take_line(self, n: int) -> list[Pick]:
         """Take up to n tasks from the only candidate queue, for which ``is_line`` must be true."""
@@ -321,7 +340,9 @@ class Queue:
     def follow(self, flow: Flow) -> Key | None:
         """Take a follower of a claimed ordered partition, without charging a turn. Return None to end the run."""
         key = flow.head()
-        if key is None or (self.gate is not None and (self.gate.hides(key) or self.gate.full(key))):
+        if key is None or key <= flow.keys[flow.position - 1]:
+            return None
+        if self.gate is not None and (self.gate.hides(key) or self.gate.full(key)):
             return None
         self._record_pick(flow, key)
         self.served += 1

@@ -41,7 +41,7 @@ from taskmq.transport.base import (
 )
 from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
 from taskmq.transport.delays import can_end_delays, end_delays
-from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.limit_control import ControlsLimits, ResetsPartitions
 from taskmq.transport.markers import supports
 from taskmq.transport.memory import MemoryTransport
 
@@ -416,6 +416,12 @@ class StoreMachine(RuleBasedStateMachine):
         if supports(self.store, ControlsLimits):
             change = (queue, code, weight, max_running)
             assert self.store.change_partition(*change) == self.model.change_partition(*change)
+
+    @rule(queue=st.sampled_from(QUEUES), code=st.sampled_from(["p", "q"]))
+    def reset_partition(self, queue: str, code: str) -> None:
+        """Restore the declared settings of a partition, which may have no others."""
+        if supports(self.store, ResetsPartitions):
+            assert self.store.reset_partition(queue, code) == self.model.reset_partition(queue, code)
 
     @rule(queue=st.sampled_from(QUEUES), code=st.sampled_from(["!x", "!y"]), skip=st.booleans())
     def free_partition(self, queue: str, code: str, skip: bool) -> None:

@@ -72,6 +72,8 @@ class Capabilities:
     """``Checkpoints`` has topics, waits for several keys, rejected messages and renewed retry budgets."""
     budgets: bool = False
     """The store applies ``Limit.budget`` and ``Settlement.cost``. It also applies the outcome ``DeferLimit``."""
+    fairness: bool = False
+    """The store keeps the promises of scheduling (model.md §10), and not only the rule for turns of version 1.1."""
 
     @property
     def _pauses_limits(self) -> bool:

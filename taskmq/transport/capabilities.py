@@ -16,4 +16,5 @@ def with_all_features(*, durable: bool, shared: bool) -> Capabilities:
         lists_claims=True,
         topics=True,
         budgets=True,
+        fairness=True,
     )

@@ -9,7 +9,7 @@ from taskmq.transport.aborted import ReportsAborted
 from taskmq.transport.base import AsyncWatch, QuickCheckup, Transactional, Unblocking, Workflows
 from taskmq.transport.checkpoints import Checkpoints, Joining, Sent
 from taskmq.transport.delays import Delays
-from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.limit_control import ControlsLimits, ResetsPartitions
 from taskmq.transport.markers import require, supports
 from taskmq.transport.purge import SupportsPurge
 from taskmq.transport.queue_config import Difference, FollowsApps, NamesQueues
@@ -37,6 +37,7 @@ __all__ = [
     "NamesQueues",
     "QuickCheckup",
     "ReportsAborted",
+    "ResetsPartitions",
     "ScheduleRow",
     "ScheduleTable",
     "Scheduling",

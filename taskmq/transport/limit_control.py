@@ -47,6 +47,16 @@ class ControlsLimits(Protocol):
         ...
 
 
+@runtime_checkable
+@marked_by("reset_partition")
+class ResetsPartitions(Protocol):
+    """A store that keeps the settings of ``change_partition`` until they are reset (policy/partition_settings.py)."""
+
+    def reset_partition(self, queue: str, code: str) -> bool:
+        """Restore the settings that the partition's tasks have declared. Return False if it has no others."""
+        ...
+
+
 def require_budgets(store: Transport) -> None:
     """Raise InvalidArgument if the store cannot enforce budgets."""
     if not store.capabilities.budgets:

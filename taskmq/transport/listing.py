@@ -17,10 +17,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from taskmq._utils.validation import short
+from taskmq._utils.validation import MAX_PRIORITY, short
 from taskmq.errors import InvalidArgument
 from taskmq.policy import claim
-from taskmq.policy.order import Key
+from taskmq.policy.order import Key, band_of
+from taskmq.policy.partition_fairness import Clocks
 from taskmq.state import TaskInfo
 from taskmq.transport.base import MAX_PAGE_SIZE, Find, Line, Order
 
@@ -46,7 +47,8 @@ class Turn(msgspec.Struct, frozen=True, array_like=True):
 class Place(msgspec.Struct, frozen=True, array_like=True):
     """The cursor of a listing in claim order: the last unpartitioned task, partition and overdue task returned.
 
-    ``v`` is the queue's virtual time and ``tag`` is the tag of its unpartitioned tasks, both as of the end of the page.
+    ``v`` is the queue's clock and ``tag`` is the tag of its unpartitioned tasks, both as of the end of the page and at
+    ``priority``, which is that of the page's last task.
     """
 
     plain: tuple[int, int, int] | None = None
@@ -54,6 +56,7 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
     v: int = 0
     tag: int = 0
     due: Moment | None = None
+    priority: int = 0
 
 
 P = TypeVar("P", bound=msgspec.Struct)
@@ -103,19 +106,35 @@ def page(
 
 
 def in_turn(
-    start: Place, flows: Iterator[claim.Flow], line: Iterator[Key], *, v: int, tag: int, aging: bool, partitioned: bool
+    start: Place,
+    flows: Iterator[claim.Flow],
+    line: Iterator[Key],
+    *,
+    aging: bool,
+    clocks: Clocks | None = None,
+    v: int = 0,
+    tag: int = 0,
+    partitioned: bool = False,
 ) -> Iterator[tuple[Place, Key]]:
     """Yield a queue's tasks in claim order, with each partition represented by its head.
 
     ``flows`` yields the partitions (see ``head_of``) and ``line`` the unpartitioned tasks, both beginning at ``start``.
-    ``v`` and ``tag`` are the queue's current values.
+    ``clocks`` are those of a strict queue with partitions, and are not changed. Third-party stores that keep a single
+    virtual time pass ``v``, ``tag`` and ``partitioned`` instead.
     """
+    if not 0 <= start.priority <= MAX_PRIORITY:
+        raise invalid_cursor(cursor(start))
+    if clocks is not None:
+        clocks = Clocks(clocks.times, clocks.unpartitioned_tags, clocks.minimum)
+        clocks.take_turn(start.priority, start.v)
+        clocks.unpartitioned_tags[start.priority] = max(clocks.unpartitioned_tags[start.priority], start.tag)
     unpartitioned = claim.Flow("", keys=[], read=lambda count: list(islice(line, count)), tag=max(start.tag, tag))
     queue = claim.Queue(
         "",
         flows=[],
         read=lambda count: list(islice(flows, count)),
         plain=unpartitioned,
+        clocks=clocks,
         v=max(start.v, v),
         aging=aging,
         turns=partitioned and not aging,
@@ -127,7 +146,12 @@ def in_turn(
             last_unpartitioned_key = (key[0], key[1], key[2])
         else:
             turn = best.ref
-        yield Place(last_unpartitioned_key, turn, queue.v, unpartitioned.tag), key
+        priority = band_of(key)
+        if clocks is None:
+            time, tag = queue.v, unpartitioned.tag
+        else:
+            time, tag = clocks.times[priority], clocks.unpartitioned_tags[priority]
+        yield Place(last_unpartitioned_key, turn, time, tag, priority=priority), key
 
 
 def head_of(turn: Turn, key: Key, aging: bool) -> claim.Flow:

@@ -81,6 +81,10 @@ def _configure_partition(context: PageContext, form: Mapping[str, str]) -> bool:
     return context.app.partition(context.queue(_queue(form)).name, _code(form)).configure(**settings)
 
 
+def _reset_partition(context: PageContext, form: Mapping[str, str]) -> bool:
+    return context.app.partition(context.queue(_queue(form)).name, _code(form)).reset()
+
+
 def _schedule_paused(paused: bool) -> Do:
     def pause(context: PageContext, form: Mapping[str, str]) -> bool:
         schedule = context.app.schedule(form.get("schedule", ""))
@@ -121,6 +125,7 @@ ACTIONS: Mapping[str, Do] = {
     "pause_partition": _partition_paused(True),
     "resume_partition": _partition_paused(False),
     "configure_partition": _configure_partition,
+    "reset_partition": _reset_partition,
     "pause_limit": _limit_paused(True),
     "resume_limit": _limit_paused(False),
     "release_head": lambda context, form: context.store.release_partition(_queue(form), _code(form)),
@@ -143,6 +148,7 @@ NOTICES: Mapping[str, tuple[str, str | None]] = {
     "delete_queue": ("Queue {queue} is deleted.", None),
     "pause_partition": ("Partition {code} is paused.", "resume_partition"),
     "resume_partition": ("Partition {code} is resumed.", "pause_partition"),
+    "reset_partition": ("Partition {code} has the settings of its tasks again.", None),
     "configure_partition": ("The settings of partition {code} are changed.", None),
     "pause_limit": ("Limit {key} is paused.", "resume_limit"),
     "resume_limit": ("Limit {key} is resumed.", "pause_limit"),

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from taskmq.outcome import Ack
-from taskmq.policy import claim, partition_fairness, transitions
+from taskmq.policy import claim, partition_settings, transitions
+from taskmq.policy.partition_fairness import TURN_LENGTH, Clocks
 from taskmq.policy.transitions import End
 from taskmq.transport.base import Settlement
 from taskmq.transport.memory import MemoryTransport, records
@@ -139,18 +140,56 @@ def pause_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("turns")
 def partition_weights_ignored(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, claim, "after_turn", lambda turn, v, tag, weight: turn(v, tag, 1))
+    wrap(patch, Clocks, "_next_tag", lambda next_tag, clocks, priority, weight: next_tag(clocks, priority, 1))
 
 
 @mutant("turns")
-def partitions_join_at_zero(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(partition_fairness, "join", lambda queue, partition: None)
+def partitions_join_at_the_front(patch: pytest.MonkeyPatch) -> None:
+    def stamp(original, queue, partition):
+        is_joining = not partition.live
+        original(queue, partition)
+        partition.tag -= is_joining * TURN_LENGTH // partition.weight
+
+    wrap(patch, QueueRecord, "_stamp", stamp)
 
 
 @mutant("turns")
-def partitions_catch_up_on_missed_turns(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(partition_fairness, "join", lambda queue, partition: None)
-    patch.setattr(claim, "after_turn", lambda v, tag, weight: (v, tag + round(partition_fairness.TURN_LENGTH / weight)))
+def turns_do_not_advance_the_clock(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Clocks, "take_turn", lambda clocks, priority, tag: None)
+
+
+@mutant("turns")
+def one_clock_for_all_priorities(patch: pytest.MonkeyPatch) -> None:
+    for name in ("_next_tag", "take_turn"):
+        wrap(patch, Clocks, name, lambda method, clocks, priority, number: method(clocks, 0, number))
+
+
+@mutant("turns")
+def tag_is_kept_when_the_priority_changes(patch: pytest.MonkeyPatch) -> None:
+    def stamp(original, clocks, partition, priority):
+        if partition.tag_priority is None:
+            original(clocks, partition, priority)
+
+    wrap(patch, Clocks, "stamp", stamp)
+
+
+@mutant("turns")
+def urgent_task_passes_a_started_one(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(TaskRecord, "keeps_partition", property(lambda task: False, lambda task, value: None))
+
+
+@mutant("limit_control")
+def tasks_overwrite_an_operator_s_setting(patch: pytest.MonkeyPatch) -> None:
+    def declare(original, partition, weight, max_running):
+        partition.declared_weight = partition.declared_max_running = None
+        return original(partition, weight, max_running)
+
+    wrap(patch, partition_settings, "declare", declare)
+
+
+@mutant("limit_control")
+def empty_partition_loses_an_operator_s_setting(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(PartitionRecord, "empty", lambda partition: not (partition.ready or partition.running))
 
 
 @mutant("partitions")

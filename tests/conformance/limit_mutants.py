@@ -224,8 +224,9 @@ def parking_takes_a_turn_between_queues(patch: pytest.MonkeyPatch) -> None:
 @mutant("parking")
 def parking_takes_a_turn_between_partitions(patch: pytest.MonkeyPatch) -> None:
     def park(original: Any, queue: claim.Queue, partition: claim.Flow) -> None:
-        if queue.turns:
-            queue.v, partition.tag = claim.after_turn(queue.v, partition.tag, partition.weight)
+        if queue.clocks is not None:
+            queue.clocks.take_turn(0, partition.tag)
+            partition.tag_priority = None
         original(queue, partition)
 
     wrap(patch, claim.Queue, "_park", park)

@@ -16,6 +16,7 @@ from taskmq.transport.sql.operations import many_queues
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.sizes import every_nth_case, size
 from tests.stores import STORES
+from tests.transport.make_vectors import make_program
 
 PROGRAMS = json.loads((Path(__file__).parent / "vectors.json").read_text())
 IN_PROCESS = ("memory", "sqlite")
@@ -45,6 +46,10 @@ def test_claims_that_open_few_queues_follow_the_rule(
     monkeypatch.setattr(RedisTransport, "many", 1)
     monkeypatch.setattr(many_queues, "EXTRA_QUEUES", 0)
     _run(name, program, tmp_path)
+
+
+def test_vectors_are_the_results_of_the_reference() -> None:
+    assert [make_program(seed) for seed in range(len(PROGRAMS))] == PROGRAMS
 
 
 def _run(name: str, program: dict[str, Any], tmp_path: Path) -> None:

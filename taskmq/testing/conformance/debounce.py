@@ -100,6 +100,7 @@ def debounce_waits_for_a_retrying_task(kit: Kit) -> None:
     _claim_first(kit)
     kit.retry("A", delay=20)
     assert not _call(kit, "B", priority=9).duplicate
+    assert kit.info("B").priority == kit.info("A").priority
     kit.clock.advance(10)
     assert kit.claim(1) == []
     kit.clock.advance(10)

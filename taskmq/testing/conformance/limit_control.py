@@ -5,7 +5,7 @@ from __future__ import annotations
 from taskmq.queue import Limit
 from taskmq.testing.conformance.kit import SECOND, Kit, names, needs, occupy
 from taskmq.transport.base import Backlog, Maintain
-from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.limit_control import ControlsLimits, ResetsPartitions
 from taskmq.transport.markers import require
 
 
@@ -108,3 +108,42 @@ def live_partition_takes_new_settings(kit: Kit) -> None:
     assert sum(name.startswith("A") for name in kit.claim(16)) in (11, 12)
     assert not change("q", "absent", 2, None)
     assert kit.partition("absent") is None
+
+
+def _settings(kit: Kit, code: str) -> tuple[int, int | None] | None:
+    info = kit.partition(code)
+    return None if info is None else (info.weight, info.max_running)
+
+
+@needs("budgets", "fairness")
+def operator_s_partition_settings_stay_until_they_are_reset(kit: Kit) -> None:
+    """Neither later tasks nor an empty partition undo an operator's setting, and a reset restores the tasks' (§10)."""
+    assert isinstance(kit.store, ResetsPartitions)
+    kit.publish("A1", "A2", partition="a", weight=2, most=4)
+    assert not kit.store.reset_partition("q", "a")
+    assert _controls(kit).change_partition("q", "a", None, 1)
+    kit.publish("A3", partition="a", weight=3, most=4)
+    assert _settings(kit, "a") == (3, 1)
+    assert _controls(kit).change_partition("q", "a", 1, None)
+    assert kit.work_off(n=9) == ["A1", "A2", "A3"]
+    kit.publish(*names("B", 9), partition="a", weight=5, most=3)
+    assert _settings(kit, "a") == (1, 1)
+    assert kit.claim(9) == ["B1"]
+    assert kit.store.reset_partition("q", "a")
+    assert _settings(kit, "a") == (5, 3)
+    assert kit.claim(9) == ["B2", "B3"]
+
+
+@needs("budgets", "fairness")
+def reset_deletes_an_empty_partition(kit: Kit) -> None:
+    """An empty partition is stored only while it has an operator's setting, even if that is the default (§6)."""
+    assert isinstance(kit.store, ResetsPartitions)
+    kit.publish("A", partition="a", most=2)
+    assert _controls(kit).change_partition("q", "a", None, 0)
+    assert kit.work_off() == ["A"]
+    kit.publish("B", partition="a")
+    assert kit.work_off() == ["B"]
+    assert _settings(kit, "a") == (1, None)
+    assert kit.store.reset_partition("q", "a")
+    assert _settings(kit, "a") is None
+    assert not kit.store.reset_partition("absent", "a")

@@ -113,14 +113,14 @@ def retry_of_an_ordered_partition_lets_the_others_go_on(kit: Kit) -> None:
 
 
 def retry_of_an_ordered_partition_yields_to_more_urgent_tasks(kit: Kit) -> None:
-    """Once the retry delay ends, a higher-priority task enqueued during it precedes the retried task (§6)."""
+    """A task enqueued during a retry delay waits for the retried task, and then precedes less urgent ones (§6)."""
     kit.publish("A", "B", partition="!x")
     kit.claim()
     kit.retry("A", delay=10)
     kit.publish("urgent", partition="!x", priority=5)
     assert kit.claim() == []
     kit.advance(10)
-    assert kit.work_off() == ["urgent", "A", "B"]
+    assert kit.work_off() == (["A", "urgent", "B"] if kit.store.capabilities.fairness else ["urgent", "A", "B"])
 
 
 def publish_overtakes_a_ready_head_by_priority(kit: Kit) -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from taskmq.testing.conformance.kit import Kit, names
+from taskmq.queue import Limit
+from taskmq.testing.conformance.kit import LEASE, Kit, names, needs, occupy
 
 
 def _fill(kit: Kit, count: int, *codes: str | None, weight: int | None = None, priority: int = 0) -> None:
@@ -112,6 +113,12 @@ def reserve_serves_late_names_under_new_partitions(kit: Kit) -> None:
 
 def reserve_breaks_equal_tags_by_the_bytes_of_codes(kit: Kit) -> None:
     """With equal tags, unpartitioned tasks go first, then partitions in byte order of their codes (§11)."""
+    if kit.store.capabilities.fairness:  # tags are equal after a change of the queue's order
+        _fill(kit, 1, "b", None, "B")
+        kit.configure(order="aging")
+        kit.configure(order="strict")
+        assert kit.claim_one_by_one(3) == ["plain 1", "B 1", "b 1"]
+        return
     for code in ("b", None, "B"):
         kit.publish(*names(f"{code} ", 4), partition=code, handler=str(code))
     assert kit.claim_one_by_one(2, handlers=[("B", "")]) == ["B 1", "B 2"]
@@ -126,3 +133,122 @@ def reserve_competes_by_age_in_an_aging_queue(kit: Kit) -> None:
         kit.publish(name, partition=code)
         kit.advance(1)
     assert kit.claim_one_by_one(5) == ["A", "B", "C", "D", "E"]
+
+
+def _run_endless_load(kit: Kit, starts: int, priorities: dict[str | None, int]) -> list[str]:
+    """Run tasks one at a time, and replace each task of these partitions after it has finished."""
+    partitions = []
+    for number in range(starts):
+        (name,) = kit.claim()
+        kit.ack(name)
+        partitions += _partitions_of([name])
+        code = None if partitions[-1] == "plain" else partitions[-1]
+        if code in priorities:
+            kit.publish(f"{partitions[-1]} next {number}", partition=code, priority=priorities[code])
+    return partitions
+
+
+@needs("fairness")
+def partition_that_empties_between_tasks_gets_one_turn_per_round(kit: Kit) -> None:
+    """Flows that are empty for an instant after each task, like workflows, do not starve a backlog (§10)."""
+    _fill(kit, 20, "backlog")
+    _fill(kit, 1, "a", "!b", None)
+    partitions = _run_endless_load(kit, 24, dict.fromkeys(("a", "!b", None), 0))
+    assert partitions == ["backlog", "a", "!b", "plain"] * 6
+
+
+@needs("fairness")
+def new_partition_never_goes_before_a_waiting_one(kit: Kit) -> None:
+    """A steady supply of new partitions takes turns with a backlog, in order of arrival (§10)."""
+    _fill(kit, 9, "backlog")
+    assert kit.claim() == ["backlog 1"]
+    for number in range(2, 8):
+        _fill(kit, 1, f"a{number}")
+        assert kit.claim_one_by_one(2) == [f"backlog {number}", f"a{number} 1"]
+
+
+@needs("fairness")
+def urgent_tasks_leave_the_weights_of_lower_priorities_intact(kit: Kit) -> None:
+    """Weights 4:1 hold although an urgent task starts between any two others (§10)."""
+    _fill(kit, 30, "x", weight=4)
+    _fill(kit, 30, "y")
+    claimed = []
+    for number in range(20):
+        kit.publish(f"urgent {number}", partition="urgent", priority=9)
+        claimed += kit.claim_one_by_one(2)
+    assert Counter(_partitions_of(claimed)) == {"urgent": 20, "x": 16, "y": 4}
+
+
+@needs("fairness")
+def partition_that_changes_priority_joins_at_the_end(kit: Kit) -> None:
+    """A partition whose head changes its priority neither passes nor falls behind those that wait there (§10)."""
+    _fill(kit, 20, "busy", priority=5)
+    _fill(kit, 2, "x", "y")
+    kit.claim(15)
+    kit.publish("y urgent", partition="y", priority=5)
+    assert _partitions_of(kit.claim_one_by_one(9)) == ["busy", "y", *["busy"] * 4, "x", "y", "x"]
+
+
+@needs("fairness")
+def started_task_keeps_its_ordered_partition(kit: Kit) -> None:
+    """No task starts between two attempts of a task, whether it was retried, deferred, lost or handed back (§10)."""
+    kit.publish("earlier", partition="!x", delay=5)
+    kit.publish("A", "B", partition="!x", max_attempts=9)
+    assert kit.claim() == ["A"]
+    kit.publish("urgent", partition="!x", priority=9)
+    kit.defer("A", 10)
+    kit.advance(10)
+    assert kit.claim(9) == ["A"]
+    kit.retry("A")
+    kit.publish("more urgent", partition="!x", priority=9)
+    assert kit.cancel("more urgent") != [None]
+    assert kit.claim(9) == ["A"]
+    kit.hand_back("A")
+    assert kit.claim(9) == ["A"]
+    kit.advance(LEASE + 1)
+    assert kit.work_off(n=9) == ["A", "urgent", "earlier", "B"]
+
+
+@needs("fairness")
+def lost_task_keeps_its_ordered_partition(kit: Kit) -> None:
+    """A task whose worker has died runs again before a more urgent task of its partition, in either order (§10)."""
+    for order in ("strict", "aging"):
+        kit.configure(order, order=order)
+        kit.publish(f"{order} A", queue=order, partition="!x")
+        assert kit.claim(1, order) == [f"{order} A"]
+        kit.publish(f"{order} urgent", queue=order, partition="!x", priority=9)
+        kit.advance(LEASE + 1)
+        assert kit.work_off(order) == [f"{order} A", f"{order} urgent"]
+
+
+@needs("fairness")
+def started_task_keeps_its_ordered_partition_while_it_is_parked(kit: Kit) -> None:
+    """A more urgent task does not pass a retried task that waits for its limit (§10)."""
+    kit.publish("A", partition="!x", limit=Limit("k", 1))
+    assert kit.claim() == ["A"]
+    kit.retry("A", delay=10)
+    kit.publish("urgent", partition="!x", priority=9)
+    occupy(kit, Limit("k", 1))
+    kit.advance(10)
+    assert kit.claim(9) == []
+    kit.publish("later", partition="!x", priority=9)
+    assert kit.claim(9) == []
+    kit.ack("running")
+    assert kit.work_off() == ["A", "urgent", "later"]
+
+
+@needs("fairness")
+def cancelled_started_task_frees_its_ordered_partition(kit: Kit) -> None:
+    """When the task that keeps a partition is cancelled or skipped, the most urgent task is next (§10)."""
+    kit.publish("A", "B", "C", partition="!x")
+    assert kit.claim() == ["A"]
+    kit.retry("A")
+    kit.publish("urgent", partition="!x", priority=9)
+    kit.cancel("A")
+    assert kit.claim() == ["urgent"]
+    kit.ack("urgent")
+    assert kit.claim() == ["B"]
+    kit.retry("B")
+    kit.publish("urgent again", partition="!x", priority=9)
+    assert kit.store.skip_head("q", "!x")
+    assert kit.work_off() == ["urgent again", "C"]

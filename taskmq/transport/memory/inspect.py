@@ -130,10 +130,7 @@ class MemoryInspect(MemoryWorkflows):
             for turn in turns
             if start.turn is None or astuple(turn) > astuple(start.turn)
         )
-        partitioned = bool(queue.partitions)
-        return in_turn(
-            start, partitions, line, v=queue.v, tag=queue.unpartitioned.tag, aging=aging, partitioned=partitioned
-        )
+        return in_turn(start, partitions, line, aging=aging, clocks=queue.clocks_in_use())
 
     def _by_time(self, queue: QueueRecord, params: Line, now: int) -> Iterator[tuple[Moment, TaskRecord]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
@@ -270,6 +267,7 @@ class MemoryInspect(MemoryWorkflows):
         """Move a dead letter back to its ready list with a new retry budget."""
         self._count_again(task)
         self._ended.remove((task.delete_at or 0, task.id))
+        task.keeps_partition &= seq == task.seq
         task.seq = seq
         task.state = task.reason = task.error = task.traceback = task.finished_at = task.delete_at = None
         task.partition = task.retry_at = task.started_at = task.expires_at = task.deadline_at = task.progress = None
@@ -518,15 +516,11 @@ class MemoryInspect(MemoryWorkflows):
         with self._lock:
             now = self._now()
             record, partition = self._find_partition(queue, code, now)
-            heads = (
-                []
-                if partition is None
-                else [key for key in (partition.head(), *partition.parked[:1]) if key is not None]
-            )
-            if partition is None or partition.running or not (partition.held_by or heads):
+            head = None if partition is None else partition.first_waiting()
+            if partition is None or partition.running or not (partition.held_by or head):
                 return False
-            if partition.held_by is None:
-                task = record.tasks[min(heads)[SEQ]]
+            if partition.held_by is None and head is not None:
+                task = record.tasks[head[SEQ]]
                 record.drop(task)
                 record.unblock(partition)
                 task.reason, task.error = "skipped", "an operator skipped it"

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
 
+from taskmq.policy import partition_settings
 from taskmq.policy.limits import UNTIL_RESUMED
 from taskmq.transport.inspection import Backlog, LimitInfo
 from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
 from taskmq.transport.memory.inspect import MemoryInspect
+from taskmq.transport.memory.records import PartitionRecord
 
 
 class MemoryLimitControl(MemoryInspect):
@@ -45,16 +47,26 @@ class MemoryLimitControl(MemoryInspect):
             self._work.notify_all()
 
     def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+        def override(partition: PartitionRecord) -> bool:
+            partition_settings.override(partition, weight, max_running)
+            return True
+
+        return self._change_settings(queue, code, override)
+
+    def reset_partition(self, queue: str, code: str) -> bool:
+        return self._change_settings(queue, code, partition_settings.reset)
+
+    def _change_settings(self, queue: str, code: str, change: Callable[[PartitionRecord], bool]) -> bool:
+        """Apply a change to a partition and return its result, or return False if the partition does not exist."""
         with self._lock:
             now, record = self._now(), self._queues.get(queue)
             if record is None:
                 return False
             self._promote(record, now)
             partition = record.partitions.get(code)
+            is_changed = partition is not None and change(partition)
             if partition is not None:
-                partition.weight = weight or partition.weight
-                partition.max_running = partition.max_running if max_running is None else max_running or None
                 record.update_eligibility(partition)
             record.release_missed_slots()
             self._work.notify_all()
-            return partition is not None
+            return is_changed

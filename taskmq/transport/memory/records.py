@@ -12,19 +12,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 from typing import TypeVar
 
 from sortedcontainers import SortedList
 
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, HERE, Message, available_at
-from taskmq.policy import claim, partition_fairness, queue_rate
+from taskmq.policy import claim, partition_settings, queue_rate
 from taskmq.policy.limits import MAX_SCANNED
-from taskmq.policy.order import SEQ, Key, sort_key
+from taskmq.policy.order import SEQ, Key, band_of, sort_key
+from taskmq.policy.partition_fairness import Clocks
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskState, state_in_wait
 from taskmq.transport.memory.limits import Limits, ParkedList, QueueHandler
-from taskmq.transport.memory.ready_lists import ReadyLists, Spec
+from taskmq.transport.memory.ready_lists import ReadyLists, Runs, Spec
 from taskmq.transport.queue_config import StoredConfig
 
 BATCH = 200
@@ -56,6 +57,7 @@ class TaskRecord:
         "expiries",
         "finished_at",
         "id",
+        "keeps_partition",
         "lease_until",
         "limit",
         "location",
@@ -113,6 +115,8 @@ class TaskRecord:
         """Whether the task was claimed in a run, which is several consecutive tasks of one ordered partition."""
         self.together = False
         """Whether the task's run was claimed for a batch handler, which starts all its tasks together."""
+        self.keeps_partition = False
+        """Whether the task has started in an ordered partition, so that no other task may go before it."""
         self.started = False
         self.started_at: int | None = None
         self.cancel_requested = False
@@ -165,6 +169,8 @@ class PartitionRecord:
         "blocked_seq",
         "blocked_until",
         "code",
+        "declared_max_running",
+        "declared_weight",
         "held_by",
         "live",
         "max_running",
@@ -174,7 +180,9 @@ class PartitionRecord:
         "ready",
         "retrying_or_parked",
         "running",
+        "started_task",
         "tag",
+        "tag_priority",
         "turn",
         "weight",
     )
@@ -185,7 +193,12 @@ class PartitionRecord:
         self.weight = 1
         self.tag = 0
         """The fairness tag. At equal priority, the smallest tag goes next (policy/partition_fairness.py)."""
+        self.tag_priority: int | None = None
         self.max_running: int | None = None
+        self.declared_weight: int | None = None
+        self.declared_max_running: int | None = None
+        self.started_task: TaskRecord | None = None
+        """The ready or parked task that has started before, and that therefore keeps this ordered partition."""
         self.ready: ReadyLists[Key] = ReadyLists()
         self.running: SortedList[Key] = SortedList()
         self.retrying_or_parked = 0
@@ -206,12 +219,27 @@ class PartitionRecord:
         """Return whether the head may be claimed now."""
         if self.stopped() or (self.ordered and self.running) or self.room() == 0:
             return False
+        if self.started_task is not None:
+            return self.started_task.location == TaskRecord.WAITING
         head = self.head()
         return head is not None and not (self.parked and self.parked[0] < head)
 
+    def ready_keys(self, runs: Runs | None = None) -> Iterator[Key]:
+        """Iterate over the ready tasks in the order in which they start."""
+        if self.started_task is None or self.started_task.location != TaskRecord.WAITING:
+            return self.ready.walk(runs)
+        started_key = self.started_task.key()
+        return chain([started_key], (key for key in self.ready.walk(runs) if key != started_key))
+
     def head(self) -> Key | None:
-        """Return the key of the first ready task, if any."""
-        return next(self.ready.walk(), None)
+        """Return the key of the ready task that starts next, if any."""
+        return next(self.ready_keys(), None)
+
+    def first_waiting(self) -> Key | None:
+        """Return the key of the ready or parked task of an ordered partition that starts next, if any."""
+        if self.started_task is not None:
+            return self.started_task.key()
+        return min((key for key in (self.head(), *self.parked[:1]) if key is not None), default=None)
 
     def room(self) -> int | None:
         """Return how many more tasks may run, or None if there is no limit."""
@@ -219,7 +247,8 @@ class PartitionRecord:
 
     def empty(self) -> bool:
         """Return whether the partition is unused and can be deleted, including its tag."""
-        return not (self.ready or self.running or self.retrying_or_parked or self.stopped())
+        has_tasks = self.ready or self.running or self.retrying_or_parked
+        return not (has_tasks or self.stopped() or partition_settings.is_overridden(self))
 
     def stopped(self) -> bool:
         """Return whether a pause, a dead head or a delay prevents all claims from the partition."""
@@ -239,9 +268,7 @@ class QueueRecord:
         self.paused = False
         self.served = 0.0
         """The service count, which decides between queues (policy/claim.py)."""
-        # The virtual time and the join counter of policy/partition_fairness.py.
-        self.v = 0
-        self.j = 0
+        self.clocks = Clocks()
         self.running = 0
         self.limited = False
         """Whether the queue has ever had a task with a limit."""
@@ -279,6 +306,7 @@ class QueueRecord:
         partitions = [self.unpartitioned, *self.partitions.values()]
         heads = [(partition, self.head(partition)) for partition in partitions if partition.ordered and partition.live]
         self.aging_us = aging_us
+        self.clocks.reset_unpartitioned()
         for partition in partitions:
             previous_ready, partition.ready = partition.ready, ReadyLists()
             for task in (self.tasks[key[SEQ]] for key in previous_ready.walk()):
@@ -286,14 +314,15 @@ class QueueRecord:
             partition.running = SortedList(self.tasks[key[SEQ]].key() for key in partition.running)
             partition.parked = SortedList(self.tasks[key[SEQ]].key() for key in partition.parked)
             partition.live = partition.live or partition.eligible()
-            partition.tag = 0  # all partitions restart with the same tag
+            # All partitions restart with the same tag.
+            partition.tag, partition.tag_priority = 0, band_of(head) if (head := partition.head()) else None
             self.update_eligibility(partition)
         for task in self.tasks.values():
             if task.location == task.PARKED:
                 self.limits.reorder(self._parked_list_of(task), task.key(), task.code)
-        for partition, head in heads:
-            if self.head(partition) is not head:
-                self._release_missed_slot(head)
+        for partition, previous_head in heads:
+            if self.head(partition) is not previous_head:
+                self._release_missed_slot(previous_head)
         self.release_missed_slots()
 
     def stored_config(self) -> StoredConfig:
@@ -378,8 +407,10 @@ class QueueRecord:
     def update_eligibility(self, partition: PartitionRecord) -> None:
         """After a change to a partition, add, move or remove its entry in the serving order, or delete it if empty."""
         eligible = partition.eligible()
-        if eligible and not partition.live and self.partitions and not self.aging_us:
-            partition_fairness.join(self, partition)
+        if not eligible:
+            partition.tag_priority = None
+        elif self.partitions and not self.aging_us:
+            self._stamp(partition)
         if partition.live and not eligible and not (partition.ordered and partition.running):
             self._stopped.append(partition)
         partition.live = eligible
@@ -394,6 +425,17 @@ class QueueRecord:
         elif partition.empty():
             del self.partitions[partition.code]
 
+    def _stamp(self, partition: PartitionRecord) -> None:
+        """Give an eligible partition a new tag if it needs one (policy/partition_fairness.py)."""
+        if partition is not self.unpartitioned:
+            self.clocks.stamp(partition, self.head(partition).message.priority)
+        elif not partition.live:
+            self.clocks.stamp_unpartitioned(self.head(partition).message.priority)
+
+    def clocks_in_use(self) -> Clocks | None:
+        """Return the clocks if the queue's flows take turns, which they do in a strict queue with partitions."""
+        return self.clocks if self.partitions and not self.aging_us else None
+
     def _turn(self, partition: PartitionRecord) -> tuple[Turn, Spec]:
         """Return a partition's turn and its head's spec.
 
@@ -406,8 +448,8 @@ class QueueRecord:
         return (first, partition.tag, 0, partition.code), head.spec
 
     def head(self, partition: PartitionRecord) -> TaskRecord:
-        """Return the first task of a partition's ready list, which must not be empty."""
-        return self.tasks[next(partition.ready.walk())[SEQ]]
+        """Return the next task of a partition's ready list, which must not be empty."""
+        return self.tasks[next(partition.ready_keys())[SEQ]]
 
     def release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
@@ -433,8 +475,7 @@ class QueueRecord:
         partition = task.partition = self.partition_for(task.code)
         options = task.message.partition
         if options is not None:
-            partition.weight = partition.weight if options.weight is None else options.weight
-            partition.max_running = partition.max_running if options.max_running is None else options.max_running
+            partition_settings.declare(partition, options.weight, options.max_running)
         self.limited |= task.limit is not None
         if (
             task.limit is not None
@@ -443,7 +484,8 @@ class QueueRecord:
         ):
             self.park(task)
         else:
-            if partition.ordered and partition.live and task.key() < (head := self.head(partition)).key():
+            can_displace_head = partition.ordered and partition.live and partition.started_task is None
+            if can_displace_head and task.key() < (head := self.head(partition)).key():
                 self._release_missed_slot(head)  # the more urgent task displaces the head
             self.make_ready(task, partition)
         self.update_eligibility(partition)
@@ -454,6 +496,8 @@ class QueueRecord:
         task.location = task.WAITING
         task.worker = task.started_at = None
         partition.ready.add(task.key(), task.spec)
+        if task.keeps_partition:
+            partition.started_task = task
         self._watch_expiry(task)
 
     def wait_until(self, task: TaskRecord, due: int) -> None:
@@ -473,6 +517,8 @@ class QueueRecord:
         partition.retrying_or_parked += 1
         if partition.ordered:
             partition.parked.add(task.key())
+        if task.keeps_partition:
+            partition.started_task = task
         self.limits.park(
             self._parked_list_of(task),
             task.key(),
@@ -532,6 +578,8 @@ class QueueRecord:
         if task.expires_at is not None:
             self.expiring.remove((task.expires_at, task.seq))
         partition = task.partition
+        if partition is not None and partition.started_task is task:
+            partition.started_task = None
         if task.location == task.WAITING and partition is not None:
             partition.ready.remove(task.key(), task.spec)
         elif task.location == task.PARKED:

@@ -284,9 +284,8 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
             plain=self._partition_view(queue.unpartitioned, gate.runs),
             weight=queue.config.weight,
             served=queue.served,
-            v=queue.v,
+            clocks=queue.clocks_in_use(),
             aging=bool(queue.aging_us),
-            turns=bool(queue.partitions) and not queue.aging_us,
             room=queue.room(now),
             gate=gate if queue.limited or gate.restricted else None,
             ref=queue,
@@ -295,9 +294,10 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
     @staticmethod
     def _partition_view(partition: PartitionRecord, runs: Runs | None) -> claim.Flow:
         """Return the claim rule's view of a partition. ``runs`` selects the specs that the claim can run."""
-        ready_keys = partition.ready.walk(runs)
+        ready_keys = partition.ready_keys(runs)
         if partition.parked:  # no task behind a parked task of an ordered partition may start
-            ready_keys = takewhile(lambda key: key < partition.parked[0], ready_keys)
+            head = partition.head()
+            ready_keys = takewhile(lambda key: key == head or key < partition.parked[0], ready_keys)
         return claim.Flow(
             partition.code,
             keys=[],
@@ -358,9 +358,9 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
 
     @staticmethod
     def _write_back(candidate: claim.Queue, now: int) -> None:
-        """Store a claim's effects: service count, virtual time, and the partitions whose tasks it took or parked."""
+        """Store a claim's effects: the service count, and the partitions whose tasks it took or parked."""
         queue: QueueRecord = candidate.ref
-        queue.served, queue.v = candidate.served, candidate.v
+        queue.served = candidate.served
         queue.count_starts(candidate.taken, now)
         for _, key in candidate.parked:
             task = queue.tasks[key[SEQ]]
@@ -369,7 +369,7 @@ class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
         unpartitioned = candidate.plain
         for view in candidate.flows if unpartitioned is None else [unpartitioned, *candidate.flows]:
             if view.position:  # the claim took or parked at least one of its tasks
-                view.ref.tag = view.tag
+                view.ref.tag, view.ref.tag_priority = view.tag, view.tag_priority
                 queue.update_eligibility(view.ref)
 
     # ── settle and reserve ──

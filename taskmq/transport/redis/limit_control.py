@@ -118,3 +118,8 @@ class RedisLimitControl(RedisInspect):
         return bool(
             self._run(PARTITION, "change", queue, code, *settings, key_group=self._key_group(queue), idempotent=True)
         )
+
+    def reset_partition(self, queue: str, code: str) -> bool:
+        if not self._runner.command("EXISTS", self._keys_in(self._key_group(queue)).of_queue("state", queue)):
+            return False
+        return bool(self._run(PARTITION, "reset", queue, code, key_group=self._key_group(queue), idempotent=True))

@@ -44,7 +44,16 @@ from taskmq.transport.redis import records
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import PAGE_SIZE, RedisInspect
 from taskmq.transport.redis.keys import WORKERS, Keys
-from taskmq.transport.redis.records import Record, config, encode_number, encode_spec, number, queue_state
+from taskmq.transport.redis.records import (
+    STARTED_OFFSET,
+    Record,
+    clocks,
+    config,
+    encode_number,
+    encode_spec,
+    number,
+    queue_state,
+)
 
 FIRST_CHUNK, MAX_CHUNK = 51, 1000
 """The first and the largest chunk size of a scan, in members."""
@@ -361,8 +370,8 @@ class _Queue:
         self._store = store
         self._name = name
         self._keys: Keys = store._at_queue(name)
-        state, self._conf = store._commands(
-            [("GET", self._keys.of_queue(structure, name)) for structure in ("state", "conf")]
+        state, self._conf, self._clocks = store._commands(
+            [("GET", self._key_of(structure)) for structure in ("state", "conf", "clocks")]
         )
         self.known = state is not None
         self._aging = config(self._conf or b"").aging_us > 0
@@ -377,8 +386,7 @@ class _Queue:
         """Yield ready tasks in claim order, followed by due tasks that have not been promoted yet."""
         start = decode_cursor(params.after, Place) or Place()
         if start.due is None and params.partition is not None:
-            line = self._keys.partition(self._name, params.partition.encode())
-            for entry in self._store._members_after(line, self._member_before(start)):
+            for entry in self._ready_in_partition(params.partition.encode(), self._member_before(start)):
                 yield Place(self._sort_key(entry)), entry[1][SPEC:]
         elif start.due is None:
             yield from self._in_turn(start)
@@ -397,6 +405,14 @@ class _Queue:
                 return
             if tail:
                 yield Place(due=Moment(score, member.decode())), tail
+
+    def _ready_in_partition(self, code: bytes, after: Member | None) -> Iterator[Member]:
+        """Yield a partition's ready tasks by sort key, with the true score of a task that keeps the partition."""
+        line = self._keys.partition(self._name, code)
+        (first,) = self._store._commands([("ZRANGEBYSCORE", line, "-inf", "(0", "WITHSCORES")])
+        started = [(int(float(first[1])) + STARTED_OFFSET, first[0])] if first else []
+        others = self._store._members_after(line, after or (0, b""))
+        return merge([entry for entry in started if after is None or entry > after], others)
 
     def _head(self, code: bytes) -> bytes:
         """Return the head of a partition that only a delay has stopped, or ``b""`` otherwise."""
@@ -420,8 +436,8 @@ class _Queue:
         lines = (self._keys.of_spec("line", spec, self._name) for spec in range(1, self._state.specs + 1))
         line = keys(merge(*(self._store._members_after(key, self._member_before(start)) for key in lines)))
         heads = (head_of(turn, key, self._aging) for turn, head in self.turns(start.turn) for key in keys([head]))
-        v, tag, flows, *_ = self._state
-        for position, key in in_turn(start, heads, line, v=v, tag=tag, aging=self._aging, partitioned=flows > 0):
+        queue_clocks = clocks(self._clocks, self._state) if self._state.flows and not self._aging else None
+        for position, key in in_turn(start, heads, line, aging=self._aging, clocks=queue_clocks):
             yield position, tails.pop(key[2])
 
     def _sort_key(self, entry: Member) -> tuple[int, int, int]:
@@ -459,7 +475,7 @@ class _Queue:
                     turn = Turn(score, int(member[:1]), number(member[1:9].decode()), code.decode())
                 else:
                     turn = Turn(score // PRIORITY, score % PRIORITY, 0, code.decode())
-                yield turn, (int(float(head[1])), head[0])
+                yield turn, (int(float(head[1])) % STARTED_OFFSET, head[0])
             chunk = min(2 * chunk, MAX_CHUNK)
 
     def by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, bytes]]:

@@ -23,6 +23,7 @@ from taskmq._utils import envelope
 from taskmq._utils.durations import Moment
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
 from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Rerun, Retry, Suspend
+from taskmq.policy.partition_fairness import ALL_ZERO, Clocks
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport.base import Settlement
@@ -550,15 +551,18 @@ def _rate_numbers(rate: Rate) -> tuple[int, int, str]:
     return rate.count // common, rate.period_us // common, f"{'0' * rate.is_window}{rate.burst or rate.count}"
 
 
+STARTED_OFFSET = 2**53
+"""What is subtracted from the score of a task that keeps its ordered partition (lua/include/partitions.lua)."""
+
+
 class QueueState(NamedTuple):
     """The fields of ``state:<q>`` that listings need (lua/include/format.lua).
 
-    ``v`` is the virtual time and ``tag`` the fairness tag of the unpartitioned tasks (policy/partition_fairness.py).
+    ``v`` is the minimum of the queue's clocks (policy/partition_fairness.py).
     ``flows`` and ``specs`` count the partitions and specs. ``limited`` is whether any task has had a limit.
     """
 
     v: int
-    tag: int
     flows: int
     limited: bool
     specs: int
@@ -567,7 +571,16 @@ class QueueState(NamedTuple):
 def queue_state(text: bytes | None) -> QueueState:
     """Decode a queue's state. ``text`` is None if the queue does not exist."""
     numbers = (text or b"0,0,0,0,0,0,0,,").decode().split(",")
-    return QueueState(int(numbers[0]), int(numbers[2]), int(numbers[4]), numbers[5] == "1", len(numbers[8]))
+    return QueueState(int(numbers[0]), int(numbers[4]), numbers[5] == "1", len(numbers[8]))
+
+
+def clocks(text: bytes | None, state: QueueState) -> Clocks:
+    """Decode ``clocks:<q>`` (lua/include/clocks.lua)."""
+    numbers = dict(field.split("=") for field in (text or b"").decode().split(",")[:-1])
+    times, tags = (
+        [int(numbers.get(f"{kind}{priority}", 0)) for priority in range(len(ALL_ZERO))] for kind in ("", "u")
+    )
+    return Clocks(times, tags, state.v)
 
 
 def config(stored: bytes) -> QueueConfig:

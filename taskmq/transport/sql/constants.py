@@ -20,6 +20,14 @@ ADDED_TABLES = (
 """Tables that an older database may lack (tables.py)."""
 ADDED_TO_FILES = ("taskmq_changes",)
 """Added tables that only SQLite has."""
+ADDED_COLUMNS = (
+    "taskmq_queues.clocks",
+    "taskmq_queues.utags",
+    "taskmq_flows.started_seq",
+    "taskmq_flows.declared_weight",
+    "taskmq_flows.declared_max_running",
+)
+"""Nullable columns that an older database lacks. This version needs them, and earlier versions ignore them."""
 ADDED_INDEXES = (
     "ix_taskmq_history_died",
     "ix_taskmq_flows_stopped",

@@ -146,6 +146,11 @@ class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCh
         self._engine.signal()
         return is_live
 
+    def reset_partition(self, queue: str, code: str) -> bool:
+        is_reset = self._engine.write(lambda session: control.reset_partition(session, queue, code))
+        self._engine.signal()
+        return is_reset
+
     def pause_partition(self, queue: str, code: str, paused: bool) -> None:
         self._engine.write(lambda session: control.pause_partition(session, queue, code, paused))
         self._engine.signal()

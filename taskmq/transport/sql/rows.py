@@ -23,7 +23,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from taskmq.policy.order import Key
+from taskmq.policy import partition_settings
+from taskmq.policy.order import SEQ, Key, band_of
+from taskmq.policy.partition_fairness import ALL_ZERO, Clocks
 from taskmq.policy.queue_ranking import QueueRank
 from taskmq.policy.window import Window
 from taskmq.queue import Limit
@@ -39,7 +41,7 @@ class QueueRow(msgspec.Struct):
 
     ``running`` and ``queued`` are counted only if ``max_running`` or ``max_queued`` is set. ``handlers`` is a JSON
     array of (handler_id, name, version, keyed). ``schema/tables.py`` explains the short column names, such as ``v``,
-    ``j``, ``utag`` and ``ulive``.
+    ``utags`` and ``ulive``.
     """
 
     queue_id: int
@@ -48,8 +50,8 @@ class QueueRow(msgspec.Struct):
     weight: float
     served: float
     v: int
-    j: int
-    utag: int
+    clocks: str | None
+    utags: str | None
     ulive: int
     flows: int
     paused: int
@@ -74,6 +76,14 @@ class QueueRow(msgspec.Struct):
     dirty: bool = False
 
 
+_decode_numbers = msgspec.json.Decoder(list[int]).decode
+
+
+def stored_clocks(clocks: str | None, utags: str | None, v: int) -> Clocks:
+    """Return the clocks that these columns of a queue describe."""
+    return Clocks(_decode_numbers(clocks) if clocks else ALL_ZERO, _decode_numbers(utags) if utags else ALL_ZERO, v)
+
+
 class InsertTarget(NamedTuple):
     """The queue fields needed to insert a single plain task."""
 
@@ -88,6 +98,9 @@ class PartitionRow(msgspec.Struct, array_like=True):
     ``live`` is the column ``elig``: whether the partition is in the serving order. ``head`` is the sort key of its
     first ready task, and ``parked`` that of an ordered partition's first parked task. ``dirty`` means that the row must
     be written.
+
+    While the task ``started_seq`` is ready, it is the head even if other tasks sort before it. The value has no effect
+    once that task has finished.
     """
 
     flow_id: int
@@ -109,23 +122,37 @@ class PartitionRow(msgspec.Struct, array_like=True):
     p1: int | None = None
     p2: int | None = None
     pseq: int | None = None
+    started_seq: int | None = None
+    declared_weight: int | None = None
+    declared_max_running: int | None = None
     new: bool = False
     dirty: bool = False
     is_deleted: bool = False
     ordered: bool = False
     head: Key | None = None
     parked: Key | None = None
+    tag_priority: int | None = None
 
     def __post_init__(self) -> None:
         self.ordered = self.code.startswith("!")
         self.head = None if self.h1 is None else (self.h1, self.h2 or 0, self.hseq or 0, self.hhandler or 0)
         self.parked = None if self.p1 is None else (self.p1, self.p2 or 0, self.pseq or 0)
+        self.tag_priority = band_of(self.head) if self.live and self.head else None
 
     def eligible(self) -> bool:
         """Return whether the head may be claimed now."""
         if self.stopped() or (self.ordered and self.n_run) or self.room() == 0:
             return False
-        return self.head is not None and not (self.parked is not None and self.parked < self.head)
+        return self.head is not None and (self.parked is None or self.first_waiting() is self.head)
+
+    def is_started(self, key: Key | None) -> bool:
+        """Return whether this is the key of the task that has started and therefore keeps the partition."""
+        return key is not None and key[SEQ] == self.started_seq
+
+    def first_waiting(self) -> Key | None:
+        """Return the key of the ready or parked task of an ordered partition that starts next, if any."""
+        keys = [key for key in (self.head, self.parked) if key is not None]
+        return min(keys, key=lambda key: (not self.is_started(key), key), default=None)
 
     def stopped(self) -> bool:
         """Return whether a pause, a dead head or a delay prevents all claims from the partition."""
@@ -137,7 +164,7 @@ class PartitionRow(msgspec.Struct, array_like=True):
 
     def empty(self) -> bool:
         """Return whether the partition is unused, so that its row can be deleted."""
-        return not (self.head or self.n_run or self.n_wait or self.stopped())
+        return not (self.head or self.n_run or self.n_wait or self.stopped() or partition_settings.is_overridden(self))
 
 
 class ReadyPrefix(NamedTuple):
@@ -497,6 +524,9 @@ class PartitionValues(msgspec.Struct):
     p1: int | None
     p2: int | None
     pseq: int | None
+    started_seq: int | None
+    declared_weight: int | None
+    declared_max_running: int | None
 
 
 def partition_changes(
@@ -544,6 +574,9 @@ def partition_values(partition: PartitionRow, queue_id: int, aging: bool) -> Par
         p1=p1,
         p2=p2,
         pseq=pseq,
+        started_seq=partition.started_seq,
+        declared_weight=partition.declared_weight,
+        declared_max_running=partition.declared_max_running,
     )
 
 

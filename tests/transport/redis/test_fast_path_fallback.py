@@ -188,6 +188,12 @@ def new_head(scene: Scene, leaves: bool) -> list[Message]:
     return [part("p", priority=6 if leaves else 5)]
 
 
+@of("publish")
+def later_head(scene: Scene, leaves: bool) -> list[Message]:
+    scene.publish(part("p"))
+    return [part("new", priority=5), part("new", priority=6 if leaves else 5)]
+
+
 # ── reserve: its options ──
 
 

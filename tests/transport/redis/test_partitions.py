@@ -115,10 +115,10 @@ def test_repeated_rejects_keep_order(line: Line, prefetch: int) -> None:
 
 def test_rejects_never_collide_with_priorities(line: Line) -> None:
     """Neighbouring priorities need no gaps: a task rejected many times stays behind the more urgent ones."""
-    line.publish("low", partition="!x", priority=1)
+    line.publish("low", partition="x", priority=1)
     for _ in range(20):
         assert line.settle(Retry(0), *line.get(1)) == [True]
-    line.publish("high", partition="!x", priority=2)
+    line.publish("high", partition="x", priority=2)
     assert line.rest() == ["high", "low"]
 
 
@@ -136,7 +136,7 @@ def test_a_delayed_reject_blocks_only_its_partition(line: Line) -> None:
     line.clock.advance(9.999999)
     assert line.rest() == []
     line.clock.advance(0.000001)
-    assert line.rest() == ["x urgent", "x1", "x2"]
+    assert line.rest() == ["x1", "x urgent", "x2"]
 
 
 def test_a_delayed_reject_of_a_parallel_partition_may_block_it_whole(line: Line) -> None:

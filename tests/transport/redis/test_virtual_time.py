@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -61,14 +62,18 @@ class StorePair:
         return reply if isinstance(reply, list) else [reply]
 
     def v(self) -> int:
-        """The queue's virtual time."""
-        return int(self._command("GET", self._keys.of_queue("state", "q"))[0].split(b",")[0])
+        """The clock of priority 0."""
+        return self._clocks()["0"]
+
+    def _clocks(self) -> dict[str, int]:
+        text = self._command("GET", self._keys.of_queue("clocks", "q"))[0].decode()
+        return {field: int(number) for field, number in re.findall(r"(\w+)=(\d+)", text)}
 
     def move(self, by: int) -> None:
         """Add to the virtual time and all tags, which preserves the serving order."""
-        key = self._keys.of_queue("state", "q")
-        v, j, tag, *other_fields = self._command("GET", key)[0].decode().split(",")
-        self._command("SET", key, ",".join((*(str(int(n) + by) for n in (v, j, tag)), *other_fields)))
+        clocks = {"0": 0, "u0": 0, "5": 0, "u5": 0} | self._clocks()
+        text = "".join(f"{field}={number + by}," for field, number in clocks.items())
+        self._command("SET", self._keys.of_queue("clocks", "q"), text)
         key = self._keys.of_queue("flows", "q")
         pairs = self._command("HGETALL", key)
         for code, text in zip(pairs[::2], pairs[1::2], strict=True):

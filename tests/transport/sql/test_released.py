@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +18,11 @@ from taskmq.server.database.engine import Database
 from taskmq.state import TaskState
 from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.transport.base import Maintain
+from taskmq.transport.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.sql.constants import ADDED_COLUMNS
 from taskmq.transport.sql.schema.migrations import COLLATIONS
+from taskmq.transport.sql.schema.plan import store_plan
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.server.databases import KINDS, database, shape
 from tests.server.test_command_line import server
@@ -60,10 +64,29 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return url
 
 
+def _add_columns(url: str) -> None:
+    """Run only the part of the migration that every operation needs. SQLite runs it when the file is opened."""
+    if not url.startswith("sqlite"):
+        open_schema(url, lambda *arguments: replace(store_plan(*arguments), added=(), indexes={})).up()
+
+
+def test_store_asks_for_the_added_columns(released: str) -> None:
+    """Workers treat the error as an outage, so they wait for the migration."""
+    assert {f"add column {name}" for name in ADDED_COLUMNS} <= set(open_schema(released).status().steps)
+    with closing(open_store(released)) as store:
+        if not released.startswith("sqlite"):
+            with pytest.raises(RecoverableConfigError, match="run taskmq migrate up"):
+                claim(store, 1)
+            open_schema(released).up()
+        assert len(claim(store, 1)) == 1
+    assert open_schema(released).status().steps == []
+
+
 @pytest.mark.parametrize("many", [1, QueueRanker.many])
 def test_tasks_in_released_database_are_processed(released: str, many: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a migration: each task once, in its order, also by a claim from many queues; what had ended is known."""
+    """Each task once, in its order, also by a claim from many queues; what had ended is known."""
     monkeypatch.setattr(QueueRanker, "many", many)
+    _add_columns(released)
     with closing(open_store(released)) as store:
         assert [info.state for info in store.get([DONE, DEAD]) if info] == [TaskState.SUCCEEDED, TaskState.FAILED]
         store.maintain(Maintain())
@@ -77,7 +100,10 @@ def test_tasks_in_released_database_are_processed(released: str, many: int, monk
     assert len(done) == 9
 
 
-def test_released_database_is_served_without_migration(released: str, tmp_path: Path) -> None:
+def test_released_database_is_served_with_only_the_added_columns(released: str, tmp_path: Path) -> None:
+    assert not migrations.status(released).ready
+    _add_columns(released)
+    open_store(released).close()
     assert migrations.status(released).ready
     with server(tmp_path, "--database", released) as (_, url):
         response = httpx2.get(f"{url}/v1/tasks/{SERVED}", headers={"Authorization": f"Bearer {TOKEN}"}, timeout=20)
@@ -100,6 +126,7 @@ def test_migrated_schema_matches_new_database(released: str, tmp_path: Path) -> 
 
 def test_checkpoints_need_only_the_added_table(released: str) -> None:
     """Without the table, other work continues and a checkpoint names the command. SQLite adds it when it is opened."""
+    _add_columns(released)
     store: Any = open_store(released)
     with closing(store):
         publish(store, 1, "long")

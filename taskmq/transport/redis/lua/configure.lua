@@ -8,7 +8,7 @@
 
 -- Recompute the scores of a ready list for the queue's order. Only the timestamps of each record are kept.
 local function rescore(queue, sorted_set)
-  local members = redis.call('ZRANGE', sorted_set.key, 0, -1)
+  local members, first, first_score = redis.call('ZRANGE', sorted_set.key, 0, -1), zfirst(sorted_set)
   for from = 1, #members, 1000 do
     local last_index, keys = min(from + 999, #members), {}
     if queue.aging > 0 then
@@ -18,8 +18,9 @@ local function rescore(queue, sorted_set)
     for i = from, last_index do
       local member, line_2 = members[i], match(records[i - from + 1] or '', pattern.LINES_2_AND_3)
       local numbers = line_2 and numbers_in(line_2) or {created_at = now}
-      zadd(sorted_set, member,
-        ready_score(queue, {priority = tonumber(priority_in(member)), seq = seq_in(member), numbers = numbers}))
+      local score =
+        ready_score(queue, {priority = tonumber(priority_in(member)), seq = seq_in(member), numbers = numbers})
+      zadd(sorted_set, member, member == first and first_score < 0 and score - ordered.STARTED_OFFSET or score)
     end
   end
   sorted_set.read_all = true -- all members are now among this call's changes
@@ -56,12 +57,11 @@ local function reorder_partition(queue, partition)
   partition.run, partition.running = NONE, partition.running - #running
   for i = 1, #running do
     local task = load_task(id_in(running[i][2]))
-    run_add(partition, task and ready_score(queue, task) or running[i][1], running[i][2])
+    ordered.add_running(partition, task and ready_score(queue, task) or running[i][1], running[i][2])
   end
-  local join_counter = queue.j
-  partition.tag = 0
+  head = zfirst(partition.line)
+  partition.tag, partition.tag_priority = 0, head and priority_in(head) -- all partitions restart with the same tag
   update_eligibility(queue, partition)
-  queue.j, partition.tag = join_counter, 0 -- all partitions restart with the same tag
 end
 
 -- Sort all tasks by the new order, and reset the turns of partitions. Port of memory/records.py. This is one call for a
@@ -69,6 +69,7 @@ end
 local function reorder(queue, aging)
   load_all_partitions(queue)
   queue.aging, queue.plain.tag, queue.dirty = aging, 0, true
+  Clocks.of_queue(queue):reset_unpartitioned()
   for _, ready_list in ipairs(sets_of_specs(queue, 'line')) do rescore(queue, ready_list) end
   for _, partition in pairs(queue.partition_of) do
     if partition.exists then reorder_partition(queue, partition) end

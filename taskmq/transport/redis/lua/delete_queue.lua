@@ -46,7 +46,7 @@ if slot_name then -- maintenance will no longer run here, so keys that must outl
 end
 local structures = {
   'conf', 'state', 'served', 'specs', 'flows', 'counts', 'delayed', 'retries', 'inplace', 'blocks', 'leases',
-  'expiring', 'done', 'dead', 'keys', 'owing', 'opening', 'returning', 'resuming', 'wake'
+  'expiring', 'done', 'dead', 'keys', 'owing', 'opening', 'returning', 'resuming', 'wake', 'clocks', 'overrides'
 }
 for i = 1, #structures do write('DEL', queue_key(structures[i], name)) end
 for spec = 1, #queue.specs do write('DEL', queue_key('turns:' .. spec, name), queue_key('line:' .. spec, name)) end

@@ -4,17 +4,29 @@
 -- ARGV   3 queue, 4 the batch size, 5 the latest expiry time of the leases to reap, or "" for all
 -- reply  {promoted, reaped, expired, deleted, 1 if there may be more}
 
--- Virtual time grows by one turn in each round, and must stay below the score increment of one priority. Long before it
--- gets there, all tags are reduced by the same amount. They are not reduced to zero, which would make the tags of
--- partitions behind virtual time equal.
-local function rebase_virtual_time(queue)
-  local by = queue.v - 2 ^ 47
-  queue.v, queue.j, queue.plain.tag, queue.dirty = 2 ^ 47, max(0, queue.j - by), max(0, queue.plain.tag - by), true
+-- A clock grows by one turn in each round, and must stay below the score increment of one priority. Long before it gets
+-- there, the clock and the tags of its priority are reduced by the same amount. They are not reduced to zero, which
+-- would make the tags of partitions behind the clock equal.
+local function rebase_clocks(queue)
+  local clocks, new_time, reductions = Clocks.of_queue(queue), Clocks.MAX_TIME / 2, {}
+  for number = 0, 9 do
+    local priority = int_text(number)
+    local by = max(0, max(clocks:get(priority), queue.v) - new_time)
+    reductions[priority] = by
+    if by > 0 then
+      clocks:set(priority, new_time)
+      clocks:set('u' .. priority, max(0, clocks:unpartitioned_tag(priority) - by))
+    end
+  end
+  local by = max(0, queue.v - new_time)
+  queue.v, queue.j, queue.plain.tag = queue.v - by, max(0, queue.j - by), max(0, queue.plain.tag - by)
+  queue.dirty, clocks.minimum = true, queue.v
   cache_partitions(queue)
   local function reduce(code, text)
     queue.read_texts[code] = text
     local partition = get_partition(queue, code)
-    partition.tag = max(0, tag_of(queue, partition) - by)
+    local priority = partition.tag_priority -- nil if it gets a new tag before its next turn
+    partition.tag = priority and max(0, tag_of(queue, partition) - reductions[priority]) or 0
     touch(queue, partition)
   end
   local texts = redis.call('HGETALL', queue_key('flows', queue.name))
@@ -68,7 +80,7 @@ if slot_name then
     write('ZREM', shared_prefix .. 'moved', moved[i])
   end
 end
-if queue.v > 2 ^ 48 and queue.aging == 0 then rebase_virtual_time(queue) end
+if queue.aging == 0 and Clocks.of_queue(queue):is_near_end() then rebase_clocks(queue) end
 commit()
 has_more = has_more or more_reaped or reaped >= maximum or more_expired or more_done or #ids == BATCH
 return {promoted, reaped, expired, #ids, has_more and 1 or 0}

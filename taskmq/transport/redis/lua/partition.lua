@@ -1,4 +1,4 @@
--- Pause, resume or change a partition, release it from the dead letter that holds it, or skip its head.
+-- Pause, resume, change or reset a partition, release it from the dead letter that holds it, or skip its head.
 --
 -- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight and 7 max_running, each "" to keep it
 -- reply  1, or 0 if there was nothing to do
@@ -15,13 +15,13 @@ if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
   update_eligibility(queue, partition)
 elseif ARGV[3] == 'change' then
   if partition.exists then
-    partition.weight = tonumber(ARGV[6]) or partition.weight
-    if ARGV[7] ~= '' then partition.max_running = ARGV[7] ~= '0' and tonumber(ARGV[7]) or nil end
-    touch(queue, partition)
+    partition_settings.override(queue, partition, tonumber(ARGV[6]), tonumber(ARGV[7]))
     update_eligibility(queue, partition)
   else
     done = 0
   end
+elseif ARGV[3] == 'reset' then
+  if partition_settings.reset(queue, partition) then update_eligibility(queue, partition) else done = 0 end
 elseif ARGV[3] == 'release' then
   if partition.exists and partition.held_by then
     local task = load_task(partition.held_by)

@@ -85,6 +85,7 @@ local function settle(task, kind, ago, ARGV, position, correction)
     if pause ~= '0' then limits.pause(task.texts.limit, now + pause) end
   end
   local acked = kind == 'A' or kind == 'a'
+  if partition.ordered and not acked and not is_returned then set(task, 'keeps_partition', 1) end
   if kind ~= 'd' and not is_returned and kind ~= 'w' then task.attempts = task.attempts + 1 end
   local forced = not acked and forced_state(task)
   if kind == 'r' then

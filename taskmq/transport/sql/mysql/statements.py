@@ -27,7 +27,7 @@ def _columns(*names: str, prefix: str = "") -> str:
 
 _PARTITION = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
-    "paused, max_running, p1, p2, pseq"
+    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running"
 )
 
 # ── queues ──
@@ -45,7 +45,7 @@ SELECT queue_id FROM taskmq_queues FORCE INDEX (uq_taskmq_queues_name) WHERE {_N
 _QUEUED = count_expression(*COUNT_QUEUED, COUNT_RESERVED, tables=COUNTS)
 # The columns of QueueRow. '[]' stands in for the handlers, which HANDLERS reads.
 QUEUES = f"""
-SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
+SELECT queue_id, name, aging_us, weight, served, v, clocks, utags, ulive, flows, paused, max_running,
   CAST(CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING, tables=COUNTS)} END AS SIGNED),
   max_queued,
   CAST(CASE WHEN max_queued IS NULL THEN 0 ELSE {_QUEUED} END AS SIGNED),
@@ -55,7 +55,7 @@ SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, pause
 FROM taskmq_queues q WHERE {_NAMED_QUEUES} ORDER BY queue_id
 """
 QUEUES_UNLOCKED = f"""
-SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running, 0, max_queued, 0,
+SELECT queue_id, name, aging_us, weight, served, v, clocks, utags, ulive, flows, paused, max_running, 0, max_queued, 0,
   rate, level, level_at, limited, '[]', hold, lease_us, {first(TASK)}, {first(BLOCK)}, NULL, NULL, open_at,
   {CLOCK}
 FROM taskmq_queues q WHERE {_NAMED_QUEUES} ORDER BY queue_id
@@ -70,7 +70,7 @@ NEW_GUARD = "INSERT INTO taskmq_guards(namespace, name) VALUES (%s, %s) ON DUPLI
 NEW_SHARED_GUARD = "INSERT IGNORE INTO taskmq_guards(namespace, name) VALUES (%s, %s)"
 """If the row exists, this does not wait for holders of a shared lock."""
 WRITE_QUEUE = """
-UPDATE taskmq_queues SET served=%s, v=%s, j=%s, utag=%s, ulive=%s, flows=%s, level=%s, level_at=%s, open_at=%s,
+UPDATE taskmq_queues SET served=%s, clocks=%s, utags=%s, ulive=%s, flows=%s, level=%s, level_at=%s, open_at=%s,
   limited=%s WHERE queue_id=%s
 """
 ADD_HANDLER = """

@@ -94,7 +94,7 @@ class NetworkedSession(ServerTime, BaseSession):
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
         for row in rows:
-            fairness = (row.served, row.v, row.j, row.utag, row.ulive, row.flows)
+            fairness = (row.served, row.clocks, row.utags, row.ulive, row.flows)
             self._defer(
                 self.statements.WRITE_QUEUE,
                 (*fairness, row.level, row.level_at, row.open_at, row.limited, row.queue_id),

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from taskmq._utils.ids import is_step
+from taskmq.policy import partition_settings
 from taskmq.policy.claim import UNPARTITIONED
-from taskmq.policy.order import sort_key
+from taskmq.policy.order import SEQ, sort_key
 from taskmq.state import TaskState
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING, SUCCEEDED
@@ -203,11 +204,21 @@ def change_partition(session: Session, queue: str, code: str, weight: int | None
     with locked_queues(session, [queue], new=False) as queue_states:
         partition = _partition(queue_states[queue], code) if queue in queue_states else None
         if partition is not None:
-            partition.weight, partition.dirty = weight or partition.weight, True
-            # None keeps the limit, and 0 removes it.
-            partition.max_running = partition.max_running if max_running is None else max_running or None
+            partition_settings.override(partition, weight, max_running)
+            partition.dirty = True
             queue_states[queue].update_eligibility(partition)
     return partition is not None
+
+
+def reset_partition(session: Session, queue: str, code: str) -> bool:
+    """Restore the settings that a partition's tasks have declared. Return False if it has no others."""
+    with locked_queues(session, [queue], new=False) as queue_states:
+        partition = _partition(queue_states[queue], code) if queue in queue_states else None
+        is_reset = partition is not None and partition_settings.reset(partition)
+        if partition is not None and is_reset:
+            partition.dirty = True
+            queue_states[queue].update_eligibility(partition)
+    return is_reset
 
 
 def release_partition(session: Session, queue: str, code: str) -> bool:
@@ -233,14 +244,13 @@ def skip_head(session: Session, queue: str, code: str) -> bool:
     with locked_queues(session, [queue]) as queue_states:
         queue_state = queue_states[queue]
         partition = _partition(queue_state, code)
-        heads = [] if partition is None else [key for key in (partition.head, partition.parked) if key is not None]
-        if partition is None or partition.n_run or not (partition.held_by or heads):
+        head = None if partition is None else partition.first_waiting()
+        if partition is None or partition.n_run or not (partition.held_by or head):
             return False
-        if partition.held_by is None:
+        if partition.held_by is None and head is not None:
             partition.blocked_until = partition.blocked_seq = None
-            # The third element of a sort key is the task's seq.
-            head = session.tasks_by_seq([min(heads)[2]])
-            drop(session, queue_state, head, FAILED, session.now(), reason="skipped", error="an operator skipped it")
+            tasks = session.tasks_by_seq([head[SEQ]])
+            drop(session, queue_state, tasks, FAILED, session.now(), reason="skipped", error="an operator skipped it")
         partition.held_by, partition.dirty = None, True
         queue_state.update_eligibility(partition)
     return True

@@ -96,14 +96,17 @@ def reap_task(settle_batch: SettleBatch, task: TaskRow, guessed: set[int], now: 
     run = settle_batch.run_members(task)
     # A running task's ``due_at`` is the end of its lease. Members before the first expired lease keep running.
     first = next(position for position, member in enumerate(run) if member.due_at <= now)
+    queue_state = settle_batch.queue_states[task.queue_id]
+    partition = queue_state.lane(task.lane)
+    if partition.ordered and first == 0:
+        partition.started_seq = run[0].seq  # it may have started
     for member in reversed(run[first:]):
         if member.due_at > now:
             settle_batch.hand_back(member)
     for member in run[first:]:
         if member.due_at <= now:
             _count(settle_batch, member, member.seq in guessed or (member.batch or 0) >= STARTS_TOGETHER)
-    queue_state = settle_batch.queue_states[task.queue_id]
-    queue_state.update_eligibility(queue_state.lane(task.lane))
+    queue_state.update_eligibility(partition)
 
 
 def _count(settle_batch: SettleBatch, task: TaskRow, guessed: bool) -> None:

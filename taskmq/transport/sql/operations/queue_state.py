@@ -24,10 +24,11 @@ from functools import lru_cache
 
 import msgspec
 
-from taskmq.policy import partition_fairness
+from taskmq.policy import partition_settings
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.limits import MAX_SCANNED
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
+from taskmq.policy.partition_fairness import Clocks
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.constants import (
@@ -42,10 +43,12 @@ from taskmq.transport.sql.constants import (
 )
 from taskmq.transport.sql.operations.limit_state import LimitState
 from taskmq.transport.sql.operations.reordering import partition_ids, rekey, unfinished_seqs
-from taskmq.transport.sql.rows import CountRow, DueTask, Entry, PartitionRow, QueueRow, TaskRow
+from taskmq.transport.sql.rows import CountRow, DueTask, Entry, PartitionRow, QueueRow, TaskRow, stored_clocks
 from taskmq.transport.sql.session import Session
 
-FIRST_PARKED = f"SELECT s1, s2, seq FROM taskmq_tasks WHERE lane=:lane AND state={PARKED} ORDER BY s1, s2, seq LIMIT 1"
+FIRST_PARKED = f"""
+SELECT s1, s2, seq FROM taskmq_tasks WHERE lane=:lane AND state={PARKED} ORDER BY seq<>:started, s1, s2, seq LIMIT 1
+"""
 
 _SOME_HEAD: Key = (0, 0, 0, 0)
 """A placeholder meaning that unpartitioned tasks are ready. Only a claim reads the real head."""
@@ -103,8 +106,9 @@ class QueueState:
         self.by_code: dict[str, PartitionRow] = {}
         self.by_id: dict[int, PartitionRow] = {}
         self.unpartitioned = unpartitioned = PartitionRow(0, UNPARTITIONED)  # no row; one ready list for each handler
-        unpartitioned.tag, unpartitioned.live = row.utag, row.ulive
+        unpartitioned.live = row.ulive
         unpartitioned.head = _SOME_HEAD if unpartitioned.live else None
+        self._clocks: Clocks | None = None
         self.promoted = 0
         self.freed_keys = False
         self.has_backlog = False
@@ -198,6 +202,13 @@ class QueueState:
         """Whether the queue has partitions. Without them, no fairness state is maintained."""
         return self.row.flows > 0
 
+    @property
+    def clocks(self) -> Clocks:
+        """The queue's clocks, which are decoded on first use."""
+        if self._clocks is None:
+            self._clocks = stored_clocks(self.row.clocks, self.row.utags, self.row.v)
+        return self._clocks
+
     def partition_for(self, code: str, seq: int) -> PartitionRow:
         """Return the partition for a loaded code, creating it with id ``seq`` if necessary.
 
@@ -208,7 +219,7 @@ class QueueState:
         partition = self.by_code.get(code)
         if partition is None or partition.is_deleted:
             if not self.partitioned:
-                waiting = self._has_new_unpartitioned or self.has_ready_unpartitioned()
+                waiting = self._has_new_unpartitioned or self.first_unpartitioned() is not None
                 self.unpartitioned.live, self.unpartitioned.head = int(waiting), _SOME_HEAD if waiting else None
                 self.unpartitioned.dirty = True
             partition = PartitionRow(seq, code)
@@ -220,14 +231,14 @@ class QueueState:
 
     def sync_unpartitioned(self) -> bool:
         """Add the unpartitioned tasks to the serving order if some were enqueued without the lock (publish.py)."""
-        if self.session.shared and not self.unpartitioned.live and self.has_ready_unpartitioned():
-            self.unpartitioned.head = _SOME_HEAD
+        if self.session.shared and not self.unpartitioned.live and (head := self.first_unpartitioned()):
+            self.unpartitioned.head = head
             self.update_eligibility(self.unpartitioned)
         return bool(self.unpartitioned.live)
 
-    def has_ready_unpartitioned(self) -> bool:
-        """Return whether the tables contain a ready unpartitioned task."""
-        return any(self.session.heads(self.lanes(), 0, 1).values())
+    def first_unpartitioned(self) -> Key | None:
+        """Return the key of the first ready unpartitioned task in the tables, if any."""
+        return min((keys[0] for keys in self.session.heads(self.lanes(), 0, 1).values() if keys), default=None)
 
     def enter(
         self,
@@ -238,10 +249,7 @@ class QueueState:
         limit: Limit | None = None,
     ) -> int:
         """Make a task claimable. Return READY, or PARKED if its limit's key is full."""
-        if weight is not None and weight != partition.weight:
-            partition.weight, partition.dirty = weight, True
-        if max_running is not None and max_running != partition.max_running:
-            partition.max_running, partition.dirty = max_running, True
+        partition.dirty |= partition_settings.declare(partition, weight, max_running)
         if limit is not None:
             self.see_limit(limit)
             if not partition.ordered and not self.limits.peek(limit).admits(key[HANDLER_ID], limit, band_of(key)):
@@ -249,7 +257,7 @@ class QueueState:
                 self.update_eligibility(partition)
                 return PARKED
         head_may_have_slot = self.row.limited and partition.ordered and partition.live
-        if head_may_have_slot and partition.head is not None and key < partition.head:
+        if head_may_have_slot and partition.head and key < partition.head and not partition.is_started(partition.head):
             self._release_displaced(partition.head)
         self.make_ready(partition, key)
         self.update_eligibility(partition)
@@ -271,7 +279,7 @@ class QueueState:
         """Record a ready task without updating the partition's eligibility."""
         if partition is self.unpartitioned and not self.partitioned:
             self._has_new_unpartitioned = True
-        elif partition.head is None or key < partition.head:
+        elif _goes_before(partition, key, partition.head):
             partition.head, partition.dirty = key, True
 
     def park(self, partition: PartitionRow, limit: Limit, key: Key) -> None:
@@ -281,7 +289,7 @@ class QueueState:
         self.limits.park(limit, key, self.lane_of(partition, key[HANDLER_ID]), weight, new_lane=partition.new)
         if partition is not self.unpartitioned:
             partition.n_wait, partition.dirty = partition.n_wait + 1, True
-            if partition.ordered and (partition.parked is None or key < partition.parked):
+            if partition.ordered and _goes_before(partition, key, partition.parked):
                 partition.parked = key
 
     def unpark(self, partition: PartitionRow, limit: Limit, task: TaskRow) -> None:
@@ -290,16 +298,17 @@ class QueueState:
         if partition is not self.unpartitioned:
             partition.n_wait, partition.dirty = partition.n_wait - 1, True
             if partition.ordered:
-                partition.parked = _first_parked(self.session, partition.flow_id) if partition.n_wait else None
+                partition.parked = _first_parked(self.session, partition) if partition.n_wait else None
 
     def update_eligibility(self, partition: PartitionRow) -> None:
         """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
         if partition is self.unpartitioned and not self.partitioned:
             return
         eligible = int(partition.eligible())
-        if eligible and not partition.live and not self.row.aging_us:
-            partition_fairness.join(self.row, partition)
-            self.row.dirty = partition.dirty = True
+        if not eligible:
+            partition.tag_priority = None
+        elif not self.row.aging_us:
+            self._stamp(partition)
         if partition.live and not eligible and not (partition.ordered and partition.n_run):
             self._stopped.append(partition)
         if eligible != partition.live:
@@ -309,16 +318,29 @@ class QueueState:
             self.row.flows -= 1
             self.row.dirty = True
 
+    def _stamp(self, partition: PartitionRow) -> None:
+        """Give an eligible partition a new tag if it needs one (policy/partition_fairness.py)."""
+        assert partition.head is not None
+        priority = band_of(partition.head)
+        if partition is self.unpartitioned:
+            if not partition.live:
+                self.clocks.stamp_unpartitioned(priority)
+        elif partition.tag_priority != priority:
+            self.clocks.stamp(partition, priority)
+            partition.dirty = True
+
     def reread_heads(self, partitions: Sequence[PartitionRow]) -> None:
         """Reload the heads of partitions whose first task was removed without being claimed."""
         named_partitions = [partition for partition in partitions if partition is not self.unpartitioned]
         heads = self.session.heads([partition.flow_id for partition in named_partitions], 0, 1)
         for partition in named_partitions:
             keys = heads.get(partition.flow_id)
-            partition.head, partition.dirty = keys[0] if keys else None, True
+            if not partition.is_started(partition.head):
+                partition.head = keys[0] if keys else None
+            partition.dirty = True
             self.update_eligibility(partition)
         if self.unpartitioned in partitions and self.partitioned:
-            self.unpartitioned.head = _SOME_HEAD if self.has_ready_unpartitioned() else None
+            self.unpartitioned.head = self.first_unpartitioned()
             self.unpartitioned.dirty = True
             self.update_eligibility(self.unpartitioned)
 
@@ -369,8 +391,12 @@ class QueueState:
             )
             self._count_deltas = {}
         if self.unpartitioned.dirty:
-            self.row.utag, self.row.ulive, self.row.dirty = self.unpartitioned.tag, self.unpartitioned.live, True
+            self.row.ulive, self.row.dirty = self.unpartitioned.live, True
             self.unpartitioned.dirty = False
+        if (clocks := self._clocks) is not None and clocks.is_changed:
+            self.row.clocks = msgspec.json.encode(clocks.times).decode()
+            self.row.utags = msgspec.json.encode(clocks.unpartitioned_tags).decode()
+            self.row.dirty, clocks.is_changed = True, False
         if self.row.dirty:
             self.session.write_queues([self.row])
             self.row.dirty = False
@@ -383,7 +409,7 @@ class QueueState:
         flow_ids = partition_ids(session, self.row.queue_id)
         rekey(session, unfinished_seqs(session, self.row.queue_id, [*self.lanes(), *flow_ids]), aging_us)
         self.row.aging_us = aging_us
-        self.unpartitioned.tag, self.unpartitioned.dirty = 0, True
+        self.clocks.reset_unpartitioned()
         for start in range(0, len(flow_ids), session.batch):
             chunk = flow_ids[start : start + session.batch]
             partitions, heads = session.partitions_by_id(chunk), session.heads(chunk, 0, 1)
@@ -392,13 +418,16 @@ class QueueState:
             session.write_partitions(self.row.queue_id, bool(aging_us), partitions)
 
     def _reorder_partition(self, partition: PartitionRow, head: Key | None) -> None:
+        if partition.head is not None and partition.is_started(partition.head):
+            head = self.session.tasks_by_seq([partition.head[SEQ]])[0].key
         if partition.ordered and partition.live and partition.head and head and partition.head[SEQ] != head[SEQ]:
             self._release_displaced(partition.head)
         partition.head = None if partition.ordered and partition.n_run else head
         if partition.parked is not None:
-            partition.parked = _first_parked(self.session, partition.flow_id)
+            partition.parked = _first_parked(self.session, partition)
         partition.live = int(partition.live or partition.eligible())
-        partition.tag = 0  # all partitions restart with the same tag
+        # All partitions restart with the same tag.
+        partition.tag, partition.tag_priority = 0, band_of(head) if head else None
         self.update_eligibility(partition)
 
     # ── promotion ──
@@ -457,7 +486,12 @@ class QueueState:
         return Entry(task.seq, self.lane_of(partition, task.handler_id), state)
 
 
-def _first_parked(session: Session, lane: int) -> Key | None:
-    """Return the key of the first parked task of an ordered partition."""
-    rows = session.query(FIRST_PARKED, lane=lane)
+def _goes_before(partition: PartitionRow, key: Key, other: Key | None) -> bool:
+    """Return whether a task starts before another task of its partition, or there is no other."""
+    return other is None or partition.is_started(key) or (key < other and not partition.is_started(other))
+
+
+def _first_parked(session: Session, partition: PartitionRow) -> Key | None:
+    """Return the key of the parked task of an ordered partition that starts first."""
+    rows = session.query(FIRST_PARKED, lane=partition.flow_id, started=partition.started_seq or 0)
     return tuple(rows[0]) if rows else None

@@ -40,6 +40,8 @@ def _remove_waiting(queue_state: QueueState, partition: PartitionRow, task: Task
             partition.n_wait, partition.dirty = partition.n_wait - 1, True
         return
     queue_state.count(task.handler_id, task.priority, out=COUNT_READY)
+    if partition.started_seq == task.seq:
+        partition.started_seq = None  # the cached head must be read again
     if partition.ordered and partition.blocked_seq == task.seq:  # the block was this task's delay
         partition.blocked_until, partition.blocked_seq, partition.dirty = None, None, True
     if task.state == PARKED and limit is not None:

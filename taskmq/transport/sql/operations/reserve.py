@@ -9,8 +9,9 @@ partition and for the unpartitioned tasks (``plain``). A view's ``ref`` is the `
 it. A task is represented by its sort key, (s1, s2, seq, handler_id), in which ``s1`` and ``s2`` encode its priority.
 
 The policy advances the fairness counters on the views, and ``_write_back`` stores them: the queue's number of starts
-(``served``), its virtual time (``v``), and the virtual time of each partition's next turn (``tag``). The *gate* tells
-the policy which tasks this worker can run and their limits allow. ``rows.py`` defines *lane*, *run* and *parked*.
+(``served``) and the virtual time of each partition's next turn (``tag``). It advances the queue's clocks directly. The
+*gate* tells the policy which tasks this worker can run and their limits allow. ``rows.py`` defines *lane*, *run* and
+*parked*.
 """
 
 from __future__ import annotations
@@ -158,9 +159,8 @@ def _queue_view(session: Session, queue_state: QueueState, gate: SqlGate, limit:
         plain=_unpartitioned_view(session, queue_state, gate, page_size),
         weight=row.weight,
         served=row.served,
-        v=row.v,
+        clocks=queue_state.clocks if queue_state.partitioned and not row.aging_us else None,
         aging=bool(row.aging_us),
-        turns=queue_state.partitioned and not row.aging_us,
         room=room,
         gate=gate if gate.needed() else None,
         ref=queue_state,
@@ -284,7 +284,6 @@ def _unpartitioned_view(session: Session, queue_state: QueueState, gate: SqlGate
         claim.UNPARTITIONED,
         keys=first_keys,
         read=lambda count: list(islice(keys, count)),
-        tag=queue_state.unpartitioned.tag,
         ref=queue_state.unpartitioned,
     )
 
@@ -321,7 +320,10 @@ def _read_next_heads(candidates: Sequence[claim.Queue]) -> None:
                 view.head()  # the view keeps the key that this call reads
             elif not view.taken:  # a parked head blocks the partition, and the next task becomes the cached head
                 assert isinstance(candidate.gate, SqlGate)
-                view.ref.head = next(iter(candidate.gate.ready_lists.read(view.ref, view.position, 1)), None)
+                # A head that has started need not be the first of its ready list.
+                read, head = candidate.gate.ready_lists.read, view.keys[0]
+                offset = int(not view.ref.is_started(head) or read(view.ref, 0, 1) == [head])
+                view.ref.head = next(iter(read(view.ref, offset, 1)), None)
 
 
 def _mark_running(
@@ -395,17 +397,17 @@ def _park(session: Session, candidate: claim.Queue) -> None:
 
 
 def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
-    """Store a claim's effects: service count, virtual time, and the partitions whose tasks it took or parked."""
+    """Store a claim's effects: the service count, and the partitions whose tasks it took or parked."""
     queue_state: QueueState = candidate.ref
     row = queue_state.row
     if candidate.taken:
-        row.served, row.v, row.dirty = candidate.served, candidate.v, True
+        row.served, row.dirty = candidate.served, True
         row.running += candidate.taken
         _count_starts(row, candidate.taken, now)
     for view in _changed_views(candidate):
         partition: PartitionRow = view.ref
         if view is not candidate.plain:
-            partition.tag, partition.dirty = view.tag, True
+            partition.tag, partition.tag_priority, partition.dirty = view.tag, view.tag_priority, True
             partition.n_run += view.taken
             if not partition.ordered:
                 partition.head = view.head()
@@ -413,13 +415,10 @@ def _write_back(session: Session, candidate: claim.Queue, now: int) -> None:
                 partition.head = None
             queue_state.update_eligibility(partition)
         elif queue_state.partitioned:
-            partition.tag, partition.dirty = view.tag, True
             partition.head = view.head()
             # The view covers only the handlers that this claim can run. Others may still have ready tasks.
             if partition.head is None and isinstance(candidate.gate, SqlGate) and candidate.gate.handlers is not None:
-                partition.head = next(
-                    (keys[0] for keys in session.heads(queue_state.lanes(), 0, 1).values() if keys), None
-                )
+                partition.head = queue_state.first_unpartitioned()
             queue_state.update_eligibility(partition)
 
 

@@ -176,6 +176,8 @@ class SettleBatch:
             return True
         queue_state = self.queue_states[task.queue_id]
         partition = queue_state.lane(task.lane)
+        if partition.ordered and not isinstance(outcome, Yield):
+            partition.started_seq = task.seq
         forced = self.forced_state(task)
         delay = outcome.delay if isinstance(outcome, (Retry, Defer)) and forced is None else 0
         again_at = self.now + delay if delay else None

@@ -131,7 +131,7 @@ def _statement(
     queue_fits = "(flows=0 OR ulive=1)"
     task_fits = f"({value['code']} IS NULL OR NOT {is_ready})"
     if turn_ctes:
-        sort_key, queue_state = SORT_KEY.format(priority=value["priority"]), "v, j, flows, ulive, "
+        sort_key, queue_state = SORT_KEY.format(priority=value["priority"]), "v, clocks, flows, ulive, "
         queue_fits, task_fits = f"limited=0 AND {IS_LOCKED}", "true"
     target = f"""SELECT *{sort_key} FROM (SELECT {per_target}) r CROSS JOIN LATERAL (
     SELECT queue_id, aging_us, {queue_state}handler_id, {NOW} AS now FROM taskmq_queues q

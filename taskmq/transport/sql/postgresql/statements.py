@@ -84,7 +84,7 @@ def given_tasks(rows: str, condition: str = "") -> str:
 
 PARTITION_ROW = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
-    "paused, max_running, p1, p2, pseq"
+    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running"
 )
 
 # ── queues ──
@@ -100,7 +100,7 @@ LOCK = f"SELECT queue_id FROM taskmq_queues WHERE {_NAMED_QUEUES} {_IN_ORDER} FO
 _QUEUED = count_expression(*COUNT_QUEUED, COUNT_RESERVED, tables=COUNTS)
 # The columns of QueueRow.
 QUEUES = f"""
-SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
+SELECT queue_id, name, aging_us, weight, served, v, clocks, utags, ulive, flows, paused, max_running,
   CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING, tables=COUNTS)}::bigint END, max_queued,
   CASE WHEN max_queued IS NULL THEN 0 ELSE {_QUEUED}::bigint END,
   rate, level, level_at, limited,
@@ -115,7 +115,7 @@ INSERT INTO taskmq_queues(namespace, name) SELECT %(namespace)s, n FROM unnest(%
 ON CONFLICT DO NOTHING
 """
 WRITE_QUEUE = """
-UPDATE taskmq_queues SET served=%s, v=%s, j=%s, utag=%s, ulive=%s, flows=%s, level=%s, level_at=%s, open_at=%s,
+UPDATE taskmq_queues SET served=%s, clocks=%s, utags=%s, ulive=%s, flows=%s, level=%s, level_at=%s, open_at=%s,
   limited=%s WHERE queue_id=%s
 """
 ADD_HANDLER = """

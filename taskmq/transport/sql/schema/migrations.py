@@ -14,8 +14,8 @@ that others wait for. A step has these parts:
 A step can be interrupted at any point and run again, because existing tables, indexes and columns are skipped. The
 version is written last.
 
-A table or index that older versions can ignore needs no step. Versions with and without it can run side by side and
-start in any order. It has no version number and is added wherever it is missing.
+A table, index or nullable column that older versions can ignore needs no step. Versions with and without it
+can run side by side and start in any order. It has no version number and is added wherever it is missing.
 
 There are two plans, each with its own version table: one for the store (``plan.py``) and one for the server's tables
 (``server/database/migrations.py``).
@@ -40,6 +40,8 @@ FOREIGN_TABLES = (("taskmq_messages", "taskmq_jobs"), ("messages", "jobs", "idem
 """The tables of taskmq-py, an unrelated task queue, on a database server and in a SQLite file."""
 PAGE = 1000
 """Rows that one backfill transaction updates. They stay locked for a few hundredths of a second."""
+ADD_COLUMN = "add column"
+"""How the description of a step begins if the step adds an unversioned column."""
 COLLATIONS = {"mariadb": "utf8mb4_nopad_bin", "mysql": "utf8mb4_0900_bin"}
 """Each server's name for the collation that compares bytes."""
 _EXISTS = {
@@ -51,11 +53,24 @@ _EXISTS = {
     "mysql": "SELECT 1 FROM information_schema.statistics "
     "WHERE table_schema=DATABASE() AND '{0}' IN (table_name, index_name) LIMIT 1",
 }
+_COLUMN_EXISTS = {
+    "sqlite": "SELECT 1 FROM pragma_table_info('{0}') WHERE name='{1}'",
+    "postgresql": "SELECT 1 FROM pg_attribute WHERE attrelid=to_regclass('{0}') AND attname='{1}'",
+    "mysql": "SELECT 1 FROM information_schema.columns "
+    "WHERE table_schema=DATABASE() AND table_name='{0}' AND column_name='{1}'",
+}
 
 
 def missing_names(engine: str, query: Callable[[str], Any], names: Iterable[str]) -> list[str]:
-    """Return the tables and indexes among ``names`` that do not exist. ``query`` returns a query's first value."""
-    return [name for name in names if query(_EXISTS[engine].format(name)) is None]
+    """Return the tables, indexes and columns (``table.column``) among ``names`` that do not exist.
+
+    ``query`` returns a query's first value.
+    """
+    return [
+        name
+        for name in names
+        if query((_COLUMN_EXISTS if "." in name else _EXISTS)[engine].format(*name.split("."))) is None
+    ]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -119,6 +134,7 @@ class Plan:
     * ``begun``: the statements that record the version of a new database.
     * ``done`` and ``undone``: return the statement that records a step as applied or reverted.
     * ``added``: unversioned tables.
+    * ``columns``: unversioned columns as ``table.column``, with the statements that add them.
     * ``indexes``: unversioned indexes, with the statements that create them outside a transaction.
     """
 
@@ -130,6 +146,7 @@ class Plan:
     undone: Callable[[Step], str]
     steps: tuple[Step, ...] = ()
     added: tuple[str, ...] = ()
+    columns: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     indexes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def make(self, tables: Iterable[str]) -> list[str]:
@@ -164,7 +181,7 @@ class MigrationBackend(Protocol):
         ...
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        """Return those of these tables or indexes that do not exist."""
+        """Return those of these tables, indexes or columns that do not exist."""
         ...
 
     def together(self, statements: Sequence[str]) -> None:
@@ -217,6 +234,7 @@ class Migrator:
         else:
             steps = [f"{step.version}: {step.title}" for step in plan.above(stored_version)]
             steps += [f"add table {name}" for name in backend.lacks(plan.added)]
+            steps += [f"{ADD_COLUMN} {name}" for name in backend.lacks(plan.columns)]
             steps += [f"add index {name}" for name in backend.lacks(plan.indexes)]
         return SchemaStatus(found=stored_version, needed=plan.version, steps=steps)
 
@@ -236,6 +254,8 @@ class Migrator:
                     self._take(backend, step)
                 for name in backend.lacks(plan.added):
                     backend.together(plan.make([name]))
+                for name in backend.lacks(plan.columns):
+                    backend.together(plan.columns[name])
                 for name in backend.lacks(plan.indexes):
                     backend.alone(plan.indexes[name])
         return [*status.steps]
@@ -266,6 +286,7 @@ class Migrator:
         if found is None:
             return [*plan.make(plan.tables), *plan.begun]
         script = ["-- where they are missing:", *plan.make(plan.added)]
+        script += [statement for statements in plan.columns.values() for statement in statements]
         if plan.indexes:
             script += ["-- where they are missing, outside of a transaction:"]
             script += [statement for statements in plan.indexes.values() for statement in statements]

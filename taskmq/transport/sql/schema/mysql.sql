@@ -23,6 +23,8 @@ CREATE TABLE IF NOT EXISTS taskmq_queues (
     hold SMALLINT NOT NULL COMMENT 'a dead task stops its ordered partition' DEFAULT '0',
     lease_us BIGINT COMMENT 'lease of a delivery; NULL: the worker''s',
     config MEDIUMTEXT COMMENT 'settings as configured, JSON; NULL: never configured',
+    clocks MEDIUMTEXT COMMENT 'virtual time of each priority, JSON; NULL: all 0',
+    utags MEDIUMTEXT COMMENT 'fairness tag of the unpartitioned tasks of each priority, JSON; NULL: all 0',
     PRIMARY KEY (queue_id),
     CONSTRAINT uq_taskmq_queues_name UNIQUE (namespace, name)
 ) COMMENT='queues: settings, service and virtual time' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
@@ -97,6 +99,9 @@ CREATE TABLE IF NOT EXISTS taskmq_flows (
     blocked_seq BIGINT COMMENT 'seq of the task that blocked it',
     held_by VARCHAR(32) COMMENT 'the dead task that holds the partition',
     paused SMALLINT NOT NULL COMMENT 'paused by an operator' DEFAULT '0',
+    started_seq BIGINT COMMENT 'seq of the last task that started in an ordered partition; no task goes before it',
+    declared_weight INTEGER COMMENT 'weight that the tasks set; NULL unless an operator has set weight',
+    declared_max_running INTEGER COMMENT 'the same for max_running; 0: no limit',
     PRIMARY KEY (flow_id),
     CONSTRAINT uq_taskmq_flows_code UNIQUE (queue_id, code),
     INDEX ix_taskmq_flows_turn (queue_id, elig, h1, k2, k3, code),

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from taskmq.transport.sql.constants import (
+    ADDED_COLUMNS,
     ADDED_INDEXES,
     ADDED_TABLES,
     ADDED_TO_FILES,
@@ -32,10 +33,19 @@ def store_plan(engine: str, collation: str = "") -> Plan:
         undone=lambda step: f"UPDATE taskmq_schema SET version={step.version - 1}",
         steps=STEPS,
         added=ADDED_TABLES + (ADDED_TO_FILES if engine == "sqlite" else ()),
+        columns={name: _column(tables, name) for name in ADDED_COLUMNS},
         indexes={
             name: statement for name in ADDED_INDEXES + SHORTLIST_INDEXES if (statement := _index(engine, tables, name))
         },
     )
+
+
+def _column(tables: Mapping[str, Sequence[str]], name: str) -> tuple[str, ...]:
+    """Return the statements that add the column ``table.column``, as the statements of a new table define it."""
+    table, column = name.split(".")
+    (definition,) = re.findall(rf"^ +({column} .*?),?(?:  -- .*)?$", tables[table][0], re.MULTILINE)
+    comments = [statement for statement in tables[table] if statement.startswith(f"COMMENT ON COLUMN {name} ")]
+    return f"ALTER TABLE {table} ADD COLUMN {definition}", *comments
 
 
 def _index(engine: str, tables: Mapping[str, Sequence[str]], name: str) -> tuple[str, ...]:

@@ -27,6 +27,8 @@ CREATE TABLE IF NOT EXISTS taskmq_queues (
     hold SMALLINT DEFAULT '0' NOT NULL,
     lease_us BIGINT,
     config TEXT,
+    clocks TEXT,
+    utags TEXT,
     PRIMARY KEY (queue_id),
     CONSTRAINT uq_taskmq_queues_name UNIQUE (namespace, name)
 );
@@ -52,6 +54,8 @@ COMMENT ON COLUMN taskmq_queues.limited IS 'the queue has had a task with a conc
 COMMENT ON COLUMN taskmq_queues.hold IS 'a dead task stops its ordered partition';
 COMMENT ON COLUMN taskmq_queues.lease_us IS 'lease of a delivery; NULL: the worker''s';
 COMMENT ON COLUMN taskmq_queues.config IS 'settings as configured, JSON; NULL: never configured';
+COMMENT ON COLUMN taskmq_queues.clocks IS 'virtual time of each priority, JSON; NULL: all 0';
+COMMENT ON COLUMN taskmq_queues.utags IS 'fairness tag of the unpartitioned tasks of each priority, JSON; NULL: all 0';
 ALTER TABLE taskmq_queues SET (fillfactor=20, autovacuum_vacuum_threshold=200, autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_cost_delay=0);
 
 CREATE TABLE IF NOT EXISTS taskmq_handlers (
@@ -142,6 +146,9 @@ CREATE TABLE IF NOT EXISTS taskmq_flows (
     blocked_seq BIGINT,
     held_by VARCHAR(32) COLLATE "C",
     paused SMALLINT DEFAULT '0' NOT NULL,
+    started_seq BIGINT,
+    declared_weight INTEGER,
+    declared_max_running INTEGER,
     PRIMARY KEY (flow_id),
     CONSTRAINT uq_taskmq_flows_code UNIQUE (queue_id, code)
 );
@@ -166,6 +173,9 @@ COMMENT ON COLUMN taskmq_flows.blocked_until IS 'no task of the partition starts
 COMMENT ON COLUMN taskmq_flows.blocked_seq IS 'seq of the task that blocked it';
 COMMENT ON COLUMN taskmq_flows.held_by IS 'the dead task that holds the partition';
 COMMENT ON COLUMN taskmq_flows.paused IS 'paused by an operator';
+COMMENT ON COLUMN taskmq_flows.started_seq IS 'seq of the last task that started in an ordered partition; no task goes before it';
+COMMENT ON COLUMN taskmq_flows.declared_weight IS 'weight that the tasks set; NULL unless an operator has set weight';
+COMMENT ON COLUMN taskmq_flows.declared_max_running IS 'the same for max_running; 0: no limit';
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_due ON taskmq_flows (queue_id, blocked_until, blocked_seq) WHERE blocked_until IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_moment ON taskmq_flows ((blocked_until+0), queue_id) WHERE (blocked_until+0) IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_of_handler ON taskmq_flows (hhandler, h1, k2, k3, code) WHERE elig=1;

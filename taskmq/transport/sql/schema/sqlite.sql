@@ -24,6 +24,8 @@ CREATE TABLE IF NOT EXISTS taskmq_queues (
     hold INTEGER DEFAULT '0' NOT NULL,  -- a dead task stops its ordered partition
     lease_us INTEGER,  -- lease of a delivery; NULL: the worker's
     config TEXT,  -- settings as configured, JSON; NULL: never configured
+    clocks TEXT,  -- virtual time of each priority, JSON; NULL: all 0
+    utags TEXT,  -- fairness tag of the unpartitioned tasks of each priority, JSON; NULL: all 0
     PRIMARY KEY (queue_id),
     CONSTRAINT uq_taskmq_queues_name UNIQUE (namespace, name)
 ) STRICT;
@@ -103,6 +105,9 @@ CREATE TABLE IF NOT EXISTS taskmq_flows (
     blocked_seq INTEGER,  -- seq of the task that blocked it
     held_by TEXT,  -- the dead task that holds the partition
     paused INTEGER DEFAULT '0' NOT NULL,  -- paused by an operator
+    started_seq INTEGER,  -- seq of the last task that started in an ordered partition; no task goes before it
+    declared_weight INTEGER,  -- weight that the tasks set; NULL unless an operator has set weight
+    declared_max_running INTEGER,  -- the same for max_running; 0: no limit
     PRIMARY KEY (flow_id),
     CONSTRAINT uq_taskmq_flows_code UNIQUE (queue_id, code)
 ) STRICT;

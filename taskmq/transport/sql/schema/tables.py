@@ -2,7 +2,7 @@
 
 ``tasks`` holds only unfinished tasks. The transaction that finishes a task moves it to ``history``, so finished tasks
 do not slow down claims. ``flows`` has a row for each partition that is blocked or has ready, running or retrying tasks.
-A queue's unpartitioned tasks take turns like one partition, whose state is ``utag`` and ``ulive`` in the queue's row,
+A queue's unpartitioned tasks take turns like one partition, whose state is ``utags`` and ``ulive`` in the queue's row,
 so plain enqueues and acks touch no shared row.
 
 Ready lists are ordered by ``(lane, s1, s2, seq)``, which is the sort key of model.md §4 within each list. ``lane`` is
@@ -19,8 +19,9 @@ Short column names, here and in rows.py:
 * ``h1``, ``h2``, ``hseq``, ``hhandler``: the sort key and handler of a partition's first task.
 * ``p1``, ``p2``, ``pseq``: the sort key of an ordered partition's first parked task.
 * ``k2``, ``k3``: the serving order of partitions after ``h1``.
-* ``v``, ``j``: a queue's virtual time and join counter (policy/partition_fairness.py).
-* ``utag``, ``ulive``: the tag of the unpartitioned tasks, and whether they are in the serving order.
+* ``clocks``: a queue's virtual time for each priority (policy/partition_fairness.py).
+* ``utags``, ``ulive``: the unpartitioned tasks' tag for each priority, and whether they are in the serving order.
+* ``v``, ``j``, ``utag``: the single virtual time, join counter and tag that only versions up to 1.1 write.
 * ``elig``: whether a partition's head may be claimed.
 * ``n_run``, ``n_wait``: a partition's running tasks, and its tasks waiting outside the ready list.
 * ``pweight``, ``pmax``: the weight and max_running that a task sets on its partition.
@@ -31,8 +32,8 @@ Rows of the kind ``COUNT_RESERVED`` count no stored tasks (operations/reservatio
 On servers, tasks get their ``seq`` before they are written, from a sequence or ``taskmq_seqs``.
 
 ``ADDED`` lists later tables that earlier versions can ignore, and that therefore have no schema version. SQLite files
-get them when they are opened, and database servers through ``taskmq migrate up``. The same applies to the indexes named
-in ``constants.py``.
+get them when they are opened, and database servers through ``taskmq migrate up``. The same applies to the indexes and
+columns named in ``constants.py``.
 
 Timestamps are microseconds since the epoch. There are no foreign keys.
 
@@ -143,6 +144,8 @@ queues = Table(
     _flag("hold", "a dead task stops its ordered partition"),
     _big("lease_us", "lease of a delivery; NULL: the worker's"),
     Column("config", Text, comment="settings as configured, JSON; NULL: never configured"),
+    Column("clocks", Text, comment="virtual time of each priority, JSON; NULL: all 0"),
+    Column("utags", Text, comment="fairness tag of the unpartitioned tasks of each priority, JSON; NULL: all 0"),
     UniqueConstraint("namespace", "name", name="uq_taskmq_queues_name"),
     comment="queues: settings, service and virtual time",
     sqlite_strict=True,
@@ -251,6 +254,9 @@ flows = Table(
     _big("blocked_seq", "seq of the task that blocked it"),
     Column("held_by", _bytes(32), comment="the dead task that holds the partition"),
     _flag("paused", "paused by an operator"),
+    _big("started_seq", "seq of the last task that started in an ordered partition; no task goes before it"),
+    Column("declared_weight", Integer, comment="weight that the tasks set; NULL unless an operator has set weight"),
+    Column("declared_max_running", Integer, comment="the same for max_running; 0: no limit"),
     UniqueConstraint("queue_id", "code", name="uq_taskmq_flows_code"),
     comment="partitions that are blocked or have ready, running or retrying tasks",
     sqlite_strict=True,

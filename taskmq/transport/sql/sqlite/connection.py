@@ -23,7 +23,14 @@ from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, TransportError
 from taskmq.transport.base import Finding, Reserve, Reserved, Wait
 from taskmq.transport.capabilities import with_all_features
-from taskmq.transport.sql.constants import ADDED_INDEXES, ADDED_TABLES, ADDED_TO_FILES, BATCH, SCHEMA_VERSION
+from taskmq.transport.sql.constants import (
+    ADDED_COLUMNS,
+    ADDED_INDEXES,
+    ADDED_TABLES,
+    ADDED_TO_FILES,
+    BATCH,
+    SCHEMA_VERSION,
+)
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.identity import OtherDatabase
 from taskmq.transport.sql.networked.user_connection import Awaited, connection_lock, driver_connection, no_transaction
@@ -357,8 +364,9 @@ def connect(settings: Settings) -> sqlite3.Connection:
 
 
 def prepare_schema(connection: sqlite3.Connection, turnstile: Turnstile, path: str) -> None:
-    """Create the schema or add missing tables. Raise ConfigError for an unsupported schema version."""
-    if _has_schema(connection, path) and _has_tables(connection, (*ADDED_TABLES, *ADDED_TO_FILES, *ADDED_INDEXES)):
+    """Create the schema or add missing tables and columns. Raise ConfigError for an unsupported schema version."""
+    added_names = (*ADDED_TABLES, *ADDED_TO_FILES, *ADDED_INDEXES)
+    if _has_schema(connection, path) and _has_tables(connection, added_names) and _has_columns(connection):
         return
     from taskmq.transport.sql.sqlite.schema import make_tables
 
@@ -384,6 +392,12 @@ def _has_tables(connection: sqlite3.Connection, names: Sequence[str]) -> bool:
     marks = ", ".join("?" * len(names))
     row = connection.execute(f"SELECT count(*) FROM sqlite_master WHERE name IN ({marks})", names).fetchone()
     return bool(row[0] == len(names))
+
+
+def _has_columns(connection: sqlite3.Connection) -> bool:
+    tables = {name.partition(".")[0] for name in ADDED_COLUMNS}
+    columns = {f"{table}.{row[1]}" for table in tables for row in connection.execute(f"PRAGMA table_info({table})")}
+    return columns.issuperset(ADDED_COLUMNS)
 
 
 def open_url(url: str, *, namespace: str = "default", clock: Clock | None = None) -> SqlTransport:

@@ -145,7 +145,7 @@ class SqliteSession(BaseSession):
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
         for row in rows:
-            turns = (row.served, row.v, row.j, row.utag, row.ulive, row.flows)
+            turns = (row.served, row.clocks, row.utags, row.ulive, row.flows)
             self._run(statements.WRITE_QUEUE, (*turns, row.level, row.level_at, row.open_at, row.limited, row.queue_id))
 
     def add_handler(self, queue_id: int, name: str, version: str, keyed: bool) -> int:

@@ -39,13 +39,13 @@ def _as_json(columns: str, source: str) -> str:
 
 _PARTITION = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
-    "paused, max_running, p1, p2, pseq"
+    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running"
 )
 _TASK_NAMES = _columns(*TaskRow.__struct_fields__)
 _CLAIMED_T = _columns(*ClaimedTask.__struct_fields__, prefix="t.")
 
 LOCK_QUEUES = f"""
-SELECT queue_id, name, aging_us, weight, served, v, j, utag, ulive, flows, paused, max_running,
+SELECT queue_id, name, aging_us, weight, served, v, clocks, utags, ulive, flows, paused, max_running,
   CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING)} END, max_queued,
   CASE WHEN max_queued IS NULL THEN 0 ELSE {count_expression(*COUNT_QUEUED)} END, rate, level, level_at, limited,
   (SELECT json_group_array(json_array(handler_id, h.name, version, keyed)) FROM taskmq_handlers h
@@ -66,7 +66,7 @@ WHERE namespace=:namespace AND q.name=:queue AND keyed=0 AND max_queued IS NULL 
 NEW_QUEUE = "INSERT INTO taskmq_queues(namespace, name) VALUES (?, ?) ON CONFLICT DO NOTHING"
 """One row per statement: from the second row on, SQLite 3.37 rejects the defaults of REAL columns in a STRICT table."""
 WRITE_QUEUE = """
-UPDATE taskmq_queues SET served=?, v=?, j=?, utag=?, ulive=?, flows=?, level=?, level_at=?, open_at=?, limited=?
+UPDATE taskmq_queues SET served=?, clocks=?, utags=?, ulive=?, flows=?, level=?, level_at=?, open_at=?, limited=?
 WHERE queue_id=?
 """
 ADD_HANDLER = "INSERT INTO taskmq_handlers(queue_id, name, version, keyed) VALUES (?, ?, ?, ?) RETURNING handler_id"
@@ -95,14 +95,14 @@ PARTITIONS_DUE = _as_json(
 )
 _PARTITION_WRITTEN = (
     "h1, h2, hseq, hhandler, k2, k3, tag, weight, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, paused, "
-    "max_running, p1, p2, pseq"
+    "max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running"
 )
-# PartitionValues has 22 fields. An update skips the first three, which identify the partition.
+# PartitionValues has 25 fields. An update skips the first three, which identify the partition.
 INSERT_PARTITIONS = f"""
-INSERT INTO taskmq_flows(flow_id, queue_id, code, {_PARTITION_WRITTEN}) SELECT {_fields(22)} FROM json_each(?) j
+INSERT INTO taskmq_flows(flow_id, queue_id, code, {_PARTITION_WRITTEN}) SELECT {_fields(25)} FROM json_each(?) j
 """
 UPDATE_PARTITIONS = f"""
-UPDATE taskmq_flows SET ({_PARTITION_WRITTEN}) = (SELECT {_fields(19, 3)})
+UPDATE taskmq_flows SET ({_PARTITION_WRITTEN}) = (SELECT {_fields(22, 3)})
 FROM json_each(?) j WHERE flow_id=json_extract(j.value, '$[0]')
 """
 DELETE_PARTITIONS = "DELETE FROM taskmq_flows WHERE flow_id IN (SELECT value FROM json_each(?))"

@@ -22,6 +22,7 @@ from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import MAX_COUNTED, Line, Order, PartitionInfo
 from taskmq.transport.listing import Moment, Place, Turn, cursor, decode_cursor, head_of, in_turn, invalid_cursor, page
 from taskmq.transport.sql.constants import DUE, FAILED, READY, RUNNING, STOPPED
+from taskmq.transport.sql.rows import stored_clocks
 from taskmq.transport.sql.statements.dialect import Dialect
 
 Query = Callable[..., Sequence[Sequence[Any]]]
@@ -41,7 +42,8 @@ class Entry(NamedTuple):
     retry_at: int | None = None
 
 
-_QUEUE = "SELECT queue_id, aging_us, v, utag, flows FROM taskmq_queues WHERE namespace=:namespace AND name=:queue"
+_QUEUE = """
+SELECT queue_id, aging_us, flows, clocks, utags, v FROM taskmq_queues WHERE namespace=:namespace AND name=:queue"""
 _LANES = f"""
 SELECT handler_id FROM taskmq_handlers h WHERE queue_id=:queue_id
   AND EXISTS (SELECT 1 FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY})"""
@@ -88,8 +90,9 @@ class Listings:
         self._name = queue
         rows = query(_QUEUE, queue=queue)
         self.queue_exists = bool(rows)
-        row: Sequence[int] = rows[0] if rows else (0, 0, 0, 0, 0)
-        self._queue_id, self._aging_us, self._virtual_time, self._unpartitioned_tag, self._partition_count = row
+        row: Sequence[Any] = rows[0] if rows else (0, 0, 0)
+        self._queue_id, self._aging_us, self._partition_count = row[:3]
+        self._clocks = stored_clocks(*row[3:]) if self._partition_count and not self._aging_us else None
 
     def _scan(
         self,
@@ -184,16 +187,7 @@ class Listings:
                         yield head_of(Turn(h1, k2, k3, code), (h1, h2, seq), aging)
                 chunk = min(2 * chunk, MAX_CHUNK)
 
-        partitioned = self._partition_count > 0
-        for position, key in in_turn(
-            start,
-            heads(),
-            line,
-            v=self._virtual_time,
-            tag=self._unpartitioned_tag,
-            aging=aging,
-            partitioned=partitioned,
-        ):
+        for position, key in in_turn(start, heads(), line, aging=aging, clocks=self._clocks):
             yield position, entries[key[2]]
 
     def _by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, Entry]]:

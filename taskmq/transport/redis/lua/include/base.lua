@@ -7,6 +7,7 @@
 -- @include format           the string formats of tasks, partitions and queues, and their patterns
 -- @include window           a sliding window of starts
 -- @include budget           the budget of a limit key
+-- @include clocks           the clocks that order the turns of partitions
 -- @include queue            a queue: settings, state, rate
 -- @include task             tasks as tables
 -- @include limits           concurrency limits by key
@@ -49,7 +50,7 @@
 --   queues, queue_list        queues by name, and in the order in which they were read (queue.lua)
 --   tasks                     tasks by id (task.lua)
 --   limit_states              limits by key (limits.lua)
---   TURN_STEP, PRIORITY_STEP  the score increments of one turn and one priority (queue.lua)
+--   PRIORITY_STEP             the score increment of one priority (clocks.lua)
 -- In stored names and table fields, a "flow" is a partition and a "line" is a ready list. The fields q, f, c, m, s and
 -- z hold a queue, a partition, a candidate (claim.lua), a member, its score and its sorted set.
 

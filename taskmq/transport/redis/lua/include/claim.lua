@@ -38,7 +38,7 @@ end
 -- Return a partition's sort key in the heap: a score, and a string that breaks ties.
 local function heap_key(candidate, view)
   local member, score = view.members[view.at + 1], view.scores[view.at + 1]
-  if candidate.aging then return score, member end
+  if candidate.aging then return ordered.ready_score(score), member end
   return priority_score(member) + view.tag, view.code
 end
 
@@ -63,7 +63,13 @@ end
 -- Add a partition to the heap if this claim may take its next task.
 local function compete(candidate, view)
   local member = view_head(view)
-  if member == nil or view.room == 0 or (candidate.gated and hides(candidate, member)) then return end
+  if member == nil or view.room == 0 then return end
+  if candidate.clocks and view.f.plain then
+    view.tag = candidate.clocks:unpartitioned_tag(priority_in(member))
+  elseif candidate.clocks then
+    candidate.clocks:stamp(view, priority_in(member))
+  end
+  if candidate.gated and hides(candidate, member) then return end
   view.heap_score, view.heap_text = heap_key(candidate, view)
   local heap, i = candidate.heap, #candidate.heap + 1
   while i > candidate.first
@@ -95,7 +101,7 @@ local function new_view(candidate, partition, read)
   return {
     c = candidate, f = partition, code = partition.code, tag = partition.tag, weight = partition.weight,
     ordered = partition.ordered, room = partition_room(partition), members = {}, scores = {}, at = 0, taken = 0,
-    given = 0, read = read
+    given = 0, read = read, tag_priority = partition.tag_priority
   }
 end
 
@@ -194,8 +200,10 @@ end
 function Candidate.take(candidate)
   local view = pop(candidate)
   local member = take_next(candidate, view)
-  if candidate.has_turns then
-    candidate.v, view.tag = take_turn(candidate.v, view.tag, view.weight)
+  if candidate.clocks then
+    candidate.clocks:take_turn(priority_in(member), view.tag)
+    view.tag_priority = nil -- a partition is stamped when it can start its next task
+    if view.f.plain then candidate.clocks:stamp_unpartitioned(priority_in(member)) end
   end
   if not view.ordered then candidate.again = view end
   return member, view
@@ -204,6 +212,8 @@ end
 function Candidate.follow(candidate, view, spec)
   local member = view_head(view)
   if not member or (spec and spec_in(member) ~= spec)
+    -- a run must be in the order of its sort keys, which a started head may not be
+    or sorts_before(view.scores[view.at + 1], member, ordered.ready_score(view.scores[view.at]), view.members[view.at])
     or (candidate.gated and (hides(candidate, member) or full(candidate, member)))
   then
     return nil
@@ -226,7 +236,7 @@ function queue_candidate(queue, runs, page)
   local candidate = setmetatable({
     q = queue, name = queue.name, weight = queue.weight, served = queue.served, room = room(queue), taken = 0,
     gated = gated, band = 0, is_line = queue.flows == 0 and not gated, runs = runs, page = page, aging = aging,
-    has_turns = queue.flows > 0 and not aging, v = queue.v, heap = {}, first = 1, views = {}, parked = {}
+    clocks = queue.flows > 0 and not aging and Clocks.of_queue(queue), heap = {}, first = 1, views = {}, parked = {}
   }, Candidate)
   if queue.flows > 0 then candidate.turns = walk(sets_of_specs(queue, 'turns', runs), 2, page) end
   local ready_lists = sets_of_specs(queue, 'line', runs)
@@ -253,7 +263,7 @@ local function start(view, task, member, position, worker, batch, default_lease)
     group = view.group
   end
   if not partition.plain then
-    run_add(partition, view.scores[view.given], member)
+    ordered.add_running(partition, ordered.ready_score(view.scores[view.given]), member)
     touch(queue, partition)
   end
   queue.started = queue.started + 1
@@ -271,7 +281,7 @@ function deliver(picks, worker, batch, default_lease)
   groups = 0
   for i = 1, #ids do
     local member, view, task = picks[2 * i - 1], picks[2 * i], load_task(ids[i])
-    view.given = view.given + 1 -- for `run_add`: an ordered partition supplies consecutive members
+    view.given = view.given + 1 -- for `ordered.add_running`: an ordered partition supplies consecutive members
     if task then
       start(view, task, member, i, worker, batch, default_lease)
       tasks[#tasks + 1] = task
@@ -298,11 +308,10 @@ local function park_ready(queue, partition, member, score)
   sets[#sets + 1], sets[#sets + 2] = shared_prefix .. 't:' .. id, raw[id]
 end
 
--- Store a claim's effects on a queue: service count, virtual time, parked tasks and the affected partitions.
+-- Store a claim's effects on a queue: service count, parked tasks and the affected partitions.
 function write_back(candidate)
   local queue = candidate.q
   if candidate.served ~= queue.served then queue.served, queue.service_changed = candidate.served, true end
-  if candidate.v ~= queue.v then queue.v, queue.dirty = candidate.v, true end
   count_starts(queue, candidate.taken)
   for i = 1, #candidate.parked do
     local view, position = candidate.parked[i][1], candidate.parked[i][2]
@@ -313,7 +322,7 @@ function write_back(candidate)
     if i == 0 then view = candidate.plain end
     if view and view.at > 0 then
       local partition = view.f
-      if partition.tag ~= view.tag then partition.tag, queue.dirty = view.tag, true end
+      if not partition.plain then partition.tag, partition.tag_priority = view.tag, view.tag_priority end
       update_eligibility(queue, partition)
     end
   end

@@ -55,6 +55,7 @@ local function commit_queue(queue)
     sets[#sets + 1] = as_text.state(queue.v, queue.j, plain.tag, plain.live, queue.flows, queue.limited, queue.live,
       queue.due, queue.specs)
   end
+  if queue.clocks then queue.clocks:save(sets) end
   if queue.service_changed then
     sets[#sets + 1], sets[#sets + 2] =
       queue_key('served', queue.name), as_text.service(queue.served, queue.level, queue.level_at)

@@ -167,7 +167,7 @@ function release(queue, task, partition)
   task.lease_until = nil
   queue.started = queue.started - 1
   if not partition.plain then
-    run_drop(partition, ready_member(task))
+    ordered.drop_running(partition, ready_member(task))
     touch(queue, partition)
   end
   if queue.max_running then wake(queue.name, 1) end
@@ -233,6 +233,9 @@ local function lose(queue, task, guessed)
   load_tasks(ids)
   local first = 1
   while includes_task and load_task(ids[first]).lease_until > now do first = first + 1 end
+  if partition.ordered and ids[first] == id_in(partition.run[1][2]) then
+    set(load_task(ids[first]), 'keeps_partition', 1) -- it may have started
+  end
   for i = #ids, first, -1 do
     if load_task(ids[i]).lease_until > now then hand_back(queue, load_task(ids[i]), partition) end
   end

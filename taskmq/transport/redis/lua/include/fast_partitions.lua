@@ -1,6 +1,7 @@
--- The fast path for simple partitions, which are not stopped and have no delayed retries, parked tasks or max_running.
--- Their state is read and written as a string (SIMPLE_PARTITION in format.lua). partitions.lua and claim.lua handle the
--- general case. A call that finds any other partition leaves the fast path (fast_path.lua lists the reasons).
+-- The fast path for simple partitions, which are not stopped and have no delayed retries, parked tasks, max_running or
+-- settings of an operator. Their state is read and written as a string (SIMPLE_PARTITION in format.lua). partitions.lua
+-- and claim.lua handle the general case. A call that finds any other partition leaves the fast path (fast_path.lua
+-- lists the reasons).
 
 local fast_partitions = {}
 do
@@ -33,28 +34,28 @@ function fast_partitions.command_for(batch, ARGV, position)
   return command
 end
 
--- Return the first of a partition's new tasks: the earliest of the most urgent ones.
-local function first_of(command)
-  local first = command[4]
-  for i = 6, #command, 2 do
-    if byte(command[i]) > byte(first) then first = command[i] end
+-- Return whether one of a partition's new tasks is more urgent than its head.
+local function has_more_urgent(command, head)
+  for i = 4, #command, 2 do
+    if byte(command[i]) > byte(head) then return true end
   end
-  return first
+  return false
 end
 
 -- Compute the remaining changes without writing. Returns true, or nil if the general path is needed. Sets:
---   j, flows  the queue's new values
+--   clocks    the queue's clocks
+--   flows     the queue's new number of partitions
 --   joined    the ZADDs for partitions that join the serving order
 --   texts     the HSET of partition states
 --   wakes     the number of waiters to wake
 function fast_partitions.plan_publish(keys, state, batch)
   local stored_states = redis.call('HMGET', keys.flows, unpack(batch.codes))
-  batch.j, batch.flows, batch.wakes, batch.joined = state.j, state.flows, 0, {}
+  batch.clocks, batch.flows, batch.wakes, batch.joined = Clocks.of(batch.name, state.v), state.flows, 0, {}
   batch.texts = {'HSET', keys.flows, nil, nil}
   for i = 1, #batch.codes do
     local code = batch.codes[i]
     local command, ordered = batch.commands[code], is_ordered(code)
-    local head, first = redis.call('ZRANGE', command[2], '0', '0')[1], first_of(command)
+    local head, first = redis.call('ZRANGE', command[2], '0', '0')[1], command[4]
     local live, tag, weight, running, run = head ~= nil, 0, 1, 0, ''
     if stored_states[i] then
       live, tag, weight, running, run = match(stored_states[i], pattern.SIMPLE_PARTITION)
@@ -65,10 +66,11 @@ function fast_partitions.plan_publish(keys, state, batch)
     end
     if not ordered then batch.wakes = batch.wakes + (#command - 2) / 2 end
     if live then
-      if not head or byte(first) > byte(head) then return nil end -- its position in the serving order would change
+      if not head or has_more_urgent(command, head) then return nil end -- its turn may change
     elseif running == 0 or not ordered then
       if head or (stored_states[i] and running == 0) then return nil end -- no script produces this state
-      batch.j, tag = join(batch.j, state.v, tag)
+      if has_more_urgent(command, first) then return nil end
+      tag = batch.clocks:next_tag(priority_in(first), weight)
       batch.wakes = batch.wakes + 1
       batch.joined[#batch.joined + 1] = {turns_of(keys, batch.name, first), int_text(priority_score(first) + tag), code}
       if has_text(true, running, weight) then
@@ -89,6 +91,7 @@ end
 -- ── reserve ──
 
 -- A queue with partitions as a candidate for `choose`. In addition to the fields in fast_path.lua, it has:
+--   clocks                the queue's clocks
 --   plain_view            the unpartitioned tasks: head, tag, and whether one was picked; false if there are none
 --   codes, scores, texts  the current page of partitions in serving order
 --   turn, turns_read      the position of the last partition examined, and the number of partitions read
@@ -99,9 +102,9 @@ local Candidate = {ordered = false}
 Candidate.__index = Candidate
 
 function fast_partitions.begin(candidate)
-  candidate.views, candidate.view = {}, false
+  candidate.views, candidate.view, candidate.clocks = {}, false, Clocks.of(candidate.name, candidate.state.v)
   candidate.plain_view =
-    candidate.plain_live and {plain = true, tag = candidate.tag, weight = 1, head = nil, gave = false}
+    candidate.plain_live and {plain = true, tag = 0, head = nil, gave = false}
   candidate.codes, candidate.scores, candidate.texts, candidate.turn, candidate.turns_read, candidate.all_turns_read =
     NONE, NONE, NONE, 0, 0, false
   return setmetatable(candidate, Candidate)
@@ -149,6 +152,7 @@ function Candidate.best(candidate)
   local code, score = candidate.codes[candidate.turn], candidate.scores[candidate.turn]
   local view
   if plain and plain.head then
+    plain.tag = candidate.clocks:unpartitioned_tag(priority_in(plain.head))
     local plain_score = priority_score(plain.head) + plain.tag
     if not code or sorts_before(plain_score, '', score, code) then view, code, score = plain, '', plain_score end
   end
@@ -169,13 +173,15 @@ end
 function Candidate.take(candidate)
   local view = candidate.view
   local member = view.head
-  candidate.v, view.tag = take_turn(candidate.v, view.tag, view.weight)
+  candidate.clocks:take_turn(priority_in(member), view.tag)
   if view.plain then
+    candidate.clocks:stamp_unpartitioned(priority_in(member))
     view.gave, view.head = true, nil
     return member, candidate
   end
   view.taken = 1
   if not view.ordered and view.line[2] then
+    view.tag = candidate.clocks:next_tag(priority_in(view.line[2]), view.weight)
     local score = priority_score(view.line[2]) + view.tag
     if not candidate.again or sorts_before(score, view.code, candidate.again, candidate.again_code) then
       candidate.again, candidate.again_code = score, view.code
@@ -184,6 +190,8 @@ function Candidate.take(candidate)
   candidate.views[#candidate.views + 1] = view
   return member, view
 end
+
+local function strict_score(member) return priority_score(member) + decode_number(seq_in(member)) end
 
 function Candidate.follow(candidate, view, spec, missing_count)
   local n = #view.line
@@ -194,21 +202,19 @@ function Candidate.follow(candidate, view, spec, missing_count)
   end
   local member = view.line[view.taken + 1]
   if member and spec and spec_in(member) ~= spec then member = nil end
+  -- a run must be in the order of its sort keys, which a started head may not be
+  if member and view.taken == 1 and strict_score(member) < strict_score(view.line[1]) then member = nil end
   if member then view.taken = view.taken + 1 end
   return member
 end
 
--- After choosing, update the tag of the unpartitioned tasks and whether any remain.
+-- After choosing, update whether any unpartitioned tasks remain.
 function fast_partitions.read_unpartitioned(candidate)
   local plain = candidate.plain_view
-  if plain and plain.gave then
-    candidate.tag, candidate.plain_live = plain.tag, (plain.head or next_ready(candidate, 1)) ~= nil
-  end
+  if plain and plain.gave then candidate.plain_live = (plain.head or next_ready(candidate, 1)) ~= nil end
 end
 
-local function in_run(member)
-  return int_text(priority_score(member) + decode_number(seq_in(member))) .. ' ' .. member
-end
+local function in_run(member) return int_text(strict_score(member)) .. ' ' .. member end
 
 -- Write a claim's effects on the partitions from which it took tasks.
 function fast_partitions.write_claim(candidate)
@@ -220,7 +226,7 @@ function fast_partitions.write_claim(candidate)
       run = in_run(head)
     elseif view.ordered then
       local parts = {}
-      for join_counter = 1, view.taken do parts[join_counter] = in_run(view.line[join_counter]) end
+      for position = 1, view.taken do parts[position] = in_run(view.line[position]) end
       run = concat(parts, ' ')
     end
     texts[2 * i + 1] = view.code
@@ -247,10 +253,11 @@ end
 
 -- Compute the effects of successes on a queue's partitions without writing. Returns nil if the general path is needed.
 -- `codes` and `members` have each task's partition and ready member. The result has:
---   j, flows  the queue's new values
+--   clocks    the queue's clocks
+--   flows     the queue's new number of partitions
 --   joined    the number of partitions that rejoin the serving order
 --   list      the partitions
-function fast_partitions.plan_settle(keys, name, state, codes, members)
+function fast_partitions.plan_settle(keys, clocks, state, codes, members)
   local distinct, n = {}, 0 -- the state of a partition with a long run is large, so read it once
   for i = 1, #codes do
     if codes[i] ~= codes[i - 1] then
@@ -259,7 +266,7 @@ function fast_partitions.plan_settle(keys, name, state, codes, members)
     end
   end
   local texts = redis.call('HMGET', keys.flows, unpack(distinct))
-  local plan = {j = state.j, joined = 0, flows = state.flows, list = {}}
+  local plan = {clocks = clocks, joined = 0, flows = state.flows, list = {}}
   local partitions, position = {}, 0
   for i = 1, #codes do
     local code = codes[i]
@@ -285,7 +292,7 @@ function fast_partitions.plan_settle(keys, name, state, codes, members)
       if not partition.head then
         plan.flows = plan.flows - 1
       elseif partition.ordered then
-        plan.j, partition.tag = join(plan.j, state.v, partition.tag)
+        partition.tag = plan.clocks:next_tag(priority_in(partition.head), partition.weight)
         plan.joined, partition.live = plan.joined + 1, true
       else
         return nil -- no script produces this state

@@ -10,7 +10,8 @@
 --     something_due           something in the queue is due
 --     limit_seen              the queue has ever had a task with a limit
 --     aging_with_partitions   partitions in an aging queue
---     special_partition       a partition is stopped, or has delayed retries, parked tasks or a max_running
+--     special_partition       a partition is stopped, or has delayed retries, parked tasks, a max_running or
+--                             settings of an operator
 --     changed_by_hand         a partition is in a state that no script produces
 --   publish
 --     more_than_1000_messages
@@ -30,6 +31,7 @@
 --     first_partition         the queue has no partition yet
 --     partition_settings      a message sets its partition's weight or max_running
 --     new_head                a message is more urgent than the first task of its partition
+--     later_head              a message is more urgent than an earlier one that makes its partition eligible
 --   reserve
 --     more_than_1000_tasks
 --     more_than_1000_queues
@@ -78,8 +80,8 @@ local next_ready, wake_up, add_to_counts = idle.next_ready, idle.wake_up, idle.a
 local digits, value_of = idle.digits, idle.value_of
 
 -- Return the state string of an idle queue after a change.
-local function state_after(state, view, join_counter, tag, plain_live, flows, due)
-  return as_text.state(view, join_counter, tag, plain_live, flows, false, true, due, state.specs)
+local function state_after(state, plain_live, flows, due)
+  return as_text.state(state.v, state.j, state.tag, plain_live, flows, false, true, due, state.specs)
 end
 
 do -- publish
@@ -158,21 +160,22 @@ function fast_path.publish(ARGV)
   end
   if tags and #tags > 2 + 4 * MAX_TASKS then return nil end
   if redis.call('EXISTS', unpack(ids)) > 0 then return nil end
-  local waiters, queue_state, text = n, state, nil
+  local waiters, queue_state, text, clocks = n, state, nil, nil
   if partition_batch then
     if not fast_partitions.plan_publish(keys, queue_state, partition_batch) then return nil end
-    waiters = partition_batch.wakes
-    if partition_batch.j ~= queue_state.j or partition_batch.flows ~= queue_state.flows then
-      text = state_after(queue_state, queue_state.v, partition_batch.j, queue_state.tag, queue_state.plain_live,
-        partition_batch.flows, queue_state.due)
+    waiters, clocks = partition_batch.wakes, partition_batch.clocks
+    if partition_batch.flows ~= queue_state.flows then
+      text = state_after(queue_state, queue_state.plain_live, partition_batch.flows, queue_state.due)
     end
   elseif queue_state.flows > 0 and not queue_state.plain_live then -- the unpartitioned tasks join the serving order
-    local join_counter, tag = queue_state.j, queue_state.tag
-    if aging == 0 then join_counter, tag = join(join_counter, queue_state.v, tag) end
-    waiters, text =
-      n + 1, state_after(queue_state, queue_state.v, join_counter, tag, true, queue_state.flows, queue_state.due)
+    if aging == 0 then
+      clocks = Clocks.of(name, queue_state.v)
+      clocks:stamp_unpartitioned(priority_in(zadd_command[4]))
+    end
+    waiters, text = n + 1, state_after(queue_state, true, queue_state.flows, queue_state.due)
   end
   if text then sets[2 * n + 4], sets[2 * n + 5] = keys.state, text end
+  if clocks then clocks:save(sets) end
   waiters = to_wake(name, waiters)
 
   if queue_state.ranked then changes.record_change(name, redis.call) end
@@ -242,7 +245,7 @@ local function candidates_of(names, values, page)
         head = false,
         room = settings.max_running and max(0, settings.max_running - redis.call('ZCARD', keys.leases)) or false,
         members = NONE, at = 0, read = 0, read_all = false, -- the state of its ready list
-        v = state.v, tag = state.tag, plain_live = state.plain_live, views = false, changes = false
+        clocks = false, plain_live = state.plain_live, views = false, changes = false
       }
       candidates[#candidates + 1] =
         state.flows > 0 and fast_partitions.begin(candidate) or setmetatable(candidate, Candidate)
@@ -337,11 +340,12 @@ local function set_queue(sets, candidate, plan)
   local served = plan and plans.served(plan, candidate.served_before, candidate.taken) or candidate.served
   sets[position + 1], sets[position + 2] = candidate.keys.served, number_text(served) .. candidate.bucket
   local sooner = not state.due or candidate.changes.due < state.due
-  if sooner or candidate.v ~= state.v or candidate.tag ~= state.tag or candidate.plain_live ~= state.plain_live then
+  if sooner or candidate.plain_live ~= state.plain_live then
     sets[position + 3] = candidate.keys.state
-    sets[position + 4] = state_after(state, candidate.v, state.j, candidate.tag, candidate.plain_live, state.flows,
-      sooner and candidate.changes.due or state.due)
+    sets[position + 4] =
+      state_after(state, candidate.plain_live, state.flows, sooner and candidate.changes.due or state.due)
   end
+  if candidate.clocks then candidate.clocks:save(sets) end
 end
 
 local function write_changes(candidate)
@@ -379,8 +383,7 @@ local function claim_ready_list(name, settings, state, service, n, ARGV)
     counts[priority] = (counts[priority] or 0) - 1
   end
   if not state.due or now + lease < state.due then
-    sets[2 * n + 1], sets[2 * n + 2] =
-      keys.state, state_after(state, state.v, state.j, state.tag, state.plain_live, 0, now + lease)
+    sets[2 * n + 1], sets[2 * n + 2] = keys.state, state_after(state, state.plain_live, 0, now + lease)
   end
   local served, bucket = match(service or '0,,', pattern.SERVED_AND_REST)
 
@@ -498,6 +501,7 @@ function fast_path.settle(ARGV)
     end
     position = position + (kind == 65 and 2 or 3)
   end
+  for i = 1, queue_count do read_command[before_tasks + n + i + 1] = ends[i].keys.clocks end
   values = values or redis.call(unpack(read_command))
   for i = 1, queue_count do
     local queue_ends = ends[i]
@@ -534,14 +538,15 @@ function fast_path.settle(ARGV)
     local queue_ends = ends[i]
     local state, waiters = queue_ends.state, queue_ends.settings.max_running and queue_ends.n or 0
     if queue_ends.partitions ~= NONE then
-      local plan =
-        fast_partitions.plan_settle(queue_ends.keys, queue_ends.name, state, queue_ends.partitions, queue_ends.members)
+      local clocks = Clocks.of(queue_ends.name, state.v, values[before_tasks + n + i])
+      local plan = fast_partitions.plan_settle(queue_ends.keys, clocks, state, queue_ends.partitions, queue_ends.members)
       if not plan then return nil end
       queue_ends.left, waiters = plan, waiters + plan.joined
-      if plan.j ~= state.j or plan.flows ~= state.flows then
+      clocks:save(sets)
+      if plan.flows ~= state.flows then
         local length = #sets
         sets[length + 1] = queue_ends.keys.state
-        sets[length + 2] = state_after(state, state.v, plan.j, state.tag, state.plain_live, plan.flows, state.due)
+        sets[length + 2] = state_after(state, state.plain_live, plan.flows, state.due)
       end
     end
     if waiters > 0 then queue_ends.waiters = to_wake(queue_ends.name, waiters) end

@@ -59,6 +59,7 @@ local NUMBERS = {
   'w', 'weight', -- of its partition
   'n', 'max_running', -- of its partition
   'l', 'slots', -- of its limit; or its cost, if the limit has terms
+  's', 'keeps_partition', -- 1 if it has started in an ordered partition, so that no other task may go before it
   't', 'retention',
   'k', 'key_life' -- its key's lifetime: 1 until it finishes, 2 a TTL, otherwise until it is deleted
 }
@@ -319,7 +320,8 @@ end
 -- "live,tag,weight,max_running,aside,blocked_until,blocked_seq,paused,running;held_by;parked;run", for example
 -- "0,16777217,1,,0,,,0,1;;;2251799813685249 5-------0-0<id>". partitions.lua explains the fields.
 -- In an ordered partition, `parked` is the first parked task and `run` lists the running tasks in order. Each is "score
--- ready-member", separated by spaces.
+-- ready-member", separated by spaces. A leading 0 in the weight means that the partition has a field in overrides:<q>,
+-- and is ignored by older versions.
 
 pattern.PARTITION = '^(%d),(%d+),(%d+),(%d*),(%d+),(%d*),([^,]*),(%d),(%d+);([^;]*);([^;]*);(.*)$'
 pattern.RATED_LINE = '\n([^\t]+)\t(%d+)\t([%d,]+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)' -- limits.lua
@@ -327,19 +329,29 @@ pattern.RATED_MEMBER = '^([%d,]+)%z(.*)%z(%d+)$'
 pattern.SCORE_AND_MEMBER = '(%S+) (%S+)'
 
 -- A simple partition (see fast_partitions.lua). Captures live, tag, weight, running and run.
-pattern.SIMPLE_PARTITION = '^([01]),(%d+),(%d+),,0,,,0,(%d+);;;(.*)$'
+pattern.SIMPLE_PARTITION = '^([01]),(%d+),([1-9]%d*),,0,,,0,(%d+);;;(.*)$'
 pattern.FIRST_OF_RUN = '^%d+ (%S+) ?()' -- captures its member and the offset of the next one
 
 function as_text.partition(partition)
   local run = {}
   for i = 1, #partition.run do run[i] = int_text(partition.run[i][1]) .. ' ' .. partition.run[i][2] end
-  return (partition.live and '1,' or '0,') .. int_text(partition.tag) .. ',' .. int_text(partition.weight) .. ','
+  return (partition.live and '1,' or '0,') .. int_text(partition.tag) .. (partition.declared and ',0' or ',')
+    .. int_text(partition.weight) .. ','
     .. (partition.max_running and int_text(partition.max_running) or '') .. ',' .. int_text(partition.aside) .. ','
     .. (partition.blocked_until and int_text(partition.blocked_until) or '') .. ','
     .. (partition.blocked_seq or '') .. ','
     .. (partition.paused and '1,' or '0,') .. int_text(partition.running) .. ';' .. (partition.held_by or '') .. ';'
     .. (partition.parked and int_text(partition.parked_score) .. ' ' .. partition.parked or '') .. ';'
     .. concat(run, ' ')
+end
+
+-- A field of overrides:<q> is "weight,max_running" as the tasks have declared them. Each is empty unless an operator
+-- has overridden it, and a max_running of 0 means no maximum.
+pattern.DECLARED = '^(%d*),(%d*)$'
+
+function as_text.declared(declared)
+  return (declared.weight and int_text(declared.weight) or '') .. ','
+    .. (declared.max_running and int_text(declared.max_running) or '')
 end
 
 function as_text.simple_partition(live, tag, weight, running, run)

@@ -37,7 +37,7 @@ local function keys_of(name)
     specs = queue_key('specs', name), counts = queue_key('counts', name), leases = queue_key('leases', name),
     done = queue_key('done', name), flows = queue_key('flows', name), wake = not slot_name and queue_key('wake', name),
     seq = shared_prefix .. 'seq', task = shared_prefix .. 't:', part = object_key('part', name, ''), line = {},
-    turns = {}
+    turns = {}, clocks = queue_key('clocks', name)
   })
 end
 

@@ -377,11 +377,8 @@ local function tag_in(parked_list, member) return zscore(parked_list.set, member
 -- Return the tag for a newly parked task.
 local function new_tag(parked_list, name, weight)
   local last = parked_list.last[name] or zlast(tags(parked_list, name))
-  if last then
-    local _, tag = take_turn(last, last, weight)
-    return tag
-  end
-  parked_list.j = join(parked_list.j, parked_list.v, 0)
+  if last then return last + floor(Clocks.TURN_STEP / weight + 0.5) end
+  parked_list.j = max(parked_list.j + 1, parked_list.v)
   return parked_list.j
 end
 

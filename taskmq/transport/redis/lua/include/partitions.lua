@@ -16,6 +16,8 @@
 --                           held_by        the id of the dead letter that holds it
 --                           parked         if ordered, its first parked task; no task behind that may start
 --                           running, run   the number of running tasks and, if ordered, their members in order
+-- overrides:<q>           HASH code → the settings that the tasks have declared (format.lua), only for a partition
+--                         whose weight or max_running an operator has set. This is a partition's `declared`
 -- heads:<len>:<q>:<code>  ZSET of an ordered partition's parked tasks, with their ready-list scores
 -- blocks:<q>              ZSET of blocked partitions (blocked_seq and code), by the end of the block
 --
@@ -24,7 +26,8 @@
 
 local cache_partitions, load_partitions, load_with_partitions, forget, get_partition, tag_of, touch
 local has_ready_tasks, stopped, partition_room, partition_or_new
-local update_eligibility, sync, unblock, block, blocked_partition, run_add, run_drop, add_parked, drop_parked
+local update_eligibility, sync, unblock, block, blocked_partition
+local partition_settings, ordered = {}, {} -- the functions for settings, and those for ordered partitions
 do
 
 -- Return the set and member of a partition with this head in the serving order.
@@ -78,7 +81,7 @@ function forget(partition)
   partition.exists, partition.live, partition.tag, partition.weight, partition.max_running, partition.aside,
     partition.run, partition.running = false, false, 0, 1, nil, 0, NONE, 0
   partition.blocked_until, partition.blocked_seq, partition.paused, partition.held_by, partition.parked,
-    partition.parked_score = nil, nil, false, nil, nil, nil
+    partition.parked_score, partition.tag_priority = nil, nil, false, nil, nil, nil, nil
 end
 
 -- Return the partition for a code. Its `exists` field may be false.
@@ -100,6 +103,11 @@ function get_partition(queue, name)
     partition.max_running, partition.aside, partition.blocked_until =
       tonumber(max_running), tonumber(aside), tonumber(blocked_until)
     partition.blocked_seq, partition.paused, partition.running = blocked_seq, paused == '1', tonumber(running)
+    if byte(weight) == 48 then -- '0'
+      local declared_weight, declared_max_running =
+        match(redis.call('HGET', queue_key('overrides', queue.name), name) or ',', pattern.DECLARED)
+      partition.declared = {weight = tonumber(declared_weight), max_running = tonumber(declared_max_running)}
+    end
     if held_by ~= '' then partition.held_by = held_by end
     if parked ~= '' then
       local score, member = match(parked, pattern.SCORE_AND_MEMBER)
@@ -115,7 +123,10 @@ function get_partition(queue, name)
     -- its tag is read from the serving order on demand
     partition.exists, partition.live, partition.tag = true, true, nil
   end
-  if partition.live and head then partition.turn_set, partition.turn_member = turn_entry(queue, partition, head) end
+  if partition.live and head then
+    partition.tag_priority, partition.turn_set, partition.turn_member =
+      priority_in(head), turn_entry(queue, partition, head)
+  end
   return partition
 end
 
@@ -172,14 +183,24 @@ function partition_or_new(queue, name)
   return partition
 end
 
+-- Give an eligible partition a new tag if it needs one.
+local function stamp(queue, partition)
+  if not partition.plain then
+    Clocks.of_queue(queue):stamp(partition, priority_in(zfirst(partition.line)))
+  elseif not partition.live then
+    Clocks.of_queue(queue):stamp_unpartitioned(priority_in(walk(sets_of_specs(queue, 'line'), 1, 1)()))
+  end
+end
+
 -- After a change to a partition, update whether it is in the serving order, and delete it if it is empty. `sync` writes
 -- its entry.
 function update_eligibility(queue, partition)
   if partition.plain and queue.flows == 0 then return end -- there are no partitions to take turns with
   local is_eligible = eligible(queue, partition)
-  if is_eligible and not partition.live and queue.flows > 0 and queue.aging == 0 then
-    queue.j, partition.tag = join(queue.j, queue.v, tag_of(queue, partition))
-    queue.dirty = true
+  if not is_eligible then
+    partition.tag_priority = nil
+  elseif queue.aging == 0 then
+    stamp(queue, partition)
   end
   if is_eligible and not partition.live then
     mark_live(queue)
@@ -197,7 +218,7 @@ function update_eligibility(queue, partition)
   partition.live = is_eligible
   touch(queue, partition)
   if not is_eligible and partition.running == 0 and partition.aside == 0 and not stopped(partition)
-    and not has_ready_tasks(queue, partition)
+    and not partition.declared and not has_ready_tasks(queue, partition)
   then
     forget(partition)
     queue.flows, queue.dirty = queue.flows - 1, true
@@ -214,7 +235,7 @@ function sync(queue)
     if partition.live then
       local head, head_score = zfirst(partition.line)
       set, member = turn_entry(queue, partition, head)
-      score = queue.aging > 0 and head_score or priority_score(head) + tag_of(queue, partition)
+      score = queue.aging > 0 and ordered.ready_score(head_score) or priority_score(head) + tag_of(queue, partition)
     end
     if partition.turn_set and (partition.turn_set ~= set or partition.turn_member ~= member) then
       zrem(partition.turn_set, partition.turn_member)
@@ -224,7 +245,7 @@ function sync(queue)
     end
     partition.turn_set, partition.turn_member, partition.turn_score = set, member, score
     local needs_state = partition.exists and (not partition.live or partition.running > 0 or partition.aside > 0
-      or partition.weight ~= 1 or partition.max_running or partition.parked)
+      or partition.weight ~= 1 or partition.max_running or partition.parked or partition.declared)
     queue.texts = queue.texts or {}
     if needs_state then
       tag_of(queue, partition)
@@ -234,6 +255,55 @@ function sync(queue)
     end
   end
   queue.touched = NONE
+end
+
+-- ── weight and max_running; port of policy/partition_settings.py ──
+
+local function save_declared(queue, partition)
+  write('HSET', queue_key('overrides', queue.name), partition.code, as_text.declared(partition.declared))
+end
+
+local function declare_setting(queue, partition, name, value)
+  local declared = partition.declared
+  if declared and declared[name] then
+    if declared[name] == value then return end
+    declared[name] = value
+    save_declared(queue, partition)
+  elseif partition[name] ~= value then
+    partition[name] = value
+    touch(queue, partition)
+  end
+end
+
+-- Record the settings in the numbers of a task that has become due.
+function partition_settings.declare(queue, partition, numbers)
+  if numbers.weight then declare_setting(queue, partition, 'weight', numbers.weight) end
+  if numbers.max_running then declare_setting(queue, partition, 'max_running', numbers.max_running) end
+end
+
+-- Apply an operator's settings. nil keeps a setting, and a max_running of 0 removes the maximum.
+function partition_settings.override(queue, partition, weight, max_running)
+  if not (weight or max_running) then return end
+  local declared = partition.declared or {}
+  if weight then declared.weight, partition.weight = declared.weight or partition.weight, weight end
+  if max_running then
+    declared.max_running = declared.max_running or partition.max_running or 0
+    partition.max_running = max_running > 0 and max_running or nil
+  end
+  partition.declared = declared
+  save_declared(queue, partition)
+  touch(queue, partition)
+end
+
+-- Replace an operator's settings by the declared ones. Returns false if no setting was overridden.
+function partition_settings.reset(queue, partition)
+  local declared = partition.declared
+  write('HDEL', queue_key('overrides', queue.name), partition.code)
+  if not declared then return false end
+  partition.weight, partition.declared = declared.weight or partition.weight, nil
+  if declared.max_running then partition.max_running = declared.max_running > 0 and declared.max_running or nil end
+  touch(queue, partition)
+  return true
 end
 
 -- ── temporary blocks ──
@@ -259,25 +329,38 @@ function block(queue, partition, until_us, seq_of_task)
   touch(queue, partition)
 end
 
+-- ── the task that has started in an ordered partition ──
+
+-- That task has a negative score in the partition's sets, so that it stays first for workers of every version.
+ordered.STARTED_OFFSET = 2 ^ 53
+
+-- Return a task's score in its ready list.
+function ordered.score(queue, task)
+  return ready_score(queue, task) - (task.numbers.keeps_partition and ordered.STARTED_OFFSET or 0)
+end
+
+-- Return the ready_score of the task that has this score in its ready list.
+function ordered.ready_score(score) return score < 0 and score + ordered.STARTED_OFFSET or score end
+
 -- ── parked tasks of an ordered partition; no task behind the first may start ──
 
 local function heads(queue, partition) return zset(object_key('heads', queue.name, partition.code)) end
 
-function add_parked(queue, partition, score, member)
+function ordered.add_parked(queue, partition, score, member)
   zadd(heads(queue, partition), member, score)
   if not partition.parked or sorts_before(score, member, partition.parked_score, partition.parked) then
     partition.parked, partition.parked_score = member, score
   end
 end
 
-function drop_parked(queue, partition, member)
+function ordered.drop_parked(queue, partition, member)
   zrem(heads(queue, partition), member)
   if partition.parked == member then partition.parked, partition.parked_score = zfirst(heads(queue, partition)) end
 end
 
 -- ── running tasks, which an ordered partition keeps in order ──
 
-function run_add(partition, score, member)
+function ordered.add_running(partition, score, member)
   partition.running = partition.running + 1
   if partition.ordered then
     if partition.run == NONE then partition.run = {} end
@@ -287,7 +370,7 @@ function run_add(partition, score, member)
   end
 end
 
-function run_drop(partition, member)
+function ordered.drop_running(partition, member)
   partition.running = partition.running - 1
   for i = 1, #partition.run do
     if partition.run[i][2] == member then

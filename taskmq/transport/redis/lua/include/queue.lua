@@ -2,8 +2,9 @@
 --
 -- conf:<q>    its settings (format.lua); missing while they are the defaults
 -- state:<q>   its state. Every queue that was ever used has this key, which defines whether a queue exists
---               v, j        virtual time and join counter (policy/partition_fairness.py)
---               tag         the tag of the unpartitioned tasks; plain_live says whether they have a head
+--               v, j, tag   the single virtual time, join counter and tag that versions up to 1.1 use instead of
+--                           clocks:<q>. They are preserved, and no clock is below v
+--               plain_live  whether the unpartitioned tasks have a head
 --               flows       the number of partitions
 --               limited     it has had a task with a limit
 --               live        it is in `live`
@@ -19,17 +20,6 @@
 --             ranking has not read (many_queues.lua). Only queues that are ranked or become live are recorded,
 --             and only while the key exists, so other queues pay nothing
 
-local PRIORITY_STEP = 2 ^ 49 -- the score increment of one priority: score = (9 - priority) * step + seq or tag
-local TURN_STEP = 2 ^ 24 -- the tag increment of one turn (policy/partition_fairness.py)
--- a partition joins the serving order; returns the new counter and tag
-local function join(join_counter, virtual_time, tag)
-  join_counter = max(join_counter + 1, virtual_time)
-  return join_counter, max(tag, join_counter)
-end
-local function take_turn(virtual_time, tag, weight) -- a partition takes its turn; returns the new virtual time and tag
-  virtual_time = max(virtual_time, tag)
-  return virtual_time, virtual_time + floor(TURN_STEP / weight + 0.5)
-end
 local seq, stored_seq -- the last seq assigned to a task, and the value of the key `seq` before this call
 local queues, queue_list
 local load_queues, take_service, settings_of, state_of

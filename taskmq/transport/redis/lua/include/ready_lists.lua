@@ -43,7 +43,7 @@ end
 -- Insert a task in its ready list. `update_eligibility` then decides whether its partition may run.
 function make_ready(queue, task, partition)
   task.state = 'W'
-  zadd(ready_list_of(queue, task, partition), ready_member(task), ready_score(queue, task))
+  zadd(ready_list_of(queue, task, partition), ready_member(task), ordered.score(queue, task))
   mark_live(queue)
   if not partition.ordered then wake(queue.name, 1) end
   in_place(queue, task)
@@ -69,35 +69,26 @@ end
 -- are its entry in the ready list.
 function wait_for_slot(queue, partition, member, score, numbers, texts)
   count_aside(queue, partition, 1)
-  if partition.ordered then add_parked(queue, partition, score, member) end
-  limits.park(queue, member, score, numbers, texts, partition.code, partition.weight)
+  if partition.ordered then ordered.add_parked(queue, partition, score, member) end
+  limits.park(queue, member, ordered.ready_score(score), numbers, texts, partition.code, partition.weight)
 end
 
 function park(queue, task, partition)
   task.state = 'P'
-  wait_for_slot(queue, partition, ready_member(task), ready_score(queue, task), task.numbers, task.texts)
+  wait_for_slot(queue, partition, ready_member(task), ordered.score(queue, task), task.numbers, task.texts)
   in_place(queue, task)
 end
 
 local function unpark(queue, task, partition)
   count_aside(queue, partition, -1)
-  if partition.ordered then drop_parked(queue, partition, ready_member(task)) end
+  if partition.ordered then ordered.drop_parked(queue, partition, ready_member(task)) end
   limits.unpark(queue, task)
-end
-
--- Apply the weight and max_running that a task sets on its partition.
-local function configure_partition(queue, partition, task)
-  local weight, max_running = task.numbers.weight or partition.weight, task.numbers.max_running or partition.max_running
-  if weight ~= partition.weight or max_running ~= partition.max_running then
-    partition.weight, partition.max_running = weight, max_running
-    touch(queue, partition)
-  end
 end
 
 -- Make a due task ready, or park it if its limit has no free slot.
 function enter(queue, task)
   local partition = partition_or_new(queue, partition_code(task))
-  if not partition.plain then configure_partition(queue, partition, task) end
+  if not partition.plain then partition_settings.declare(queue, partition, task.numbers) end
   if task.texts.limit then
     if not queue.limited then queue.limited, queue.dirty = true, true end
     if not partition.ordered and not limits.admits(queue, ready_member(task), task.numbers, task.texts) then

@@ -9,6 +9,7 @@ function requeue.failed(source, queue, task, new_seq, available)
   zrem(queue_set(source, 'done'), task.id)
   zrem(queue_set(source, 'dead'), task.id)
   if queue ~= source then set_text(task, 'queue', queue.name) end
+  if queue ~= source or new_seq ~= task.seq or task.arrived then set(task, 'keeps_partition', nil) end
   local spec = spec_of(queue, task.texts)
   task.seq, task.spec, task.spec_letters = new_seq, spec, encode_two(spec)
   task.outcome, task.progress, task.started_at, task.attempts, task.claim = '', '', nil, 0, ''

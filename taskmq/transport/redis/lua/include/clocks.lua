@@ -1,0 +1,84 @@
+-- A queue's clocks, from which its partitions get their fairness tags. Port of policy/partition_fairness.py.
+--
+-- clocks:<q>  "field=number," for each field that is not 0. The field <priority> is the clock of
+--             that priority, and u<priority> is the tag of its unpartitioned tasks: "0=16777219,u0=33554435,"
+--
+-- A priority is a digit as a string. The key is read on first use, so a queue without partitions never reads it.
+
+local PRIORITY_STEP = 2 ^ 49 -- the score increment of one priority: score = (9 - priority) * step + seq or tag
+local Clocks = {
+  TURN_STEP = 2 ^ 24, -- the tag increment of one turn
+  MAX_TIME = 2 ^ 48 -- maintenance reduces a clock that has passed this time, long before it reaches PRIORITY_STEP
+}
+Clocks.__index = Clocks
+
+-- Return the clocks of a queue. `minimum` is `v` in its state, and `text` is the key's value if it has been read.
+function Clocks.of(name, minimum, text)
+  return setmetatable({name = name, minimum = minimum, text = text, values = false, is_changed = false}, Clocks)
+end
+
+-- Return the clocks of a loaded queue (queue.lua), which `commit` stores.
+function Clocks.of_queue(queue)
+  queue.clocks = queue.clocks or Clocks.of(queue.name, queue.v)
+  return queue.clocks
+end
+
+function Clocks.get(clocks, field)
+  local values = clocks.values
+  if not values then
+    values = {}
+    if clocks.text == nil then clocks.text = redis.call('GET', queue_key('clocks', clocks.name)) end
+    for name, number in gmatch(clocks.text or '', '(u?%d)=(%d+)') do values[name] = number + 0 end
+    clocks.values = values
+  end
+  return values[field] or 0
+end
+
+function Clocks.set(clocks, field, value)
+  if clocks:get(field) ~= value then clocks.values[field], clocks.is_changed = value > 0 and value or nil, true end
+end
+
+-- Return the tag of a partition that joins the current round at its end.
+function Clocks.next_tag(clocks, priority, weight)
+  local time = max(clocks:get(priority), clocks.minimum) + 1
+  clocks:set(priority, time)
+  return time + floor(Clocks.TURN_STEP / weight + 0.5)
+end
+
+-- Stamp a partition that can start a task of this priority, unless it is already waiting at that priority.
+function Clocks.stamp(clocks, partition, priority)
+  if partition.tag_priority ~= priority then
+    partition.tag, partition.tag_priority = clocks:next_tag(priority, partition.weight), priority
+  end
+end
+
+function Clocks.unpartitioned_tag(clocks, priority) return clocks:get('u' .. priority) end
+
+function Clocks.stamp_unpartitioned(clocks, priority) clocks:set('u' .. priority, clocks:next_tag(priority, 1)) end
+
+-- Advance a clock to the tag of the partition whose turn it is.
+function Clocks.take_turn(clocks, priority, tag)
+  if tag > clocks:get(priority) then clocks:set(priority, tag) end
+end
+
+function Clocks.reset_unpartitioned(clocks)
+  for priority = 0, 9 do clocks:set('u' .. priority, 0) end
+end
+
+-- Return whether maintenance must reduce a clock.
+function Clocks.is_near_end(clocks)
+  for priority = 0, 9 do
+    if max(clocks:get(int_text(priority)), clocks.minimum) > Clocks.MAX_TIME then return true end
+  end
+  return false
+end
+
+-- Add the clocks to an MSET command if they have changed.
+function Clocks.save(clocks, command)
+  if not clocks.is_changed then return end
+  local fields = {}
+  for name, number in pairs(clocks.values) do fields[#fields + 1] = name .. '=' .. int_text(number) .. ',' end
+  if fields[2] then table.sort(fields, bytes_precede) end
+  command[#command + 1] = queue_key('clocks', clocks.name)
+  command[#command + 1] = concat(fields)
+end

@@ -1,0 +1,262 @@
+"""Write vectors.json: ``python -m tests.transport.make_vectors``.
+
+The expected results come from ``Reference``, which follows docs/claim-rule.md, imports nothing from taskmq, and scans
+where a store uses an index. test_vectors.py compares the stores with them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+
+TURN = 2**24
+AGING_STEP = 30_000
+PROGRAMS, STEPS = 80, 210
+
+
+@dataclass(eq=False)
+class Task:
+    id: str
+    seq: int
+    priority: int
+    code: str
+    weight: int | None
+    available_at: int
+    has_started: bool = False
+
+
+@dataclass
+class Flow:
+    code: str
+    weight: int = 1
+    tag: int = 0
+    waits_at: int | None = None
+    """The priority at which the flow waits for a turn."""
+    ready: list[Task] = field(default_factory=list)
+    running: list[Task] = field(default_factory=list)
+    retrying: list[Task] = field(default_factory=list)
+    is_blocked: bool = False
+
+    @property
+    def is_ordered(self):
+        return self.code.startswith("!")
+
+
+class Queue:
+    def __init__(self, name, order="strict", weight=1, max_running=None):
+        self.name, self.is_aging, self.weight, self.max_running = name, order == "aging", weight, max_running
+        self.served, self.is_paused = 0.0, False
+        self.flows = {"": Flow("")}
+        self.clocks, self.unpartitioned_tags = Counter(), Counter()
+        self.timers = []
+
+    def sort_key(self, task):
+        if self.is_aging:
+            return task.available_at - task.priority * AGING_STEP, task.available_at, task.seq
+        return -task.priority, task.seq
+
+    def head(self, flow):
+        return min(flow.ready, key=lambda task: (not task.has_started, self.sort_key(task)))
+
+    def can_start(self, flow):
+        return flow.ready and not flow.is_blocked and not (flow.is_ordered and flow.running)
+
+    def takes_turns(self):
+        return len(self.flows) > 1 and not self.is_aging
+
+    def stamp(self, flow, priority):
+        self.clocks[priority] += 1
+        flow.tag = self.clocks[priority] + round(TURN / flow.weight)
+        if not flow.code:
+            self.unpartitioned_tags[priority] = flow.tag
+
+    def update(self, flow):
+        """Stamp or delete a flow after a change."""
+        priority = self.head(flow).priority if self.can_start(flow) else None
+        needs_tag = priority != flow.waits_at if flow.code else flow.waits_at is None
+        if priority is not None and needs_tag and self.takes_turns():
+            self.stamp(flow, priority)
+        flow.waits_at = priority
+        if flow.code and not (flow.ready or flow.running or flow.retrying):
+            del self.flows[flow.code]
+
+    def enter(self, task):
+        flow = self.flows.setdefault(task.code, Flow(task.code))
+        flow.weight = task.weight or flow.weight
+        flow.retrying = [other for other in flow.retrying if other is not task]
+        flow.ready.append(task)
+        self.update(flow)
+
+    def promote(self, now):
+        for _, _, task in sorted(timer for timer in self.timers if timer[0] <= now):
+            if task.has_started:
+                self.flows[task.code].is_blocked = False
+                self.update(self.flows[task.code])
+            else:
+                self.enter(task)
+        self.timers = [timer for timer in self.timers if timer[0] > now]
+
+    def has_room(self):
+        return self.max_running is None or sum(len(flow.running) for flow in self.flows.values()) < self.max_running
+
+    def next_flow(self):
+        def rank(flow):
+            head = self.head(flow)
+            if self.is_aging:
+                return self.sort_key(head)
+            return -head.priority, flow.tag if flow.code else self.unpartitioned_tags[head.priority], flow.code
+
+        return min(filter(self.can_start, self.flows.values()), key=rank, default=None)
+
+    def band(self):
+        return 0 if self.is_aging else self.head(self.next_flow()).priority
+
+    def start(self, flow):
+        task = self.head(flow)
+        flow.ready.remove(task)
+        flow.running.append(task)
+        return task
+
+    def take_turn(self, flow):
+        task = self.start(flow)
+        if self.takes_turns():
+            tag = flow.tag if flow.code else self.unpartitioned_tags[task.priority]
+            self.clocks[task.priority] = max(self.clocks[task.priority], tag)
+            if flow.code:
+                flow.waits_at = None
+            else:
+                self.stamp(flow, task.priority)
+        self.update(flow)
+        return task
+
+
+class Reference:
+    def __init__(self, settings):
+        self.queues = {name: Queue(name, **options) for name, options in settings.items()}
+        self.now = self.seq = 0
+
+    def publish(self, fields):
+        self.seq += 1
+        queue, due = self.queues[fields["queue"]], self.now + fields.get("delay", 0)
+        task = Task(fields["id"], self.seq, fields["priority"], fields.get("partition", ""), fields.get("weight"), due)
+        queue.promote(self.now)
+        if due > self.now:
+            queue.timers.append((due, task.seq, task))
+        else:
+            queue.enter(task)
+
+    def reserve(self, names, count):
+        queues, claimed, runs = [self.queues[name] for name in sorted(names)], [], []
+        for queue in queues:
+            queue.promote(self.now)
+        while len(claimed) < count:
+            candidates = [queue for queue in queues if not queue.is_paused and queue.has_room() and queue.next_flow()]
+            if not candidates:
+                break
+            band = max(queue.band() for queue in candidates)
+            services = {queue: queue.served / queue.weight for queue in candidates if queue.band() == band}
+            floor = max(services.values()) - 10
+            queue = min(services, key=lambda queue: (max(services[queue], floor), queue.name))
+            queue.served = queue.served + 1 if services[queue] >= floor else floor * queue.weight + 1
+            flow = queue.next_flow()
+            claimed.append(queue.take_turn(flow).id)
+            runs += [(queue, flow)] * flow.is_ordered
+        while runs and len(claimed) < count:
+            queue, flow = runs.pop(0)
+            if flow.ready and queue.has_room() and queue.sort_key(queue.head(flow)) > queue.sort_key(flow.running[-1]):
+                claimed.append(queue.start(flow).id)
+                queue.served += 1
+                runs.append((queue, flow))
+        return claimed
+
+    def settleable(self):
+        """Return the running tasks that may be settled, each with its queue and flow."""
+        return [
+            (queue, flow, task)
+            for queue in self.queues.values()
+            for flow in queue.flows.values()
+            for task in (flow.running[:1] if flow.is_ordered else flow.running)
+        ]
+
+    def ack(self, queue, flow, task):
+        queue.promote(self.now)
+        flow.running.remove(task)
+        queue.update(flow)
+
+    def retry(self, queue, flow, task, delay):
+        queue.promote(self.now)
+        if delay:
+            queue.timers.append((self.now + delay, task.seq, task))
+        if flow.is_ordered:
+            task.has_started, flow.is_blocked = True, delay > 0
+            flow.ready, flow.running = flow.ready + flow.running, []
+        else:
+            flow.running.remove(task)
+            task.available_at = self.now + delay
+            flow.retrying.append(task)
+            if not delay:
+                queue.enter(task)
+        queue.update(flow)
+
+
+def _task_fields(random, number, names, codes, priorities):
+    fields = {"id": f"t{number}", "queue": random.choice(names), "priority": random.choice(priorities)}
+    if code := random.choice(codes):
+        fields["partition"] = code
+        if random.random() < 0.3:
+            fields["weight"] = random.choice([1, 2, 3, 7])
+    if random.random() < 0.15:
+        fields["delay"] = random.choice([1000, 5000, 40_000])
+    return fields
+
+
+def make_program(seed):
+    """Return a random program with the results of ``Reference``."""
+    random = Random(seed)
+    names = ["a", "b", "c", "d"][: random.randint(1, 4)]
+    settings = {
+        name: {
+            "order": random.choice(["strict", "strict", "aging"]),
+            "weight": random.choice([1, 1, 2, 3, 7]),
+            "max_running": random.choice([None, None, None, 3, 8]),
+        }
+        for name in names
+    }
+    codes = random.choice([[""], ["", "x", "y", "z"], ["!x", "!y", "!z"], ["", "", "x", "y", "!x", "!y", "!z"]])
+    priorities = random.choice([[0], [0, 0, 0, 5], [0, 1, 5, 9], range(10)])
+    reference, steps = Reference(settings), []
+    if seed % 4 == 0:  # one queue gets so far ahead that the others may not catch up fully
+        for number in range(1, 31):
+            steps.append(["publish", {"id": f"t{number}", "queue": "a", "priority": 0}])
+            reference.publish(steps[-1][1])
+        steps.append(["reserve", {"queues": ["a"], "n": 30}, reference.reserve(["a"], 30)])
+    while len(steps) < STEPS:
+        kind = random.choices(["publish", "reserve", "ack", "retry", "pause", "advance"], [42, 18, 26, 7, 2, 5])[0]
+        if kind == "publish":
+            fields = _task_fields(random, reference.seq + 1, names, codes, priorities)
+            reference.publish(fields)
+            steps.append([kind, fields])
+        elif kind == "reserve":
+            queues, count = random.sample(names, random.randint(1, len(names))), random.choice([1, 1, 1, 2, 3, 8])
+            steps.append([kind, {"queues": queues, "n": count}, reference.reserve(queues, count)])
+        elif kind == "pause":
+            queue = reference.queues[random.choice(names)]
+            queue.is_paused = not queue.is_paused and random.random() < 0.5
+            steps.append([kind, queue.name, queue.is_paused])
+        elif kind == "advance":
+            steps.append([kind, random.choice([1, 1000, 6000, 45_000])])
+            reference.now += steps[-1][1]
+        elif running := reference.settleable():
+            queue, flow, task = random.choice(running)
+            delay = [random.choice([0, 1000, 10_000])] if kind == "retry" else []
+            getattr(reference, kind)(queue, flow, task, *delay)
+            steps.append([kind, task.id, *delay])
+    return {"name": f"random-{seed}", "queues": settings, "steps": steps}
+
+
+if __name__ == "__main__":
+    lines = (json.dumps(make_program(seed), separators=(",", ":")) for seed in range(PROGRAMS))
+    Path(__file__).with_name("vectors.json").write_text("[\n" + ",\n".join(lines) + "\n]\n")
