@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 import click
 
@@ -17,11 +17,16 @@ from taskmq.cli.terminal import echo
 from taskmq.control import busy_limits
 
 if TYPE_CHECKING:
-    from taskmq.transport.base import QueueStats, Store, WorkerInfo
+    from taskmq.transport.base import Finding, QueueStats, Store, WorkerInfo
 
 _COUNTS = ("ready", "scheduled", "running", "retrying", "dead")
 _PRIORITIES = range(MAX_PRIORITY, -1, -1)
 _WORKER = ("worker", "host", "pid", "pool", "slots", "running", "held", "seen", "queues")
+
+
+@runtime_checkable
+class _HasDelayQueues(Protocol):
+    def check_delays(self) -> list[Finding]: ...
 
 
 @click.command("status")
@@ -61,9 +66,21 @@ def command(target: Target, by_priority: bool, watch: bool, interval: float, as_
 def _show(store: Store, by_priority: bool, as_json: bool) -> None:
     queues, workers = store.stats(), store.workers()
     waits = count_waits(store, queues)
+    # RabbitMQ does not count delayed tasks, so a delay queue that holds them back would not show in the table.
+    held = (
+        [f"{finding.text}: {finding.fix}" for finding in store.check_delays()]
+        if isinstance(store, _HasDelayQueues)
+        else []
+    )
     if as_json:
         queue_objects = [{**queue_json(queue), "waiting_for": waits[queue.name]} for queue in queues]
-        echo_json({"queues": queue_objects, "workers": [worker_json(w) for w in workers]})
+        echo_json(
+            {
+                "queues": queue_objects,
+                "workers": [worker_json(w) for w in workers],
+                **({"warnings": held} if held else {}),
+            }
+        )
         return
     if by_priority:
         _echo_by_priority(queues)
@@ -84,6 +101,8 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
         echo_table(columns, rows, numbers=(*_COUNTS, "failed", "oldest", "weight", *wait_columns))
     echo()
     echo_table(_WORKER, map(_worker_row, workers), numbers=("pid", "slots", "running", "held"))
+    for warning in held:
+        echo(f"warning: {warning}", err=True)
 
 
 def _worker_row(worker: WorkerInfo) -> tuple[str, ...]:

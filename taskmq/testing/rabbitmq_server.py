@@ -53,6 +53,7 @@ ALARMS: dict[Alarm, tuple[str, tuple[str, ...], tuple[str, ...]]] = {
 """The word of ``rabbitmqctl``, what brings the alarm, and what ends it."""
 _ADVANCED = """[{rabbit, [
   {channel_tick_interval, 1000}, {quorum_tick_interval, 1000}, % how often timeouts and expires are checked
+  {dead_letter_worker_publisher_confirm_timeout, 10000}, % a step of the documented setup
   {consumer_max_per_channel, 10} % as on Amazon MQ; versions before 3.13 ignore it
 ]}]."""
 _QUIET = "+S 2:2 +sbwt none +sbwtdcpu none +sbwtdio none"

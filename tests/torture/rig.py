@@ -27,8 +27,8 @@ TIMEOUT = 60.0
 """Seconds after which what has not happened is taken for never happening."""
 LOOK = 0.01
 REST = 3.0
-DEAD_LETTER_RETRY_DELAY = 180.0
-"""Seconds until RabbitMQ tries again to forward a message that became due while the broker was starting."""
+DEAD_LETTER_RETRY_DELAY = 10.0
+"""Seconds until RabbitMQ, with the documented setup, tries again to forward a message that became due at its start."""
 WARM_UP = 600
 WORKERS = PRODUCERS = 2
 

@@ -68,3 +68,8 @@ class ConsumerChannels:
     def for_polling(self) -> ConsumerChannel:
         """Return the channel for ``basic.get``. The channel may not be open yet."""
         return self.of("")
+
+    def replace_polling_channel(self) -> None:
+        """Stop using the channel for ``basic.get``, which a request has blocked. Closing it would return its tasks."""
+        if (channel := self._assigned.pop("", None)) is not None:
+            self._channels.remove(channel)

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from taskmq.errors import OutcomeUnknown
 from taskmq.message import Message
 from taskmq.transport.amqp import unsupported
 from taskmq.transport.amqp.buffers import ReceivedMessage
-from taskmq.transport.amqp.connection import OutgoingMessage
+from taskmq.transport.amqp.connection import ConfirmTimeout, OutgoingMessage
 from taskmq.transport.amqp.delay_queues import DelayQueues
 from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.records import StoredTask, outgoing_message, to_stored_task
@@ -64,13 +65,25 @@ class AmqpPublishing(AmqpInspect):
                 shards = {task.queue for task, _ in tasks if task.partition is not None}
                 self._queue_registry.have(ready_lists, shards)
                 messages = [self._outgoing_message(task, pair, now) for task, pair in tasks]
-                returned = self._publish_link.publish([*messages, *extra_messages], rejected)
+                returned = self._publish_messages([*messages, *extra_messages], rejected)
                 if not returned:
                     return
                 self._forget_names()  # a queue was deleted, so declare it again
                 tasks = [entry for entry in tasks if entry[0].id in returned]
                 extra_messages = [message for message in extra_messages if message.properties.message_id in returned]
         unsupported.raise_unsupported("the RabbitMQ queue for these tasks was deleted right after it was declared")
+
+    def _publish_messages(
+        self, messages: Sequence[OutgoingMessage], rejected: list[OutgoingMessage] | None
+    ) -> set[str]:
+        """Publish as the connection does, but keep an unresponsive broker queue from blocking later batches."""
+        targets = {message.exchange or message.key for message in messages}  # a delay queue has its exchange's name
+        self._queue_registry.check_suspects(targets)
+        try:
+            return self._publish_link.publish(messages, rejected)
+        except ConfirmTimeout as error:
+            self._queue_registry.suspect(targets)
+            raise OutcomeUnknown(str(error)) from None
 
     def _outgoing_message(self, task: StoredTask, pair: HandlerVersion | None, now: int) -> OutgoingMessage:
         if task.partition is not None:

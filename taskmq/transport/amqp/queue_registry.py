@@ -6,7 +6,8 @@ change the registry, a client publishes the next revision and then acknowledges 
 between, the next reader finds both and keeps the newer. A fanout exchange broadcasts every change to all workers.
 
 A ready list is declared and registered before any task is published to it, so that workers know every broker queue that
-holds tasks. The declaration must also be durable by then (see ``persist_declarations``).
+holds tasks. The declaration must also be durable by then (see ``persist_declarations``). A broker queue that exists
+without being registered may have been left without a leader by a crash, so it is probed first (queue_probe.py).
 
 The fanout exchange is created last, so its existence implies that the registry was created. If the exchange is missing,
 one client at a time creates both.
@@ -35,6 +36,7 @@ from taskmq._utils.randomness import system_random
 from taskmq.errors import ConfigError, InvalidArgument, TransportUnavailable
 from taskmq.queue import QueueConfig, Rate
 from taskmq.transport.amqp.connection import BrokerConnection
+from taskmq.transport.amqp.queue_probe import advice
 from taskmq.transport.amqp.rpc import BrokerCall, BrokerRequest, Steps, get_requests, publish_requests
 from taskmq.transport.amqp.topology import (
     BOUNDED,
@@ -65,6 +67,10 @@ class _RegistryEmpty(TransportUnavailable):
 
 class _RegistryMissing(ConfigError):
     """The registry's broker queue is gone."""
+
+
+class UnresponsiveQueue(TransportUnavailable):
+    """A broker queue does not respond, although the broker does."""
 
 
 class QueueEntry(msgspec.Struct):
@@ -120,6 +126,8 @@ class RegistryContents(msgspec.Struct):
     queues: dict[str, QueueEntry] = {}
     steps: int = 0
     """The number of delay queues."""
+    unresponsive: list[str] = []
+    """The broker queues that were not registered because they did not respond, for ``taskmq doctor``."""
 
     def entry(self, queue: str) -> QueueEntry:
         """Return the entry of a queue, creating it if necessary."""
@@ -144,6 +152,10 @@ class QueueRegistry:
         """Layout 1, in which the registry's message is never rejected, is assumed until ``read_layout`` is called."""
         self._declared_queues: set[str] = set()
         """Broker queues that are known to be declared and registered."""
+        self._suspected_queues: set[str] = set()
+        """Broker queues that may have kept the broker from confirming a message."""
+        self._unconfirmed_generation: int | None = None
+        """The connection on which that message was sent, until the queues have been probed."""
         renew_in_forks(self, QueueRegistry._make_lock)
 
     def _make_lock(self) -> None:
@@ -325,13 +337,55 @@ class QueueRegistry:
     def have_unlisted(self, name: str) -> None:
         """Ensure that a broker queue exists, without registering it. The broker queue must not hold tasks."""
         if name not in self._declared_queues:
+            self._require_responsive([name])
             self.make([name], partial(self._declare_steps, {name: None}), lambda _: False)
             self._declared_queues.add(name)
 
     def make(self, queues: Collection[str], declare: Declare, write: Callable[[RegistryContents], bool]) -> None:
         """Declare these broker queues durably and register them."""
-        new = not self._link.ask(partial(_all_exist, Channel.queue_declare, queues))
-        self._change(partial(self._work, edit=write, declare=declare, new=new))
+        existing = counts(self._link, queues)
+        unprobed = [name for name, count in existing.items() if not count]
+        is_new = False
+
+        def write_if_probed(contents: RegistryContents) -> bool:
+            nonlocal is_new
+            is_new = write(contents)
+            return is_new and not unprobed
+
+        work = partial(self._work, edit=write_if_probed, declare=declare, new=len(existing) < len(queues))
+        self._change(work)
+        if is_new and unprobed:
+            self._require_responsive(unprobed)
+            unprobed = []
+            self._change(work)
+
+    def suspect(self, names: Iterable[str]) -> None:
+        """Record the broker queues of a batch that was not confirmed."""
+        self._suspected_queues = self._suspected_queues.union(names)
+        self._unconfirmed_generation = self._link.generation
+
+    def check_suspects(self, targets: Collection[str]) -> None:
+        """Raise UnresponsiveQueue if a batch is for a suspected queue that does not respond."""
+        if suspects := self._suspected_queues:
+            self._suspected_queues = set(self._link.find_unresponsive(suspects))
+            generation, self._unconfirmed_generation = self._unconfirmed_generation, None
+            if self._suspected_queues and generation == self._link.generation:
+                self._link.reconnect()  # the earlier batch blocks its channel; this connection holds no tasks
+            self._require_responsive(self._suspected_queues.intersection(targets))
+
+    def _require_responsive(self, names: Collection[str]) -> None:
+        unresponsive = sorted(self._link.find_unresponsive(names))
+        if not unresponsive:
+            return
+
+        def record(contents: RegistryContents) -> bool:
+            recorded, contents.unresponsive = contents.unresponsive, sorted({*contents.unresponsive, *unresponsive})
+            return recorded != contents.unresponsive
+
+        self.change(record)
+        raise UnresponsiveQueue(
+            f"the RabbitMQ queue {unresponsive[0]} does not respond, so nothing was sent; {advice(unresponsive[0])}"
+        )
 
     def restore_steps(self, channel: Channel, ready_lists: Iterable[ReadyList]) -> Steps[None]:
         """Declare deleted ready lists again, from within another generator."""

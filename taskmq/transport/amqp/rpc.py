@@ -49,8 +49,9 @@ class BrokerCall(Generic[T]):
         self._steps: Steps[T] | None = None
         self._channel: Channel | None = None
 
-    def begin(self, connection: Connection, channel: Channel) -> None:
+    def begin(self, connection: Connection, channel: Channel | None) -> None:
         if not self._owns_channel:
+            assert channel is not None
             self._on_open(channel)
             return
         self._channel = connection.channel(on_open_callback=self._on_open)

@@ -113,6 +113,8 @@ class Shard:
         self.is_releasing = False
         self.paused = False
         self.closed = False
+        self.has_timed_out = False
+        """Whether the last request to consume went unanswered. Claims do not wait for such a shard."""
         self.crash_counts: Counter[tuple[str, int]] | None = None
         """Crash counts of earlier workers, by task id and replay number. None until they are first needed."""
         self.unrunnable_since: float | None = None
@@ -163,14 +165,16 @@ class Shard:
         )
 
     def _on_consuming(self, _reply: object) -> None:
-        self._is_consuming = True
+        self._is_consuming, self.has_timed_out = True, False
         waiting, self._callbacks_until_consuming = self._callbacks_until_consuming, []
         for on_reply in waiting:
             self.after_all(on_reply)
 
     def after_all(self, callback: Callable[..., Any]) -> None:
         """Call ``callback`` when every message that the broker has sent so far has arrived."""
-        if not self._is_consuming and time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT:
+        if not self._is_consuming and (
+            self.has_timed_out or time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT
+        ):
             callback(None)  # the shard is unresponsive
         elif self._channel is None or not self._is_consuming:
             self._callbacks_until_consuming.append(callback)
@@ -345,7 +349,7 @@ class Shards:
             self._enrolled.add(queue)
             name = self._names.members(queue)
             consumers = self._link.consumers.of(name)
-            consumers.when_open(partial(_enroll, consumers, name))
+            consumers.when_open(partial(_enroll, self._link, consumers, name))
         if self._queues and not self._balancing:
             self._balancing = True
             self._balance_later()
@@ -374,6 +378,7 @@ class Shards:
         for shard in self._all_shards():
             with self._changed:
                 is_drained = shard.is_releasing and shard.is_idle()
+            shard.has_timed_out |= shard.timed_out()
             if is_drained or shard.timed_out():
                 shard.leave()
         for queue, shards in self._queues.items():
@@ -520,11 +525,14 @@ class Shards:
         return min((blocked_until for blocked_until in times if blocked_until > now), default=None)
 
 
-def _enroll(consumers: ConsumerChannel, name: str) -> None:
+def _enroll(link: BrokerConnection, consumers: ConsumerChannel, name: str) -> None:
     """Consume the empty queue ``name``, so that its consumer count includes this worker."""
     channel = consumers.channel
 
-    def consume(_reply: object) -> None:
-        channel.basic_consume(name, lambda *_: None)
+    def consume() -> None:
+        if channel.is_open:
+            channel.basic_consume(name, lambda *_: None)
 
-    channel.queue_declare(name, durable=True, arguments=QUORUM, callback=consume)
+    channel.queue_declare(
+        name, durable=True, arguments=QUORUM, callback=lambda _: link.probe.when_responsive(name, consume)
+    )

@@ -23,7 +23,7 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.amqp import unsupported
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.limitations import WITH_STATE_DB
-from taskmq.transport.amqp.queue_registry import counts
+from taskmq.transport.amqp.queue_registry import UnresponsiveQueue, counts
 from taskmq.transport.amqp.records import EVICTED, StoredTask, to_stored_task
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.settle import SettleResult
@@ -110,6 +110,10 @@ class StatefulAmqpTransport(AmqpTransport):
             self._send([(task, None) for task in tasks], self.now())
             self._state_db.mark_confirmed([task.id for task in tasks])
         except TransportError as error:
+            if isinstance(error, UnresponsiveQueue) and len(tasks) > 1:  # the other tasks must not wait for that queue
+                self._send_late(tasks[: len(tasks) // 2])
+                self._send_late(tasks[len(tasks) // 2 :])
+                return
             log.warning("%d tasks could not be sent and will be retried: %s", len(tasks), error)
 
     # ── work ──

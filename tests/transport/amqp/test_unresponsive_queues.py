@@ -1,0 +1,113 @@
+"""A broker queue that does not respond harms only its own tasks, and held delays are reported."""
+
+import threading
+import uuid
+from contextlib import closing, contextmanager
+from functools import partial
+
+import pytest
+from click.testing import CliRunner
+
+from taskmq import App, OutcomeUnknown, TransportUnavailable
+from taskmq.cli.main import cli
+from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
+from taskmq.transport.amqp import claims, connection, held_delays
+from taskmq.transport.amqp.topology import ReadyList
+from tests.support.waiting import until
+from tests.transport.sql.helpers import claim
+
+pytestmark = GROUP
+
+
+@pytest.fixture
+def open_app():
+    return partial(App, rabbitmq_server().url(), namespace=uuid.uuid4().hex)
+
+
+@contextmanager
+def suspended(*names):
+    """Suspend the processes of these broker queues, which then behave like queues without a leader."""
+
+    def send(action):
+        rabbitmq_server().control("eval", ", ".join(f"sys:{action}('%2F_{name}')" for name in names) + ".")
+
+    send("suspend")
+    try:
+        yield
+    finally:
+        send("resume")
+
+
+def texts(app, check):
+    return [finding.text for finding in app.store.checkup() if finding.check == check]
+
+
+def test_unresponsive_queue_harms_only_its_own_tasks(open_app, monkeypatch):
+    for module in (claims, connection):
+        monkeypatch.setattr(module, "PROBE_TIMEOUT", 1.5)
+    with closing(open_app()) as app, closing(open_app()) as producer:
+        store, started, may_finish = app.store, [], threading.Event()
+        work = app.task(name="work", queue="q")(lambda name: started.append(name) or may_finish.wait(60))
+        registered, unregistered = (store._names.ready_list(ReadyList("q", priority)) for priority in (5, 6))
+        work.using(priority=5).enqueue("waits for its queue")
+        store._publish_link.ask(partial(store._queue_registry._declare_steps, {unregistered: "q"}))
+        send = producer.ref("work", queue="q")
+        send.enqueue("healthy")
+        producer.store._queue_registry.have([ReadyList("q", 5)])
+        with suspended(registered, unregistered):
+            worker = app.worker(queues=["q"], concurrency=4)
+            worker.start()
+            until(lambda: started == ["healthy"])
+            generation = store._work_link.generation
+            with pytest.raises(TransportUnavailable, match=f"delete_queue {unregistered}"):
+                send.using(priority=6).enqueue("rejected")
+            with monkeypatch.context() as patch:
+                patch.setattr(producer.store._publish_link, "timeout", 1.0)
+                with pytest.raises(OutcomeUnknown):
+                    send.using(priority=5).enqueue("unknown")
+            send.enqueue("later")
+            with pytest.raises(TransportUnavailable, match=f"delete_queue {registered}"):
+                send.using(priority=5).enqueue("rejected")
+            until(lambda: started == ["healthy", "later"])
+            assert [text.split()[3] for text in texts(producer, "unresponsive")] == [registered, unregistered]
+        until(lambda: "waits for its queue" in started)
+        until(lambda: texts(producer, "unresponsive") == [])
+        assert (store._work_link.generation, started.count("healthy")) == (generation, 1)
+        may_finish.set()
+        worker.stop()
+        worker.join()
+        store._delete([unregistered])
+        store.flush()
+
+
+def test_queue_that_stops_responding_does_not_cost_the_connection(open_app, monkeypatch):
+    with closing(open_app()) as app:
+        store, send = app.store, app.ref("work", queue="q")
+        for priority in (5, 5, 0):
+            send.using(priority=priority).enqueue()
+        claim(store, 1)
+        generation = store._work_link.generation
+        monkeypatch.setattr(claims, "PROBE_TIMEOUT", 0.1)
+        with suspended(store._names.ready_list(ReadyList("q", 5))):
+            with monkeypatch.context() as patch:
+                patch.setattr(store._work_link, "timeout", 1.0)
+                with pytest.raises(OutcomeUnknown):
+                    claim(store, 1)
+            assert [delivery.priority for delivery in claim(store, 1)] == [0]
+            assert store._work_link.generation == generation
+        store.flush()
+
+
+def test_status_and_doctor_show_held_delays(open_app, monkeypatch):
+    with closing(open_app()) as app:
+        store, send = app.store, app.ref("work", queue="q")
+        send.using(delay=100).enqueue()
+        assert texts(app, "delays") == []
+        store._delete([store._names.ready_list(ReadyList("q", 0))])  # as during a restart, the target is missing
+        store._queue_registry._declared_queues.add(store._names.ready_list(ReadyList("q", 0)))
+        app.enqueue_many(send.using(delay=0.1).message() for _ in range(40))
+        monkeypatch.setattr(held_delays, "MARKER_TIMEOUT", 0.5)
+        until(lambda: texts(app, "delays"))
+        arguments = ["status", "--url", app.config.url, "--namespace", app.config.namespace]
+        assert f"are held in {store._names.delay_queue(0)}" in CliRunner().invoke(cli, arguments).output
+        store.flush()
