@@ -29,7 +29,8 @@ LOOK = 0.01
 REST = 3.0
 DEAD_LETTER_RETRY_DELAY = 10.0
 """Seconds until RabbitMQ, with the documented setup, tries again to forward a message that became due at its start."""
-WARM_UP = 600
+WARM_UP = 800
+"""Enqueues and runs after which the producers have used every priority and delay, so every broker queue exists."""
 WORKERS = PRODUCERS = 2
 
 
@@ -108,7 +109,7 @@ class Rig:
         for _ in range(PRODUCERS):
             self.start_producer()
         self.makes_progress()
-        if self.place.nodes:  # every broker queue must exist: one that is being created when a node dies may hang
+        if self.place.url.startswith("amqp"):  # a broker queue that is being created when its node dies may hang
             self.makes_progress(WARM_UP)
 
     def app(self) -> App:
