@@ -98,6 +98,14 @@ def test_queue_that_stops_responding_does_not_cost_the_connection(open_app, monk
         store.flush()
 
 
+def test_empty_queues_of_every_kind_respond(open_app):
+    with closing(open_app()) as app:
+        app.store._queue_registry.have([ReadyList("q", 0)], shards=["q"])
+        app.ref("work", queue="q", delay=3).enqueue()
+        assert [finding for finding in app.store.checkup() if finding.check in ("unresponsive", "delays")] == []
+        app.store.flush()
+
+
 def test_status_and_doctor_show_held_delays(open_app, monkeypatch):
     with closing(open_app()) as app:
         store, send = app.store, app.ref("work", queue="q")
