@@ -166,6 +166,8 @@ class History:
         for run in self._of(event):
             run.unanswered += 1
             run.asked = run.asked or event["at"]
+        for run, is_retry in zip(self._of(event), event.get("retries", ()), strict=False):
+            run.raised |= is_retry  # an attempt also fails if the steps that its handler returns cannot be stored
 
     def _settled(self, event: Event) -> None:
         self._hears(event)

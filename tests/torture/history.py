@@ -10,7 +10,8 @@ published  these ``refs`` were acknowledged; ``workflow`` is the id of their roo
 tick       a task of a ``schedule`` ran: the ``second`` of its tick, and the id of the ``task``
 start, end the first and the last line of a handler: ``ref``, ``task``, ``attempt``, ``epoch``
 raised     the handler failed after its ``end``, so its outcome is a retry
-settle     a worker is about to tell the store how deliveries ended: ``items``, of a task's id and an epoch each
+settle     a worker is about to tell the store how deliveries ended: ``items``, of a task's id and an epoch each,
+           and for each whether it ``retries``
 settled    the store's answer: the same ``items``, and for each whether it counted
 long       an event of the workloads in ``long_tasks.py``
 fault      the fault and its victim: see ``Fault`` in ``checker.py``

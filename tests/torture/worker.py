@@ -46,7 +46,8 @@ class Witness:
 
     def _asks(self, params: Settle) -> list[tuple[str, int]]:
         items = [(item.delivery.id, item.delivery.epoch) for item in params.items]
-        self._journal.tell("settle", thread=threading.get_ident(), items=items)
+        retries = [type(item.outcome).__name__ == "Retry" for item in params.items]
+        self._journal.tell("settle", thread=threading.get_ident(), items=items, retries=retries)
         return items
 
     def _tells(self, items: list[tuple[str, int]], counted: list[bool]) -> list[bool]:
