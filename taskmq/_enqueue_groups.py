@@ -25,7 +25,7 @@ from taskmq.message import Message
 from taskmq.transport import batching
 from taskmq.transport.base import PUBLISH_BATCH, Store, Transactional
 from taskmq.transport.markers import supports
-from taskmq.transport.reconnect import LockTimeout
+from taskmq.transport.reconnect import LockTimeout, serves_several_callers
 
 THREADS = 8
 """The maximum number of an app's threads for ``aenqueue``."""
@@ -157,8 +157,10 @@ class EnqueueGroups:
 
     def _publish(self, calls: Sequence[_Call]) -> None:
         """Store the calls' messages in order, and answer each call."""
+        context = calls[0].context.copy()
+        context.run(serves_several_callers.set, len(calls) > 1)
         try:
-            handles = calls[0].context.run(calls[0].app._publish_group, [call.message for call in calls])
+            handles = context.run(calls[0].app._publish_group, [call.message for call in calls])
         except BaseException as error:
             failure = error
         else:

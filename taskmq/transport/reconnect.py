@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from typing import TypeVar
 
 from taskmq._utils import system
@@ -57,6 +58,10 @@ class KeyInUse(LockTimeout):
         "open; nothing was stored, try again",
     ) -> None:
         super().__init__(message)
+
+
+serves_several_callers: ContextVar[bool] = ContextVar("taskmq.serves_several_callers", default=False)
+"""Whether this enqueue combines several calls. The store then raises ``KeyInUse`` at once, so that only one waits."""
 
 
 class MissingPrivilege(TransportError):

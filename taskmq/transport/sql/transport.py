@@ -38,7 +38,7 @@ from taskmq.transport.base import (
 )
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import Difference, StoredConfig, config_drift, follow
-from taskmq.transport.reconnect import KeyInUse, LockTimeout, until_stored
+from taskmq.transport.reconnect import KeyInUse, LockTimeout, serves_several_callers, until_stored
 from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Notice, Promise
@@ -100,6 +100,8 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         try:
             return self._publishes.call(messages)
         except KeyInUse:  # wait outside the group, so that the other calls of this process continue
+            if serves_several_callers.get():
+                raise
             return self._publish(messages, wait_for_keys=True)
 
     def _publish_together(self, calls: Sequence[GroupCall[Sequence[Message], list[Receipt]]]) -> None:

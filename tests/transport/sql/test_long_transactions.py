@@ -235,6 +235,19 @@ def test_producer_that_waits_for_a_key_delays_nobody(db, options, monkeypatch):
         assert {future.result(20).id for future in repeated} == {holder.id}
 
 
+@on_postgresql
+def test_aenqueue_that_waits_for_a_key_does_not_delay_the_calls_of_its_group(db):
+    async def main(connection):
+        waiting, other = (asyncio.create_task(db.send.using(key=key).aenqueue()) for key in ("k", "other"))
+        await asyncio.wait_for(other, 20)
+        connection.commit()
+        return await waiting
+
+    with db.user() as connection:
+        holder = db.send.using(connection=connection, key="k").enqueue()
+        assert asyncio.run(main(connection)).id == holder.id
+
+
 def test_maintenance_does_not_wait_for_an_uncommitted_key_that_has_expired(db):
     db.send.using(key="committed", key_ttl=0.001).enqueue()
     with db.user() as connection:
