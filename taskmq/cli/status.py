@@ -67,7 +67,7 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
     queues, workers = store.stats(), store.workers()
     waits = count_waits(store, queues)
     # RabbitMQ does not count delayed tasks, so a delay queue that holds them back would not show in the table.
-    held = (
+    warnings = (
         [f"{finding.text}: {finding.fix}" for finding in store.check_delays()]
         if isinstance(store, _HasDelayQueues)
         else []
@@ -78,7 +78,7 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
             {
                 "queues": queue_objects,
                 "workers": [worker_json(w) for w in workers],
-                **({"warnings": held} if held else {}),
+                **({"warnings": warnings} if warnings else {}),
             }
         )
         return
@@ -101,7 +101,7 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
         echo_table(columns, rows, numbers=(*_COUNTS, "failed", "oldest", "weight", *wait_columns))
     echo()
     echo_table(_WORKER, map(_worker_row, workers), numbers=("pid", "slots", "running", "held"))
-    for warning in held:
+    for warning in warnings:
         echo(f"warning: {warning}", err=True)
 
 

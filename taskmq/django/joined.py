@@ -55,7 +55,7 @@ def withdraw_uncommitted(store: SqlTransport, connection: Any, queue: str, parti
         if not rows:
             return []
         task_ids = [task_id for task_id, _ in rows]
-        committed_ids = session.caller.own_transactions.read_committed(lambda own: own.known_ids(task_ids))
+        committed_ids = session.caller.own_transactions.read_committed(lambda reader: reader.known_ids(task_ids))
         own_rows = [(task_id, seq) for task_id, seq in rows if task_id not in committed_ids]
         for _, seq in own_rows:
             session.execute(_WITHDRAW, seq=seq, until=store.now() + WITHDRAWAL_DELAY)

@@ -61,7 +61,7 @@ class KeyInUse(LockTimeout):
 
 
 serves_several_callers: ContextVar[bool] = ContextVar("taskmq.serves_several_callers", default=False)
-"""Whether this enqueue combines several calls. The store then raises ``KeyInUse`` at once, so that only one waits."""
+"""Whether this enqueue combines several calls. The store then raises ``KeyInUse`` instead of waiting."""
 
 
 class MissingPrivilege(TransportError):

@@ -195,13 +195,13 @@ def assert_purge_covers_the_transactions_tasks(app, atomic, rolled_back):
         send.enqueue()
         other = app.ref("h", queue="q").enqueue()
         assert app.partition("q", "p").purge() == 2
-        later = send.enqueue()
-    assert set(work_off(app.store)) == {other.id, later.id}
+        after_purge = send.enqueue()
+    assert set(work_off(app.store)) == {other.id, after_purge.id}
     with atomic():
-        kept = send.enqueue()
+        restored = send.enqueue()
         with rolled_back():
             app.partition("q", "p").purge()
-    assert list(work_off(app.store)) == [kept.id]
+    assert list(work_off(app.store)) == [restored.id]
     with atomic():
         app.ref("h", queue="q").enqueue()
         assert app.queue("q").purge() == 1

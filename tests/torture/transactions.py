@@ -1,4 +1,4 @@
-"""The fault ``transactions``: several long transactions of callers enqueue at once, and stay open while others work."""
+"""The fault ``transactions``: several long transactions of callers enqueue concurrently, and stay open during work."""
 
 from __future__ import annotations
 

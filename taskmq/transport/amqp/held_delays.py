@@ -2,7 +2,7 @@
 
 A delay queue forwards at most 32 tasks at a time. Those whose target was not up yet after a restart are tried again
 only after the broker's confirm timeout, and all later tasks wait behind them. AMQP counts none of these tasks. The
-check therefore sends a marker that expires at once through each delay queue, and looks whether it arrives.
+check therefore sends a marker that expires in 1 ms through each delay queue, and looks whether it arrives.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ def check_delays(settings: Settings, names: Names, steps: Sequence[int]) -> list
         return []
     with closing(BrokerConnection(settings, "checkup")) as link:  # an alarm blocks a connection that publishes
         missing = _send_markers(link, names, _testable(link, names, steps))
-        held = [0] if 0 in missing else _testable(link, names, missing)  # every marker passes through step 0
-    if not held:
+        held_steps = [0] if 0 in missing else _testable(link, names, missing)  # all markers pass through step 0
+    if not held_steps:
         return []
-    queues = ", ".join(map(names.delay_queue, held))
+    queues = ", ".join(map(names.delay_queue, held_steps))
     text = f"delayed tasks and retries that are due are held in {queues}, where no count includes them"
     return [Finding(check="delays", level="error", text=text, fix=FIX)]
 

@@ -59,7 +59,7 @@ class Engine(Protocol):
         """Run ``work`` in a transaction and return after the commit. ``work`` may be run again after a conflict.
 
         ``renewal`` marks work that renews a lease and must not queue behind other work. ``long`` marks work that may be
-        slow. Without ``wait_for_keys``, ``KeyInUse`` is raised at once, and not after the URL's ``timeout``.
+        slow. Without ``wait_for_keys``, ``KeyInUse`` is raised immediately, and not after the URL's ``timeout``.
         """
         ...
 

@@ -25,7 +25,7 @@ def open_app():
 
 
 @contextmanager
-def suspended(*names):
+def suspend_queues(*names):
     """Suspend the processes of these broker queues, which then behave like queues without a leader."""
 
     def send(action):
@@ -38,7 +38,7 @@ def suspended(*names):
         send("resume")
 
 
-def texts(app, check):
+def read_findings(app, check):
     return [finding.text for finding in app.store.checkup() if finding.check == check]
 
 
@@ -54,7 +54,7 @@ def test_unresponsive_queue_harms_only_its_own_tasks(open_app, monkeypatch):
         send = producer.ref("work", queue="q")
         send.enqueue("healthy")
         producer.store._queue_registry.have([ReadyList("q", 5)])
-        with suspended(registered, unregistered):
+        with suspend_queues(registered, unregistered):
             worker = app.worker(queues=["q"], concurrency=4)
             worker.start()
             until(lambda: started == ["healthy"])
@@ -69,9 +69,9 @@ def test_unresponsive_queue_harms_only_its_own_tasks(open_app, monkeypatch):
             with pytest.raises(TransportUnavailable, match=f"delete_queue {registered}"):
                 send.using(priority=5).enqueue("rejected")
             until(lambda: started == ["healthy", "later"])
-            assert [text.split()[3] for text in texts(producer, "unresponsive")] == [registered, unregistered]
+            assert [text.split()[3] for text in read_findings(producer, "unresponsive")] == [registered, unregistered]
         until(lambda: "waits for its queue" in started)
-        until(lambda: texts(producer, "unresponsive") == [])
+        until(lambda: read_findings(producer, "unresponsive") == [])
         assert (store._work_link.generation, started.count("healthy")) == (generation, 1)
         may_finish.set()
         worker.stop()
@@ -88,7 +88,7 @@ def test_queue_that_stops_responding_does_not_cost_the_connection(open_app, monk
         claim(store, 1)
         generation = store._work_link.generation
         monkeypatch.setattr(claims, "PROBE_TIMEOUT", 0.1)
-        with suspended(store._names.ready_list(ReadyList("q", 5))):
+        with suspend_queues(store._names.ready_list(ReadyList("q", 5))):
             with monkeypatch.context() as patch:
                 patch.setattr(store._work_link, "timeout", 1.0)
                 with pytest.raises(OutcomeUnknown):
@@ -110,12 +110,12 @@ def test_status_and_doctor_show_held_delays(open_app, monkeypatch):
     with closing(open_app()) as app:
         store, send = app.store, app.ref("work", queue="q")
         send.using(delay=100).enqueue()
-        assert texts(app, "delays") == []
+        assert read_findings(app, "delays") == []
         store._delete([store._names.ready_list(ReadyList("q", 0))])  # as during a restart, the target is missing
         store._queue_registry._declared_queues.add(store._names.ready_list(ReadyList("q", 0)))
         app.enqueue_many(send.using(delay=0.1).message() for _ in range(40))
         monkeypatch.setattr(held_delays, "MARKER_TIMEOUT", 0.5)
-        until(lambda: texts(app, "delays"))
+        until(lambda: read_findings(app, "delays"))
         arguments = ["status", "--url", app.config.url, "--namespace", app.config.namespace]
         assert f"are held in {store._names.delay_queue(0)}" in CliRunner().invoke(cli, arguments).output
         store.flush()

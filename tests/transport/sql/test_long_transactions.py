@@ -1,4 +1,4 @@
-"""A caller's transaction blocks nobody, however long it is, and a wrong connection leaves it usable."""
+"""A caller's transaction blocks no other, however long it is, and a wrong connection leaves it usable."""
 
 import asyncio
 import threading
@@ -158,11 +158,11 @@ def test_failed_write_aborts_only_a_long_transaction(db):
     assert list(work_off(db.store)) == [handle.id]
 
 
-def test_open_transactions_count_towards_max_queued_and_block_nobody(db):
+def test_open_transactions_count_towards_max_queued_and_block_no_other_call(db):
     db.app.queue("q").configure(max_queued=4)
     waiting = db.send.enqueue()
     with db.user() as first, db.user() as second:
-        kept = [db.send.using(connection=first).enqueue().id for _ in range(2)]
+        task_ids = [db.send.using(connection=first).enqueue().id for _ in range(2)]
         db.send.using(connection=second, priority=5).enqueue()
         for connection in (None, first, second):
             with pytest.raises(QueueFull) as full:
@@ -171,11 +171,11 @@ def test_open_transactions_count_towards_max_queued_and_block_nobody(db):
         assert list(work_off(db.store)) == [waiting.id]
         second.rollback()
         first.commit()
-    kept += [db.send.enqueue().id for _ in range(2)]
+    task_ids += [db.send.enqueue().id for _ in range(2)]
     with pytest.raises(QueueFull):
         db.send.enqueue()
     assert db.store.stats(["q"])[0].ready == 4
-    assert list(work_off(db.store)) == kept
+    assert list(work_off(db.store)) == task_ids
 
 
 def test_concurrent_transactions_fill_a_bounded_queue_exactly(db):
@@ -195,7 +195,7 @@ def test_concurrent_transactions_fill_a_bounded_queue_exactly(db):
         assert sum(pool.map(fill, [stack.enter_context(db.user()) for _ in range(6)])) == 5
 
 
-def test_rollback_to_a_savepoint_returns_room_and_blocks_nobody(db):
+def test_rollback_to_a_savepoint_returns_room_and_blocks_no_other_call(db):
     db.app.queue("q").configure(max_queued=2)
     with db.user() as connection:
         send = db.send.using(connection=connection)
@@ -213,7 +213,7 @@ def test_rollback_to_a_savepoint_returns_room_and_blocks_nobody(db):
 
 @pytest.mark.parametrize("options", [{}, {"ordered_by": "a"}, {"queue": "bounded"}], ids=str)
 @pytest.mark.parametrize("db", ["postgresql", "mariadb"], indirect=True)
-def test_producer_that_waits_for_a_key_delays_nobody(db, options, monkeypatch):
+def test_producer_that_waits_for_a_key_delays_no_other_call(db, options, monkeypatch):
     db.app.queue("bounded").configure(max_queued=100)
     send, engine, waiters = db.send.using(**options), db.store._engine, set()
     write = engine.write

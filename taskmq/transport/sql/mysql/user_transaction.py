@@ -67,9 +67,9 @@ class CallerDatabase:
             or own_transactions.read_committed(lambda session: session.query(IN_CLUSTER))
         ):
             return
-        place = f"{name} on another server" if name == self.settings.database else name
+        location = f"{name} on another server" if name == self.settings.database else name
         raise OtherDatabase(
-            f"the connection is to {place}, and the tasks are in {self.settings.server_name}; "
+            f"the connection is to {location}, and the tasks are in {self.settings.server_name}; "
             "pass a connection to that database, or enqueue after the commit"
         )
 
@@ -171,11 +171,14 @@ class CallerSession(MysqlSession):
         seq = (self._tasks_added[0].seq or 0) if self._tasks_added else self.next_seqs(1)[0]
         slots = [LONG_SLOTS[seq % len(LONG_SLOTS)], *system_random.sample(LONG_SLOTS, SLOT_CANDIDATES - 1)]
         candidates = [(*key, slot) for key in keys for slot in slots] + [
-            (*key, own.slot) for key, own in earlier.items()
+            (*key, own_slot.slot) for key, own_slot in earlier.items()
         ]
 
         def read(session: Session) -> tuple[set[tuple[Any, ...]], dict[tuple[Any, ...], int]]:
-            own_session, parameters = _ours(session), {"ids": [own.task_id for own in earlier.values()] or [""]}
+            own_session, parameters = (
+                _ours(session),
+                {"ids": [own_slot.task_id for own_slot in earlier.values()] or [""]},
+            )
             committed = own_session._defer(statements.KNOWN_IDS, parameters)
             own_session._defer(statements.UNCOMMITTED)
             newest = own_session._defer(statements.KNOWN_IDS, parameters)

@@ -2,7 +2,7 @@
 
 The caller's transaction may stay open for a long time and may see stale data. At REPEATABLE READ, the default in MySQL
 and MariaDB, it sees a snapshot from its first read. Decisions therefore use reads in separate transactions, and the
-caller's transaction only inserts new rows: tasks, keys, and counts in rows of its own. It blocks no other transaction,
+caller's transaction only inserts new rows: tasks, keys, and counts in dedicated rows. It blocks no other transaction,
 and it cannot cause a snapshot conflict (PostgreSQL, ``innodb_snapshot_isolation``) because it updates no shared row.
 
 A task with a partition or a concurrency limit would change more than its own row, so it is stored as due. The next

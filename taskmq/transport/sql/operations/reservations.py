@@ -1,9 +1,9 @@
 """Keep ``max_queued`` exact while callers' transactions hold tasks that no other transaction can see.
 
 Before such a transaction adds tasks to a bounded queue, a short transaction of the store locks the queue, checks for
-room and commits a *reservation*. The caller counts its tasks in a delta row of its own (networked/session.py), and the
-reservation is the value that this row will have. It is stored beside that row, with the kind ``COUNT_RESERVED`` and the
-negated slot, which maintenance does not merge.
+room and commits a *reservation*. The caller counts its tasks in a dedicated delta row (networked/session.py), and the
+reservation is the value that this row will have. It is stored in the same table, with the kind ``COUNT_RESERVED`` and
+the negated slot, which maintenance does not merge.
 
 A reservation counts while its transaction is open. ``QueueRow.queued`` also includes those of ended transactions, so
 it is an upper bound. ``count_queued`` deletes them before any task is rejected.

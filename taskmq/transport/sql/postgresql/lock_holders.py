@@ -76,7 +76,7 @@ class LockHolder(NamedTuple):
     def is_stalled(self) -> bool:
         """Whether this is a session of taskmq that has waited too long for its client.
 
-        The server cannot tell a slow client from a frozen one, so a session that delays nobody gets more time.
+        The server cannot tell a slow client from a frozen one, so a session that blocks no other gets more time.
         """
         if self.timeout is None or not self.waits_for_client:
             return False
