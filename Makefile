@@ -20,7 +20,7 @@ QUICK   := $(wildcard tests/test_*.py) $(addprefix tests/,config handlers import
 	-k "not (redis or postgresql or mariadb or pytest_plugin or crowd)"
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-extended test-all test-releases test-windows types-win32 types-darwin lint packages servers torture simulate test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
+.PHONY: help demo quick test test-extended test-all test-releases test-windows types-win32 types-darwin lint packages servers torture simulate planted-faults test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
 
 help:  ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -37,6 +37,7 @@ test:  ## run before each commit: check and the test suite
 	@$(MAKE) --no-print-directory pytest
 
 test-extended: packages $(VENV)/ready  ## run the checks that do not fit into make test; CI runs both
+	@$(MAKE) --no-print-directory planted-faults ARGS=
 	@$(MAKE) --no-print-directory pytest ARGS="-m extended $(ARGS)"
 
 # Each platform has its own cache.
@@ -77,6 +78,9 @@ torture: $(VENV)/ready  ## kill, freeze and disconnect processes on each store, 
 
 simulate: $(VENV)/ready  ## check the promises with new seeds of the simulation; ARGS="--minutes 30 --store redis"
 	$(BIN)/python -m tests.simulation $(ARGS)
+
+planted-faults: $(VENV)/ready  ## check that each deliberate fault in tests/planted_faults is found; ARGS=redis
+	$(BIN)/python -m tests.planted_faults $(ARGS)
 
 lint: $(VENV)/ready  ## check lint rules, formatting and the import contracts
 	$(BIN)/ruff check $(SOURCES)

@@ -19,7 +19,6 @@ from collections import Counter
 from collections.abc import Iterator
 
 from tests.simulation import instrumentation
-from tests.simulation.planted_faults import FAULTS
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -30,9 +29,11 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seeds", help="seeds and ranges, such as 3,10-19; by default, new ones")
     parser.add_argument("--minutes", type=float, default=1, help="how long to run new seeds")
     parser.add_argument("--count", type=int, help="how many new seeds to run, however long that takes")
+    parser.add_argument("--conditions", choices=("calm", "outages", "crashes"), help="by default, the seed's choice")
+    parser.add_argument("--features", default="", help="the features of most tasks, such as Child,Cancellation")
+    parser.add_argument("--promise", help="report only this promise")
     parser.add_argument("--operation", metavar="PREFIX", help="an operation of operations.py, or all")
     parser.add_argument("--call", metavar="N:KIND", help="with --operation, fail only this call")
-    parser.add_argument("--plant", choices=FAULTS, metavar="FAULT", help="a fault of planted_faults.py")
     parser.add_argument("-x", "--exit-first", action="store_true", help="stop at the first broken promise")
     parser.add_argument("--digests", action="store_true", help="print a hash of each run's history")
     parser.add_argument("-v", "--verbose", action="store_true", help="print each run's history and log")
@@ -57,19 +58,27 @@ def main() -> int:
     options = parse_arguments()
     if os.environ.get("PYTHONHASHSEED") != "0":  # the order of a set of strings must be the same in every run
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
-    instrumentation.install(FAULTS.get(options.plant))
-    from tests.simulation import operations, seeds
+    instrumentation.install()
+    from tests.simulation import operations, promises, seeds
+    from tests.simulation.features import FEATURES
     from tests.simulation.scenario import scenario_of
 
+    features = [name for name in options.features.split(",") if name]
+    for name in sorted(set(features) - set(FEATURES)):
+        sys.exit(f"unknown feature {name}: choose from {', '.join(FEATURES)}")
+    if options.promise not in (None, *promises.CHECKS):
+        sys.exit(f"unknown promise {options.promise}: choose from {', '.join(promises.CHECKS)}")
+    focus = "".join(f"--{name} {value} " for name in ("conditions", "features") if (value := getattr(options, name)))
     seeds.preload(options.store)
 
     def run(scenario):
-        return seeds.run_in_fork(scenario, options.store, verbose=options.verbose)
+        return seeds.run_in_fork(scenario, options.store, options.promise, verbose=options.verbose)
 
     if options.operation:
         runs = operations.fail_each_call(options.operation, options.call, options.store, run)
     else:
-        runs = ((f"--seeds {seed}", run(scenario_of(seed, options.store))) for seed in select_seeds(options))
+        scenarios = (scenario_of(seed, options.store, options.conditions, features) for seed in select_seeds(options))
+        runs = ((f"{focus}--seeds {scenario.seed}", run(scenario)) for scenario in scenarios)
     results, expected_counts = [], Counter()
     for arguments, result in runs:
         results.append(result)

@@ -1,4 +1,4 @@
-"""Change taskmq's source while it is imported: add points of preemption, and plant a fault.
+"""Add points of preemption to the worker's source while it is imported.
 
 Call ``install`` before anything imports taskmq. The files stay as they are.
 """
@@ -17,7 +17,6 @@ from importlib.util import cache_from_source
 from pathlib import Path
 from types import CodeType
 
-from tests.simulation.planted_faults import PlantedFault
 from tests.simulation.runtime import World
 
 PREEMPTED_MODULES = ("taskmq.worker.", "taskmq._handlers.journal", "taskmq._handlers.long_task_runtime")
@@ -69,25 +68,15 @@ def _preempt() -> None:
         World.active.preempt()
 
 
-def install(fault: PlantedFault | None, *, preempts: bool = True) -> None:
-    """Instrument every module of taskmq that is imported from now on."""
+def install() -> None:
+    """Instrument the worker's modules when they are imported."""
     assert "taskmq" not in sys.modules, "taskmq has been imported already"
-    get_code, read_text = SourceFileLoader.get_code, Path.read_text
-
-    def read_with_fault(path: Path, *args: str, **kwargs: str) -> str:
-        text = read_text(path, *args, **kwargs)
-        return fault.apply(text) if fault is not None and fault.is_in(path) else text
+    get_code = SourceFileLoader.get_code
 
     def get_instrumented_code(loader: SourceFileLoader, name: str) -> CodeType | None:
-        is_preempted = preempts and name.startswith(PREEMPTED_MODULES) and not name.startswith(NEVER_PREEMPTED_MODULES)
-        if not is_preempted and not (fault is not None and fault.is_in(Path(loader.path))):
-            return get_code(loader, name)
-        source = Path(loader.path).read_text(encoding="utf-8")
-        if is_preempted:
-            return _compile_with_preemption(source, loader.path)
-        return compile(source, loader.path, "exec", dont_inherit=True)
+        if name.startswith(PREEMPTED_MODULES) and not name.startswith(NEVER_PREEMPTED_MODULES):
+            return _compile_with_preemption(Path(loader.path).read_text(encoding="utf-8"), loader.path)
+        return get_code(loader, name)
 
     builtins._preempt = _preempt
     SourceFileLoader.get_code = get_instrumented_code
-    if fault is not None:
-        Path.read_text = read_with_fault  # the Lua scripts are read with it too

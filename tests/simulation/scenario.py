@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from random import Random
 
@@ -58,15 +59,18 @@ class Scenario:
         return f"{self.conditions}, {load} load, {self.worker_count} workers, lease {self.lease:g} s"
 
 
-def scenario_of(seed: int, store: str) -> Scenario:
-    """Return the scenario of a seed. Of ten seeds, one has an endless load, and three have each of the conditions."""
+def scenario_of(seed: int, store: str, conditions: str | None = None, favourites: Sequence[str] = ()) -> Scenario:
+    """Return the scenario of a seed. Of ten seeds, one has an endless load, and three have each of the conditions.
+
+    ``conditions`` and ``favourites``, the features that most tasks have, replace the seed's choice.
+    """
     random = Random(f"scenario {seed}")
-    is_endless = seed % 10 == 9
-    conditions = "calm" if is_endless else list(INCIDENTS)[seed % 10 % 3]
+    is_endless = seed % 10 == 9 and conditions is None
+    conditions = conditions or ("calm" if is_endless else list(INCIDENTS)[seed % 10 % 3])
     scenario = Scenario(
         seed,
         conditions,
-        tasks=_choose_tasks(random, store, conditions, TASK_COUNT // 2 if is_endless else TASK_COUNT),
+        tasks=_choose_tasks(random, store, conditions, favourites, TASK_COUNT // 2 if is_endless else TASK_COUNT),
         incidents=[(random.uniform(0, 8), random.choice(INCIDENTS[conditions])) for _ in range(random.randint(2, 5))],
         worker_count=random.choice((1, 2, 2, 3)),
         lease=random.choice((9.0, 9.0, 9.0, 30.0)),
@@ -80,13 +84,16 @@ def scenario_of(seed: int, store: str) -> Scenario:
     return scenario
 
 
-def _choose_tasks(random: Random, store: str, conditions: str, count: int) -> list[tuple[float, TaskSpec]]:
+def _choose_tasks(
+    random: Random, store: str, conditions: str, favourites: Sequence[str], count: int
+) -> list[tuple[float, TaskSpec]]:
     """Compose tasks of up to four features. Most are among a few favourites, so that the tasks compete."""
     names = [name for name in FEATURES if name != "CrashesWorker" or conditions == "crashes"]
     if random.random() < 0.6:
         names = [name for name in names if name not in OBSTACLES]
     contended = ["OrderedPartition", "Priority", "ConcurrencyLimit", "ParallelPartition", "SingleAttempt", "Child"]
-    favourites = random.sample([name for name in names if name != "CrashesWorker"], 4) + random.sample(contended, 2)
+    harmless_names = [name for name in names if name != "CrashesWorker"]
+    favourites = favourites or random.sample(harmless_names, 4) + random.sample(contended, 2)
     tasks = []
     for number in range(count):
         chosen: list[str] = []

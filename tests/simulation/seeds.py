@@ -84,7 +84,7 @@ def empty_store(store: str) -> Iterator[str]:
         yield "memory://"
 
 
-def run_in_fork(scenario: Scenario, store: str, *, verbose: bool = False) -> Result:
+def run_in_fork(scenario: Scenario, store: str, only_promise: str | None, *, verbose: bool = False) -> Result:
     with empty_store(store) as url:
         reader, writer = os.pipe()
         sys.stdout.flush()
@@ -93,7 +93,7 @@ def run_in_fork(scenario: Scenario, store: str, *, verbose: bool = False) -> Res
             try:
                 signal.alarm(REAL_TIME_LIMIT)
                 with open(writer, "wb") as pipe:
-                    pickle.dump(_run(scenario, url, verbose), pipe)
+                    pickle.dump(_run(scenario, url, only_promise, verbose), pipe)
             except BaseException:
                 traceback.print_exc()
             finally:
@@ -109,7 +109,7 @@ def run_in_fork(scenario: Scenario, store: str, *, verbose: bool = False) -> Res
     return pickle.loads(data)
 
 
-def _run(scenario: Scenario, url: str, verbose: bool) -> Result:
+def _run(scenario: Scenario, url: str, only_promise: str | None, verbose: bool) -> Result:
     gc.disable()  # a collection would run finalizers at moments that the seed does not decide
     logging.root.addHandler(log := _Log())
     began = time.process_time()
@@ -122,6 +122,7 @@ def _run(scenario: Scenario, url: str, verbose: bool) -> Result:
             violations.append(Violation("the_run_ends", str(error)))
     history = run.history
     violations += promises.check_all(history)
+    violations = [violation for violation in violations if only_promise in (None, violation.promise)]
     lines = [_format(item) for item in history.observations]
     result = Result(
         violations=[violation for violation in violations if not is_expected(violation)],

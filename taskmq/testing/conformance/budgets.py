@@ -86,6 +86,18 @@ def budget_lets_customers_of_different_handlers_take_turns(kit: Kit) -> None:
 
 
 @needs("budgets")
+def budget_goes_to_the_first_of_two_tasks_that_do_not_fit_together(kit: Kit) -> None:
+    """Waiting tasks of different handlers do not wait for each other (§8)."""
+    occupy(kit, _cost(100))
+    for name in ("first", "second"):
+        kit.publish(name, handler=name, limit=_cost(60))
+        assert kit.work_off(n=9) == []
+    for name in ("first", "second"):
+        kit.advance(PERIOD)
+        assert kit.work_off(n=9) == [name]
+
+
+@needs("budgets")
 def budget_lets_partitions_take_turns(kit: Kit) -> None:
     """A new partition does not wait for the backlog of another (§8)."""
     kit.publish(*names("A", 30), partition="a", limit=_cost(25))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from taskmq.outcome import Ack, Dead, Defer, Retry, Yield
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import LEASE, SECOND, Kit, names
+from taskmq.transport.base import Extend, Renewal
 
 
 def _attempts(kit: Kit, *names: str) -> list[int]:
@@ -111,9 +112,10 @@ def extend_answers_each_lease(kit: Kit) -> None:
     """One lost lease does not keep the others from being renewed (base.py)."""
     kit.publish("A", "B", "C")
     kit.claim(3)
-    kit.ack("B")
+    kit.ack("A")
     kit.advance(5)
-    assert [kit.renew(name).lease_until is None for name in "ABC"] == [False, True, False]
+    renewals = kit.store.extend(Extend(items=[Renewal(kit.delivery(name)) for name in "ABC"]))
+    assert [renewed.lease_until is None for renewed in renewals] == [True, False, False]
 
 
 def reserve_uses_the_lease_of_the_queue(kit: Kit) -> None:

@@ -132,7 +132,8 @@ def an_expired_task_never_starts(history: History) -> Iterator[str]:
     for attempts in _attempts_by_task(history).values():
         first, spec = attempts[0], attempts[0].spec
         is_late = first.started_at > spec.acknowledged_at + spec.options.get("expires", inf) + PROMPT_START_DELAY
-        if is_late and spec.is_direct and not history.had_incident(0, first.started_at, first.worker.name):
+        is_first = first.context.attempt == 1  # after a crash, the store may assume that an earlier attempt started
+        if is_late and is_first and spec.is_direct and not history.had_incident(0, first.started_at, first.worker.name):
             yield f"{first} has started after its expiry"
 
 

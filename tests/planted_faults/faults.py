@@ -1,0 +1,270 @@
+"""Deliberate faults in the worker and in each store, with the check that must find each."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+
+
+@dataclass(frozen=True)
+class PlantedFault:
+    """A replacement of text in one file of the package. ``check`` is a module to run, with its arguments."""
+
+    path: str
+    original: str
+    replacement: str
+    check: tuple[str, ...]
+
+    def plant(self, source: str) -> str:
+        assert source.count(self.original) == 1, f"{self.path} has changed: update the fault at {self.original!r}"
+        return source.replace(self.original, self.replacement)
+
+
+def seeds(promise: str, conditions: str, features: str = "", store: str = "memory") -> tuple[str, ...]:
+    """Run seeds until one breaks this promise."""
+    focus = "--promise", promise, "--conditions", conditions, "--features", features
+    return "tests.simulation", "--exit-first", "--store", store, "--seeds", "0-99", *focus
+
+
+def operation(promise: str, name: str) -> tuple[str, ...]:
+    return "tests.simulation", "--exit-first", "--promise", promise, "--operation", name
+
+
+def tests(path: str, selection: str) -> tuple[str, ...]:
+    return "pytest", "-x", "-q", "-p", "no:cacheprovider", f"tests/{path}", "-k", selection
+
+
+FAULTS = {
+    # ── the worker ──
+    "worker: a last attempt starts without its mark": PlantedFault(
+        "worker/core/jobs.py",
+        "FOREVER, delivery.attempt < delivery.max_attempts)",
+        "FOREVER, True)",
+        seeds("attempts_are_bounded", "crashes", "SingleAttempt"),
+    ),
+    "worker: a job starts after its lease or its expiry": PlantedFault(
+        "worker/core/jobs.py",
+        "return now < self.usable_until",
+        "return True",
+        seeds("an_expired_task_never_starts", "calm", "Expiry"),
+    ),
+    "worker: leases are not renewed": PlantedFault(
+        "worker/claiming/heartbeat.py",
+        "            self._renew(jobs, now, reports)\n",
+        "",
+        seeds("a_lease_expires_only_with_its_worker", "calm"),
+    ),
+    "worker: a cancel request does not reach the handler": PlantedFault(
+        "worker/claiming/heartbeat.py",
+        "                self._pool.cancel(job)\n",
+        "                pass\n",
+        seeds("a_cancellation_takes_effect", "calm", "Async,Cancellation"),
+    ),
+    "worker: timeouts are not checked": PlantedFault(
+        "worker/claiming/heartbeat.py",
+        "self._pool.overdue(monotonic())",
+        "pass",
+        seeds("a_timeout_reaches_its_handler", "calm", "Timeout"),
+    ),
+    "worker: outcomes are dropped when the store fails": PlantedFault(
+        "worker/claiming/fetch.py",
+        "        self._should_claim = self._has_failed = True\n",
+        "        self._should_claim = self._has_failed = True\n"
+        "        while self._outcome_buffer.pending:\n"
+        "            self._outcome_buffer.drop_first()\n",
+        seeds("a_lease_expires_only_with_its_worker", "outages"),
+    ),
+    "worker: a claim whose response was lost is not handed back": PlantedFault(
+        "worker/claiming/fetch.py",
+        "self._unanswered_claimer = reserve.worker",
+        "pass",
+        operation("a_lease_expires_only_with_its_worker", "worker-order"),
+    ),
+    "worker: a lost claim hands back the tasks of other workers": PlantedFault(
+        "worker/claiming/lost_claims.py",
+        "task.worker == worker_id and ",
+        "",
+        seeds("a_success_is_repeated_only_after_a_crash", "outages"),
+    ),
+    "worker: a lost claim hands back the tasks that were received": PlantedFault(
+        "worker/claiming/lost_claims.py",
+        " and task.id not in received_ids",
+        "",
+        seeds("a_success_is_repeated_only_after_a_crash", "outages"),
+    ),
+    "worker: a fixed prefetch is exceeded": PlantedFault(
+        "worker/core/prefetch.py",
+        "return concurrency + fixed",
+        "return concurrency + fixed + 1",
+        seeds("a_worker_without_prefetch_holds_one_task_per_slot", "calm"),
+    ),
+    "worker: a shutdown keeps the prefetched tasks": PlantedFault(
+        "worker/claiming/shutdown.py",
+        "self._outcome_buffer.give_back(self._queue.take_back_all())",
+        "pass",
+        seeds("a_stopped_worker_holds_no_task", "calm"),
+    ),
+    "worker: a shutdown never abandons a handler": PlantedFault(
+        "worker/claiming/shutdown.py",
+        "            self._give_up()\n",
+        "            pass\n",
+        seeds("a_shutdown_ends_in_time", "calm"),
+    ),
+    "worker: leases are taken right after an outage": PlantedFault(
+        "worker/services/outage_grace.py",
+        "return self._limit()[0]",
+        "return 2**62",
+        seeds("a_lease_expires_only_with_its_worker", "outages"),
+    ),
+    "worker: a shutdown repeats a task with one attempt": PlantedFault(
+        "policy/lease.py",
+        "return max_attempts > 1 and epoch",
+        "return epoch",
+        seeds("attempts_are_bounded", "calm", "SingleAttempt"),
+    ),
+    "worker: a later debounced call that never ran supersedes a task": PlantedFault(
+        "worker/execution/superseded.py",
+        " and has_run\n",
+        "\n",
+        tests("worker/test_superseded.py", "test_"),
+    ),
+    "worker: the second failure of a retried child is not copied": PlantedFault(
+        "_handlers/children.py",
+        "(outcome is None or (outcome.state, outcome.epoch) != (task.state, task.epoch))",
+        "outcome is None",
+        tests("handlers/test_child_failures.py", "test_"),
+    ),
+    # ── rules that the Python stores share ──
+    "policy: a retry has half its delay": PlantedFault(
+        "policy/transitions.py",
+        "due = now + outcome.delay if",
+        "due = now + outcome.delay // 2 if",
+        seeds("no_task_starts_early", "calm", "Retries"),
+    ),
+    "policy: a failure does not hold its partition": PlantedFault(
+        "policy/transitions.py",
+        "holds = ordered and hold\n",
+        "holds = False\n",
+        seeds("a_failure_holds_its_partition", "calm", "Hold"),
+    ),
+    "policy: a retry lets the next task of its order pass": PlantedFault(
+        "policy/transitions.py",
+        "if ordered or (outcome.partition",
+        "if (outcome.partition",
+        seeds("an_ordered_partition_starts_in_order", "calm", "OrderedPartition,Retries"),
+    ),
+    # ── memory ──
+    "memory: a stale worker can settle": PlantedFault(
+        "transport/memory/settle.py",
+        " and task.epoch == delivery.epoch",
+        "",
+        seeds("one_delivery_succeeds", "crashes", "Results"),
+    ),
+    "memory: a limit's slot is never released": PlantedFault(
+        "transport/memory/settle.py",
+        "self._limits.release(task.limit)",
+        "pass",
+        seeds("every_task_finishes", "calm", "ConcurrencyLimit"),
+    ),
+    "memory: a message does not wake its task": PlantedFault(
+        "transport/memory/checkpoints.py",
+        "if wakes(writes, values, task.epoch):",
+        "if False:",
+        seeds("every_task_finishes", "calm", "Messages"),
+    ),
+    "memory: an idempotency key is ignored": PlantedFault(
+        "transport/memory/transport.py",
+        "if queue_and_key not in self._keys:",
+        "if True:",
+        seeds("one_key_is_one_task", "calm", "IdempotencyKey"),
+    ),
+    "memory: a queue's max_running is exceeded": PlantedFault(
+        "transport/memory/records.py",
+        "self.config.max_running - self.running)",
+        "self.config.max_running + 1 - self.running)",
+        seeds("no_concurrency_limit_is_exceeded", "calm", "QueueConcurrency"),
+    ),
+    # ── SQL ──
+    "sqlite: a renewal does not mark the start": PlantedFault(
+        "transport/sql/sqlite/session.py",
+        "row.due_at, int(row.started),",
+        "row.due_at, 0,",
+        seeds("attempts_are_bounded", "crashes", "SingleAttempt", store="sqlite"),
+    ),
+    "sqlite: a paused queue is claimed from": PlantedFault(
+        "transport/sql/operations/reserve.py",
+        "limit > 0 and not queue_state.row.paused",
+        "limit > 0",
+        seeds("nothing_paused_is_claimed", "calm", "PausedQueue", store="sqlite"),
+    ),
+    "sqlite: a renewal does not report a cancel request": PlantedFault(
+        "transport/sql/operations/leases.py",
+        "bool(task.cancel_requested))",
+        "False)",
+        seeds("a_cancellation_takes_effect", "calm", "Async,Cancellation", store="sqlite"),
+    ),
+    "postgresql: a renewal does not extend the lease": PlantedFault(
+        "transport/sql/postgresql/fast_statements.py",
+        "SET due_at={FAST_PATH_NOW}+r.lease,",
+        "SET due_at=t.due_at,",
+        seeds("a_lease_expires_only_with_its_worker", "calm", store="postgresql"),
+    ),
+    "postgresql: progress is not stored": PlantedFault(
+        "transport/sql/postgresql/fast_statements.py",
+        "started=greatest(t.started, r.started::int), progress=coalesce(r.progress, t.progress)",
+        "started=greatest(t.started, r.started::int), progress=t.progress",
+        seeds("the_output_of_a_successful_task_is_stored", "calm", "Progress", store="postgresql"),
+    ),
+    "mariadb: a renewal does not mark the start": PlantedFault(
+        "transport/sql/mysql/session.py",
+        "started = [row.seq for row in rows if row.started]",
+        "started = []",
+        tests("conformance/test_mariadb.py", "started or mark"),
+    ),
+    # ── Redis ──
+    "redis: a renewal does not extend the lease": PlantedFault(
+        "transport/redis/lua/extend.lua",
+        "set_lease(queue, task, now + lease)",
+        "set_lease(queue, task, task.lease_until)",
+        seeds("a_lease_expires_only_with_its_worker", "calm", store="redis"),
+    ),
+    "redis: a failure does not hold its partition": PlantedFault(
+        "transport/redis/lua/settle.lua",
+        "partition.held_by = task.id",
+        "partition.held_by = nil",
+        seeds("a_failure_holds_its_partition", "calm", "Hold", store="redis"),
+    ),
+    "redis: a task without attempts left returns after a crash": PlantedFault(
+        "transport/redis/lua/include/ending.lua",
+        "if task.attempts >= (task.numbers.max_attempts or 3) then",
+        "if task.attempts > (task.numbers.max_attempts or 3) then",
+        seeds("attempts_are_bounded", "crashes", "SingleAttempt", store="redis"),
+    ),
+    "redis: later reservations of a budget count as earlier ones": PlantedFault(
+        "transport/redis/lua/include/budget.lua",
+        "lowest_priority = priority + 1\n",
+        "lowest_priority = priority\n",
+        tests("conformance/test_redis.py", "budget"),
+    ),
+    "redis-cluster: renewals are answered in the wrong order": PlantedFault(
+        "transport/redis/cluster/transport.py",
+        "(map(decode_renewal, reply) for",
+        "(map(decode_renewal, reversed(reply)) for",
+        tests("conformance/test_redis_cluster.py", "extend_answers_each_lease"),
+    ),
+    # ── RabbitMQ and a server ──
+    "rabbitmq: a result is not stored": PlantedFault(
+        "transport/amqp/settle.py",
+        "result = outcome.result if isinstance(outcome, Ack) else None",
+        "result = None",
+        tests("conformance/test_amqp_state.py", "result"),
+    ),
+    "server: a renewal does not report the start": PlantedFault(
+        "client/store.py",
+        "str(item.delivery.token), item.started,",
+        "str(item.delivery.token), False,",
+        tests("conformance/test_server.py", "started or mark"),
+    ),
+}
