@@ -114,7 +114,7 @@ def extend_answers_each_lease(kit: Kit) -> None:
     kit.claim(3)
     kit.ack("A")
     kit.advance(5)
-    renewals = kit.store.extend(Extend(items=[Renewal(kit.delivery(name)) for name in "ABC"]))
+    renewals = kit.store.extend(Extend(items=[Renewal(kit.delivery(name), False) for name in "ABC"]))
     assert [renewed.lease_until is None for renewed in renewals] == [True, False, False]
 
 
