@@ -228,8 +228,10 @@ def _example(annotation: Any) -> str:
 
 
 def _is_day(annotation: Any) -> bool:
-    with suppress(msgspec.ValidationError):
-        return isinstance(_convert_cell("2026-03-04", annotation), date)
+    """Return whether an annotation accepts a date, with or without a time of day."""
+    for text in ("2026-03-04", "2026-03-04T09:30:00"):
+        with suppress(msgspec.ValidationError):
+            return isinstance(_convert_cell(text, annotation), date)
     return False
 
 

@@ -45,14 +45,14 @@ def truths(text: str) -> list[str]:
 
 
 def numbers(text: str, decimal: Decimal | None) -> list[str]:
-    """Return the numbers that a string can mean, with a decimal point and no thousands separators."""
+    """Return the numbers that a string can mean, with a decimal point, and without separators or leading zeros."""
     text = text.strip().replace("\N{MINUS SIGN}", "-")
     if negative := _BRACKETS.fullmatch(text):
         text = f"-{negative[1] or negative[2]}"
     readings = []
     for sign in [_POINTS[decimal]] if decimal else _POINTS.values():
         if match := _NUMBERS[sign].fullmatch(text):
-            integer_part = re.sub(r"\D", "", match[2]) or "0"
+            integer_part = re.sub(r"\D", "", match[2]).lstrip("0") or "0"
             readings.append(f"{match[1]}{integer_part}" + (f".{match[4]}" if match[4] else "") + (match[5] or ""))
     return list(dict.fromkeys(readings))
 

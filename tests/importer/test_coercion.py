@@ -71,3 +71,20 @@ def test_two_digit_year_needs_the_first_year(cell, day):
 def test_short_date_that_could_begin_with_its_year_needs_the_order():
     with pytest.raises(RowError, match="--dates"):
         Cells("discount", discount, first_year=1950).convert(1, {"due": "26-03-27"})
+
+
+@pytest.mark.parametrize(("cell", "number"), [("03", 3), ("000", 0), ("-007", -7), (" 09 ", 9)])
+def test_number_with_leading_zeros_is_parsed(cell, number):
+    assert CELLS.convert(1, {"number": cell, "plain": cell}) == {"number": number, "plain": cell}
+
+
+@pytest.mark.parametrize(("cell", "number"), [("03.50", 3.5), ("00,25", 0.25)])
+def test_fraction_with_leading_zeros_is_parsed(cell, number):
+    assert Cells("discount", discount).convert(1, {"share": cell}) == {"share": number}
+
+
+@pytest.mark.parametrize(("cell", "moment"), [("27.03.26 09:30", "2026-03-27T09:30"), ("27.03.26", "2026-03-27T00:00")])
+def test_datetime_with_a_two_digit_year_needs_the_first_year(cell, moment):
+    with pytest.raises(RowError, match=r"year has two digits.*--first-year"):
+        Cells("book", book, order="day-first").convert(1, {"at": cell})
+    assert Cells("book", book, None, "day-first", 1950).convert(1, {"at": cell})["at"] == datetime.fromisoformat(moment)
