@@ -253,11 +253,12 @@ class App:
         * ``worker_start``, ``worker_stop``: the ``Worker``.
         * ``before_enqueue``: the ``Message``. For a workflow, only the root's message is passed.
         * ``before_run``: the ``Context``.
-        * ``after_run``, ``dead``: the ``Context`` and the ``Outcome``.
+        * ``after_run``: the ``Context`` and the ``Outcome``.
+        * ``dead``: the same, at least once, after the store has recorded that the attempt made the task FAILED.
         * ``failed``: the ``Context`` and the exception that the attempt raised.
-        * ``aborted``: the ``TaskInfo`` of a task that was cancelled, has expired, or failed because its last lease was
-          lost. A worker of its queue calls the hook at least once, usually within a second or two. The app that
-          enqueues the task must have the hook too. Workflows have ``failed(…)`` and ``ended(…)`` instead.
+        * ``aborted``: the ``TaskInfo`` of a task that was cancelled, has expired, was skipped, or failed because its
+          last lease was lost. A worker of its queue calls the hook at least once, usually within a second or two. The
+          app that enqueues the task must have the hook too. Workflows have ``failed(…)`` and ``ended(…)`` instead.
 
         Raises:
             InvalidArgument: The event is unknown.

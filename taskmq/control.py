@@ -8,32 +8,28 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
-from itertools import chain
 from re import Pattern
 from types import EllipsisType
 from typing import Any
 
+from taskmq._actions import retries
+from taskmq._actions.deletions import delete_queue, delete_tasks
+from taskmq._actions.endings import cancel_tasks
+from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
-from taskmq._diagnostics.blockers import waiting_tasks
-from taskmq._handlers.child_outcomes import children_by_parent, children_of_purged
 from taskmq._handlers.replay import replay
 from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
-from taskmq._utils.ids import is_step
 from taskmq._utils.redaction import HIDE
 from taskmq._utils.validation import check_code, check_id, check_int, check_key, check_name, short
 from taskmq._workflows import purge as purging
-from taskmq._workflows.runtime import cancel_tasks
-from taskmq.errors import ConfigError, InvalidArgument
+from taskmq.errors import InvalidArgument
 from taskmq.options import refuse_unknown
 from taskmq.queue import Partition, QueueConfig
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, LimitInfo, PartitionInfo, QueueStats, Store
-from taskmq.transport.checkpoints import has_checkpoints, is_remote
 from taskmq.transport.limit_control import SUPPORTED_STORES, ControlsLimits, ResetsPartitions
 from taskmq.transport.markers import require, supports
-from taskmq.transport.purge import SupportsPurge
-from taskmq.transport.queue_config import delete_queue
 
 PAGE = 100
 """The number of tasks that one store call acts on, and the size of the first page."""
@@ -44,7 +40,6 @@ MAX_SCANNED = 20_000
 MAX_LIMIT_KEYS = 200
 """The maximum number of limit keys on one page."""
 _DEAD = TaskState.FAILED
-WAITING = (TaskState.WAITING, TaskState.SCHEDULED, TaskState.QUEUED, TaskState.RETRYING)
 
 
 class TaskQuery(StoreUser):
@@ -87,18 +82,10 @@ class TaskQuery(StoreUser):
 
         Running tasks are asked to stop.
         """
-        of_workflows: list[str] = []  # these are cancelled together, so that none starts because of another
-
-        def is_plain(task: TaskInfo) -> bool:
-            if task.state.terminal:
-                return False
-            if is_step(task.id) or task.returned is not None:
-                of_workflows.append(task.id)
-                return False
-            return True
-
-        plain = sum(state is not None for ids in self._ids(is_plain) for state in cancel_tasks(self._store, ids))
-        return plain + sum(state is not None for state in cancel_tasks(self._store, of_workflows))
+        unfinished = ([task for task in page if not task.state.terminal] for page in self.pages())
+        return sum(
+            state is not None for ids in batches_to_cancel(unfinished) for state in cancel_tasks(self._store, ids)
+        )
 
     def retry_all(self, queue: str | None = None, *, start_over: bool = False) -> int:
         """Enqueue the FAILED tasks again, each with a new retry budget, and return how many there were.
@@ -123,7 +110,7 @@ class TaskQuery(StoreUser):
         def deletable(task: TaskInfo) -> bool:
             return task.state.terminal and (task.state is not TaskState.SUCCEEDED or guard.user_of(task) is None)
 
-        return sum(self._store.purge(ids) for ids in self._ids(deletable))
+        return sum(delete_tasks(self._store, ids) for ids in self._ids(deletable))
 
     acancel_all = async_variant(cancel_all)
     aretry_all = async_variant(retry_all)
@@ -176,7 +163,7 @@ class QueueControl(StoreUser):
 
         Steps that would start because of this (``failed``, ``ended``, ``optional``) are cancelled too, in any queue.
         """
-        return _cancel_waiting(self._store, self.name)
+        return _purge(self._store, self.name)
 
     def delete(self) -> None:
         """Delete the queue, its finished tasks and their idempotency keys.
@@ -258,11 +245,13 @@ class PartitionControl(StoreUser):
     def release(self) -> bool:
         """Retry the failed task that holds the partition, in its original position and with a new retry budget.
 
+        A step of a cancelled or expired workflow stays failed, and the partition continues without it.
+
         Returns:
             False if the partition is not held.
 
         """
-        return self._store.release_partition(self.queue, self.code)
+        return retries.release_partition(self._store, self.queue, self.code)
 
     def skip_head(self) -> bool:
         """Let the partition continue without its first task. A failed task stays failed, and a waiting task fails.
@@ -271,15 +260,11 @@ class PartitionControl(StoreUser):
             False if the partition has no first task, or that task is running.
 
         """
-        return self._store.skip_head(self.queue, self.code)
+        return retries.skip_head(self._store, self.queue, self.code)
 
     def purge(self) -> int:
         """Cancel the partition's waiting tasks, clear any hold, and return how many tasks were cancelled."""
-        cancelled = _cancel_waiting(self._store, self.queue, self.code)
-        info = self.info()
-        if info is not None and info.held_by is not None:
-            self.skip_head()
-        return cancelled
+        return _purge(self._store, self.queue, self.code)
 
     ainfo = async_variant(info)
     apause = async_variant(pause)
@@ -405,54 +390,10 @@ def check_deletable(store: Store, queue: str) -> None:
             raise InvalidArgument(f"queue {queue!r} has step {task.id}, which workflow {user.id} still needs: {fix}")
 
 
-def _cancel_waiting(store: Store, queue: str, partition: str | None = None) -> int:
-    def cancel_selected() -> int:
-        if supports(store, SupportsPurge):
-            return store.cancel_waiting(queue, partition)
-        return task_query(store, queue=queue, partition=partition, state=WAITING).cancel_all()
-
-    def selects(task: TaskInfo) -> bool:
-        return task.state in WAITING and task.queue == queue and partition in (None, task.partition)
-
-    children: dict[str, list[str]] = {}
-    if has_checkpoints(store) and not is_remote(store):
-        for page in _possible_parents(store, queue, partition):
-            children |= children_by_parent(store, page)
-    cancelled = purging.purge(store, selects, cancel_selected)
-    cancel_tasks(store, children_of_purged(store, children))
-    return cancelled
-
-
-def _possible_parents(store: Store, queue: str, partition: str | None) -> Iterator[list[TaskInfo]]:
-    """Yield pages of the waiting tasks that may have run before. A task may appear twice.
-
-    A parent is QUEUED between its wake-up and its next run, and WAITING after it has returned steps.
-    """
-    for state in (TaskState.WAITING, TaskState.RETRYING):
-        yield from waiting_tasks(store, queue, partition, state)
-    for code in [partition] if partition is not None else chain([None], _partition_codes(store, queue)):
-        yield from waiting_tasks(store, queue, code, TaskState.QUEUED)
-    if _may_have_parked_tasks(store, queue):  # only a search finds these, and it may also read other queues
-        yield from task_query(store, queue=queue, partition=partition, state=TaskState.QUEUED).pages()
-
-
-def _partition_codes(store: Store, queue: str) -> Iterator[str]:
-    after = None
-    while partitions := store.partitions(queue, after=after, limit=PAGE):
-        yield from (partition.code for partition in partitions)
-        after = partitions[-1].code
-
-
-def _may_have_parked_tasks(store: Store, queue: str) -> bool:
-    after = ""
-    try:
-        while supports(store, ControlsLimits) and (limits := store.busy_limits(after=after, limit=MAX_LIMIT_KEYS)):
-            if any(backlog.queue == queue for info in limits for backlog in info.backlogs):
-                return True
-            after = limits[-1].key
-    except ConfigError:  # an older database without the rates table
-        return True
-    return False
+def _purge(store: Store, queue: str, partition: str | None = None) -> int:
+    return purge_waiting(
+        store, queue, partition, task_query(store, queue=queue, partition=partition, state=WAITING).pages
+    )
 
 
 def _target(queue: str | None) -> str | None:

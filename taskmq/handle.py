@@ -12,6 +12,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from taskmq._actions.endings import cancel_tasks
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._celery_terms import celery_attribute
 from taskmq._diagnostics.explain import why
@@ -23,7 +24,7 @@ from taskmq._handlers.replay import replay
 from taskmq._handlers.running import about_to_block, about_to_wait
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import Key, check_id, check_int
-from taskmq._workflows.runtime import cancel_tasks, steps_of, with_progress, with_step_results
+from taskmq._workflows.runtime import steps_of, with_progress, with_step_results
 from taskmq.errors import (
     ConfigError,
     OutcomeUnknown,

@@ -21,6 +21,7 @@ from taskmq._utils.nesting import retry_with_empty_stack
 from taskmq._utils.validation import check_text, short
 from taskmq.errors import InvalidArgument, PayloadTooLarge
 from taskmq.policy.checkpoints import (
+    HAS_CHILDREN,
     MAX_NAME_BYTES,
     MAX_VALUE_BYTES,
     MESSAGE,
@@ -40,7 +41,7 @@ OWN_PREFIXES = (STEP, CURSOR, SLEEP, RECEIVE, FAILURE, BACKOFF, CHILD, RESULTS)
 """The prefixes of the entries that only the handler writes, and that count towards the limits on checkpoints."""
 EVENTS, LOG = "events:", "log:"
 """A chunk of the task's stream (streams.py), and the log of one attempt (task_log.py)."""
-LAST_PROGRESS, HAS_CHILDREN = "task:progress", "task:children"
+LAST_PROGRESS = "task:progress"
 WRITABLE_PREFIXES = (*OWN_PREFIXES, MESSAGE, REJECTED, EVENTS, LOG, RENEWED, LAST_PROGRESS, HAS_CHILDREN)
 AWAITABLE_PREFIXES = (SLEEP, MESSAGE, RECEIVE, BACKOFF, RESULTS)
 

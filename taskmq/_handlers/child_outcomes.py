@@ -1,24 +1,21 @@
-"""The link between a task and its children: their outcomes, and cancellation.
+"""The link between a task and its children: their ids and their outcomes.
 
-A child's worker posts the outcome to the parent's topic ``OUTCOMES`` before it settles the child. If the store
-finishes a child instead, the parent finds the outcome in the child's record (``children.py``).
+The reaction to a child's end (``_actions/endings.py``) posts its stored outcome to the parent's topic ``OUTCOMES``.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
-from itertools import compress
+from collections.abc import Sequence
 
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._handlers.checkpoint_values import CHILD, HAS_CHILDREN, RESULTS, Entry, parse_entry
-from taskmq.policy.checkpoints import MAX_VALUE_BYTES, OUTCOMES, POST, SEPARATOR, SUSPENDED, suspended_on
+from taskmq._handlers.checkpoint_values import CHILD, Entry, parse_entry
+from taskmq.policy.checkpoints import HAS_CHILDREN, MAX_VALUE_BYTES, OUTCOMES, POST, SEPARATOR
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect
-from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, is_remote, stored_values
-from taskmq.transport.delays import end_delays
+from taskmq.transport.checkpoints import stored_values
+from taskmq.transport.endings import Post
 
 
 class Child(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -55,13 +52,13 @@ class ChildOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
 parse_outcome = msgspec.json.Decoder(ChildOutcome).decode
 
 
-def report(store: object, parent_id: str, outcome: ChildOutcome) -> str:
-    """Copy a child's outcome into its parent, and return the status of ``Sent``. This may be repeated."""
+def post_of(parent_id: str, outcome: ChildOutcome) -> Post:
+    """Return the post that copies a child's outcome into its parent. A repeated post has no effect."""
     if len(outcome.result) > MAX_VALUE_BYTES:
         outcome = replace(outcome, result=msgspec.Raw(b"null"), excess_size=len(outcome.result))
     digest = hashlib.blake2b(f"{outcome.id} {outcome.epoch} {outcome.state}".encode(), digest_size=16).hexdigest()
     data = Entry(msgspec.Raw(msgspec.json.encode(outcome))).text()
-    return checkpoints_of(store, "a child").send_message(parent_id, f"{POST}{OUTCOMES}{SEPARATOR}{digest}", data).status
+    return Post(parent_id, f"{POST}{OUTCOMES}{SEPARATOR}{digest}", data)
 
 
 def children_of(store: object, task_ids: Sequence[str]) -> list[str]:
@@ -74,47 +71,3 @@ def children_of(store: object, task_ids: Sequence[str]) -> list[str]:
         for key, text in stored_values(store, [task_id])[0].items()
         if key.startswith(CHILD)
     ]
-
-
-def children_by_parent(store: object, tasks: Sequence[TaskInfo]) -> dict[str, list[str]]:
-    """Return the ids of the children of each of these tasks that has any."""
-    started = [task.id for task in tasks if task.epoch]
-    child_flags = stored_values(store, started, HAS_CHILDREN) if started else []
-    return {task_id: children_of(store, [task_id]) for task_id in compress(started, child_flags)}
-
-
-def children_of_purged(store: Inspect, children: Mapping[str, list[str]]) -> list[str]:
-    """Return the children of the parents that a purge has cancelled. A worker may have claimed the others first."""
-    child_ids: list[str] = []
-    for parent_id, spawned_ids in children.items():
-        (parent,) = store.get([parent_id])
-        if parent is None or parent.state is TaskState.CANCELLED:  # a retention of 0 deletes the record
-            child_ids += spawned_ids
-    return child_ids
-
-
-def cancel_generation(
-    store: Inspect, task_ids: Sequence[str], cancel: Callable[[Sequence[str]], list[TaskState | None]]
-) -> tuple[list[TaskState | None], list[str]]:
-    """Cancel tasks and tell their parents. Return the state of each task, and the children that must follow."""
-    if is_remote(store) or not has_checkpoints(store):
-        return cancel(task_ids), []
-    tasks = [task for task in store.get(task_ids) if task is not None and not task.state.terminal]
-    started = [task.id for task in tasks if task.epoch]  # the epoch is 0 until the first claim
-    children = children_of(store, started)  # a retention of 0 deletes them with the task
-    states = cancel(task_ids)
-    state_of = dict(zip(task_ids, states, strict=True))
-    for task in tasks:
-        if task.parent is not None and state_of[task.id] is TaskState.CANCELLED:
-            report(store, task.parent, ChildOutcome(task.id, task.handler, task.epoch, TaskState.CANCELLED))
-    _wake_parents(store, {task.parent for task in tasks if task.parent and state_of[task.id] is TaskState.RUNNING})
-    # Read the children again, because a running task may have spawned more in the meantime.
-    return states, list(dict.fromkeys(children + children_of(store, started)))
-
-
-def _wake_parents(store: Inspect, parent_ids: set[str]) -> None:
-    """Make waiting parents look at their children, so that they notice the request to stop."""
-    for parent in filter(None, store.get(sorted(parent_ids)) if parent_ids else ()):
-        keys = suspended_on(stored_values(store, [parent.id], SUSPENDED)[0], parent.epoch)
-        if any(key.startswith(RESULTS) for key in keys):
-            end_delays(store, [parent.id])

@@ -1,12 +1,12 @@
 """Spawn children and wait for their results.
 
 A *child* is a task that a handler enqueues with ``spawn``. The parent's journal (journal.py) has an entry for each
-child, and the entry's ``position`` is the child's short id in waits. A finished child *reports*: it appends its outcome
-to a numbered list of messages in the parent, the topic ``OUTCOMES`` (child_outcomes.py).
+child, and the entry's ``position`` is the child's short id in waits. When a child has finished, its stored outcome is
+*reported*: it is appended to a numbered list of messages in the parent, the topic ``OUTCOMES`` (child_outcomes.py).
 
 A parent that waits for n children is suspended until the n-th next message of that topic arrives, so it wakes once.
-A child that the store finishes, for example by expiry, reports nothing. The suspension therefore has a delay, after
-which a worker checks the children's records without running the handler (``still_waiting``).
+Processes of version 1.1 do not report every ending. The suspension therefore has a delay, after which a worker checks
+the children's records without running the handler (``still_waiting``).
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq._handlers import checkpoint_values as values
-from taskmq._handlers.checkpoint_values import CHILD, HAS_CHILDREN, RESULTS, Entry, name_of, parse_entry
-from taskmq._handlers.child_outcomes import Child, ChildOutcome, parse_child, parse_outcome, report
+from taskmq._handlers.checkpoint_values import CHILD, RESULTS, Entry, name_of, parse_entry
+from taskmq._handlers.child_outcomes import Child, ChildOutcome, parse_child, parse_outcome, post_of
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.inheritance import Heritage, inherit
 from taskmq._handlers.journal import Journal, Pending
@@ -40,6 +40,7 @@ from taskmq.errors import InvalidArgument, ResultTimeout, TaskFailed, TaskMQErro
 from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.policy.checkpoints import (
+    HAS_CHILDREN,
     MAX_CHILDREN,
     MAX_OUTCOME_BYTES,
     MAX_VALUE_BYTES,
@@ -53,8 +54,6 @@ from taskmq.state import TaskInfo, TaskState
 
 MIN_RECHECK, MAX_RECHECK = 5 * SECOND, 600 * SECOND
 """The range of the delay after which the children's records are checked: a quarter of the time waited so far."""
-STOPPING_RECHECK = SECOND
-"""That delay while a child has been asked to stop."""
 MAX_SINGLE_READS = 4
 """The number of new outcomes above which all values are read together."""
 MAX_ANCESTORS = 100
@@ -65,7 +64,6 @@ class Children:
 
     def __init__(self, journal: Journal) -> None:
         self.journal = journal
-        self.has_spawned = False
         self.outcomes: dict[str, ChildOutcome] = {}
         self.reported = 0
         """The number of outcomes that have been read from the topic."""
@@ -121,7 +119,6 @@ class Children:
             if transaction is not None:
                 journal.flush(transaction)
             journal.put(key, _entry(Child(message.id, message.queue)), transaction)
-        self.has_spawned = True
         if child is None or not self._exists(child):
             try:
                 with permanent_errors():
@@ -205,7 +202,7 @@ class Children:
         if not open_ids:
             return []
         tasks = dict(zip(open_ids, self.records(open_ids), strict=True))
-        self.refresh()  # a child reports before its record changes
+        self.refresh()  # a child's record is deleted only after its outcome has been reported
         unreported = [child_id for child_id, task in tasks.items() if self._is_unreported(child_id, task)]
         for child_id in unreported:
             self._copy(child_id, tasks[child_id])
@@ -222,13 +219,15 @@ class Children:
     def _has_finished(self, task: TaskInfo) -> bool:
         """Return whether a child has finished. A reported failure no longer counts once the child has been retried."""
         outcome = self.outcomes.get(task.id)
+        # A worker of version 1.1 reports before it settles the child.
         is_settling = outcome is not None and task.state is TaskState.RUNNING and task.epoch == outcome.epoch
         return task.state.terminal or is_settling or self.has_succeeded(task.id)
 
     def _copy(self, child_id: str, task: TaskInfo | None) -> None:
         journal, store = self.journal, self.journal.open_store()
         outcome = ChildOutcome(child_id) if task is None else ChildOutcome.of(with_step_results(store, task))
-        if journal.retrying(lambda: report(store, journal.delivery.id, outcome)) == "full":
+        post = post_of(journal.delivery.id, outcome)
+        if journal.retrying(lambda: journal.checkpoints().send_message(*post)).status == "full":
             raise InvalidArgument(
                 f"the result of child {child_id} cannot be copied, because a task takes {MAX_OUTCOME_BYTES:,} bytes "
                 "of results in total: store the data elsewhere and return references to it"
@@ -301,8 +300,6 @@ class ResultsWait(Wait):
             return None
         waited = 0 if entry is None else self._now() - values.parse_awaited(entry.value).since
         recheck = min(max(MIN_RECHECK, waited // 4), MAX_RECHECK)
-        if any(task.cancel_requested for task in unfinished):
-            recheck = STOPPING_RECHECK
         # Wake at the message that arrives when each unfinished child has reported once more.
         return Pending(
             (self.key, topic_key(OUTCOMES, children.reported + len(unfinished) - 1)), min(remaining, recheck)

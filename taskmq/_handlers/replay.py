@@ -13,10 +13,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, cast
 
+from taskmq._actions.retries import retry_tasks
 from taskmq._handlers.checkpoint_values import OWN_PREFIXES, RECEIVE, Entry, name_of, parse_entry
 from taskmq._handlers.streams import unseal
 from taskmq._utils.validation import check_text
-from taskmq._workflows.runtime import retry_tasks, steps_of
+from taskmq._workflows.runtime import steps_of
 from taskmq.errors import InvalidArgument, TaskNotFound
 from taskmq.policy.checkpoints import MAX_NAME_BYTES, MESSAGE, REJECTED
 from taskmq.state import TaskInfo, TaskState

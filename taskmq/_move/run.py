@@ -36,6 +36,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from taskmq._actions.deletions import delete_copies
 from taskmq._move import checkpoints
 from taskmq._move.limits import copy_limit_pauses
 from taskmq._move.order import Entry, PartitionKey, created_at, ordered_partition, to_append_again
@@ -364,7 +365,7 @@ class Move:
         pages = [messages[start : start + self.batch] for start in range(0, len(messages), self.batch)]
         if not all(map(self._back_up, pages)):
             for page in pages:
-                _delete(self.source, [message.id for message in page])
+                delete_copies(self.source, [message.id for message in page])
             return False
         for page in reversed(pages):  # after a crash, the tasks that are left must be the first ones
             self._renew_lock()
@@ -383,7 +384,7 @@ class Move:
         with suppress(IdempotencyConflict, QueueFull):
             if _copy(self.source, messages, values) == len(messages):
                 return True
-        _delete(self.source, [message.id for message in messages])
+        delete_copies(self.source, [message.id for message in messages])
         with suppress(QueueFull):
             return _copy(self.source, [_without_key(message) for message in messages], values) == len(messages)
         return False
@@ -492,7 +493,7 @@ class Move:
         """Delete the target's copies of tasks that the source has not released, and return how many there were."""
         infos = self.source.get(task_ids)
         stay = [info.id for info in infos if info is not None and info.reason != MOVED]
-        _delete(self.target, stay)
+        delete_copies(self.target, stay)
         return len(stay)
 
 
@@ -511,7 +512,7 @@ def _copy(store: MovingStore, messages: Sequence[Message], values: checkpoints.V
     ran = {info.id for info in infos if info is not None and info.reason != MOVED and not _waits(info)}
     back = [message for message in copied_messages if message.id not in ran]
     if any(info is None or info.reason == MOVED for info in infos):
-        _delete(store, [message.id for message in back])
+        delete_copies(store, [message.id for message in back])
         checkpoints.write(store, back, values)
         # A key with its own lifetime has outlived the record and still belongs to the task.
         _send(store, [message if message.key_ttl is None else _without_key(message) for message in back])
@@ -523,14 +524,6 @@ def _send(store: MovingStore, messages: Sequence[Message]) -> list[Receipt]:
         return store.publish(Publish(messages=messages))
 
     return [receipt for batch in batches(store, messages) for receipt in idempotency.publish(store, batch, send)]
-
-
-def _delete(store: MovingStore, task_ids: Sequence[str]) -> None:
-    """Delete copies of tasks."""
-    if task_ids:
-        store.let_go(task_ids)  # after a crash here, the next move must not take a copy for a cancelled task
-        store.cancel(task_ids)
-        store.purge(task_ids)
 
 
 def _has_settings(stats: QueueStats) -> bool:

@@ -13,7 +13,7 @@ import msgspec
 
 from taskmq.message import Message
 from taskmq.outcome import Outcome
-from taskmq.state import Progress
+from taskmq.state import Progress, TaskInfo
 from taskmq.transport.base import Find, Line, Order, Reserve, Reserved, WorkerInfo
 
 T = TypeVar("T")
@@ -35,12 +35,13 @@ class Publish(msgspec.Struct, frozen=True):
     messages: Sequence[Message]
 
 
-class Ended(msgspec.Struct, frozen=True):
+class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     """A delivery's token and its outcome."""
 
     token: str
     outcome: Outcome
     started_ago: int | None = None
+    reports_death: bool = False
 
 
 class Exchange(msgspec.Struct, frozen=True):
@@ -69,6 +70,32 @@ class Extend(msgspec.Struct, frozen=True):
     """A request to renew leases and mark deliveries as started."""
 
     items: Sequence[Renewal]
+
+
+class Death(msgspec.Struct, frozen=True):
+    """A pending death (transport/endings.py)."""
+
+    task_id: str
+    queue: str
+    epoch: int
+
+
+class Deaths(msgspec.Struct, frozen=True):
+    """A request to finish and renew pending deaths, and to claim up to ``limit`` expired ones in ``queues``."""
+
+    finish: Sequence[Death] = ()
+    renew: Sequence[Death] = ()
+    queues: Sequence[str] = ()
+    limit: int = 0
+
+
+class LeasedDeaths(msgspec.Struct, frozen=True):
+    """Whether the server records endings, which deaths were renewed, and the claimed ones with their tasks."""
+
+    is_recorded: bool
+    renewed: list[bool]
+    claimed: list[Death]
+    tasks: list[TaskInfo | None]
 
 
 class SaveCheckpoints(msgspec.Struct, frozen=True):

@@ -29,6 +29,7 @@ from typing import Any, NamedTuple, NoReturn, TypeVar, cast
 
 import msgspec
 
+from taskmq._actions.retries import retry_for_workflow
 from taskmq._diagnostics.blockers import awaits_turn
 from taskmq._handlers.computed_options import Placeholder
 from taskmq._handlers.encryption import reject_plaintext_step, reject_secrets_with_steps
@@ -44,7 +45,8 @@ from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.field_types import has_encrypted_part
 from taskmq._utils.ids import is_step, new_workflow, step_id, workflow_of
 from taskmq._utils.validation import short
-from taskmq._workflows.runtime import ROOT, STALLED_AFTER, START, tasks_of, withdraw, workflows_in
+from taskmq._workflows.recovery import withdraw
+from taskmq._workflows.runtime import ROOT, STALLED_AFTER, START, tasks_of, workflows_in
 from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound
 from taskmq.message import Message
 from taskmq.options import Fields, PublishOptions, check_options
@@ -446,7 +448,7 @@ class Plan:
             for piece in self._own_pieces(workflow, None, headers):
                 workflows_in(store).start_steps(piece)
         if gave_up:
-            store.replay([step_id(workflow, 0)])
+            retry_for_workflow(store, [step_id(workflow, 0)])
 
     @property
     def queues(self) -> set[str]:

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from taskmq._actions.endings import cancel_tasks
 from taskmq._diagnostics.blockers import WorkflowView, waiting_tasks
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
-from taskmq._workflows.runtime import PAGE, cancel_steps, cancel_tasks
 from taskmq.policy.workflow import triggered_by
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Unblocking, Workflows
@@ -27,39 +27,26 @@ def may_have_workflows(store: Inspect) -> bool:
     return store.has_workflows() if supports(store, Unblocking) else supports(store, Workflows)
 
 
-def purge(store: Inspect, selects: Selector, cancel_selected: Callable[[], int]) -> int:
-    """Cancel the selected tasks without starting any step, and return how many were cancelled.
+def disarm_workflows(store: Inspect, selects: Selector) -> int:
+    """Prepare a purge, so that it starts no step. Return how many of the selected tasks this has cancelled.
 
-    ``cancel_selected`` is the purge itself, and ``selects`` says whether it applies to an unfinished task. The steps
-    that it would start are cancelled first, in whatever queue they are. A selected root cancels its whole workflow.
+    ``selects`` says whether the purge applies to an unfinished task. The steps that it would start are cancelled, in
+    whatever queue they are. A selected root cancels its whole workflow.
     """
     if not may_have_workflows(store):
-        return cancel_selected()
-    workflows: set[str] = set()
-    parents: list[str] = []  # selected tasks that wait for the steps that they have returned
-    for task in _all_waiting(store):
-        if is_step(task.id):
-            workflows.add(workflow_of(task.id))
-        if task.epoch and selects(task):
-            parents.append(task.id)
-    cancelled = sum(_disarm(store, workflow, selects) for workflow in sorted(workflows)) + cancel_selected()
-    for start in range(0, len(parents), PAGE):
-        parent_tasks = store.get(parents[start : start + PAGE])
-        cancel_steps(
-            store, [task.id for task in parent_tasks if task is not None and task.state is TaskState.CANCELLED]
-        )
-    return cancelled
+        return 0
+    workflows = {workflow_of(task.id) for task in _all_waiting(store) if is_step(task.id)}
+    return sum(_disarm(store, workflow, selects) for workflow in sorted(workflows))
 
 
-def purge_tasks(store: Inspect, task_ids: Sequence[str]) -> list[TaskState | None]:
-    """Cancel one batch of a purge, after the steps that this would start; return each task's state."""
+def disarm_for(store: Inspect, task_ids: Sequence[str]) -> None:
+    """Cancel the steps that would start if these tasks were cancelled."""
     numbers: dict[str, list[int]] = {}
     for task_id in task_ids:
         if is_step(task_id) and number_of(task_id):
             numbers.setdefault(workflow_of(task_id), []).append(number_of(task_id))
     for workflow, purged in numbers.items():
         _cancel(store, workflow, _triggered_stages(WorkflowView(store, workflow), purged))
-    return cancel_tasks(store, task_ids)
 
 
 def _all_waiting(store: Inspect) -> Iterator[TaskInfo]:

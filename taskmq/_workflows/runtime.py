@@ -1,4 +1,4 @@
-"""Operations on stored workflows: read steps and results, cancel, recover, and explain what a step is waiting for.
+"""Operations on stored workflows: read steps and results, and explain what a step is waiting for.
 
 A workflow is stored as one task for each *step*, and as *stages*: groups of steps with counters
 (``policy/workflow.py``). ``stages[0]`` belongs to the *root*, the task that waits for the workflow. That is either the
@@ -8,8 +8,7 @@ names the workflow, and has the value into which the results of the steps are fi
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -17,26 +16,18 @@ import msgspec
 from taskmq._diagnostics.blockers import (
     Blocker,
     WorkflowView,
-    deadlock_victim,
     describe_deadlock,
     find_deadlock,
-    in_ordered_partition,
 )
 from taskmq._diagnostics.state_names import describe_state
-from taskmq._handlers.checkpoint_values import Entry
-from taskmq._handlers.child_outcomes import cancel_generation
 from taskmq._utils.envelope import Place, Returned
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq._utils.text import counted
 from taskmq.errors import ConfigError, TaskNotFound
-from taskmq.policy.workflow import Stage, recheck_delay
 from taskmq.state import Progress, TaskInfo, TaskState
-from taskmq.transport.base import Inspect, Store, Unblocking, Workflows
-from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
+from taskmq.transport.base import Inspect, Store, Workflows
 from taskmq.transport.markers import supports
 from taskmq.transport.traits import traits_of
-
-log = logging.getLogger("taskmq")
 
 ROOT = "taskmq.workflow"
 """The built-in handler of workflow roots. A worker that lists it in its record can advance workflows."""
@@ -44,8 +35,6 @@ PAGE = 1000
 ID_LENGTH = 32
 STEPS, START, DEADLOCK = "steps", "start", "deadlock"
 """The reasons for which a task that waits for steps fails: a step, an interrupted start, or a deadlock."""
-REOPENED = "task:reopened"
-"""The key under which a root stores the number of the replay that reopened it for a single step."""
 IN_DEADLOCK = "it is in a deadlock"
 STALLED_AFTER = 30_000_000
 """Microseconds without an active or newly stored step after which an unfinished workflow counts as stalled."""
@@ -196,18 +185,6 @@ def with_progress(store: Inspect, task: TaskInfo) -> TaskInfo:
     return msgspec.structs.replace(task, progress=progress)
 
 
-def retry_tasks(store: Inspect, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
-    """Retry failed tasks as ``Store.replay`` does, and reopen the failed workflows in which they are steps.
-
-    A step of a workflow that was cancelled or has expired is not retried.
-    """
-    stopped_ids = stopped_steps(store, task_ids)
-    replayed = iter(store.replay([task_id for task_id in task_ids if task_id not in stopped_ids], queue))
-    retried = [task_id not in stopped_ids and next(replayed) for task_id in task_ids]
-    reopen_workflows(store, [task_id for task_id, was_retried in zip(task_ids, retried, strict=True) if was_retried])
-    return retried
-
-
 def stopped_steps(store: Inspect, task_ids: Sequence[str]) -> set[str]:
     """Return those of the ids that name steps of a cancelled or expired workflow, at any depth."""
     if not supports(store, Workflows):
@@ -236,173 +213,6 @@ def _is_stopped(store: Inspect, workflow: str) -> bool:
         workflow = workflow_of(root.id)
 
 
-def reopen_workflows(store: Inspect, retried_ids: Sequence[str]) -> None:
-    """Make the failed workflows of these retried steps wait again, up to the outermost one."""
-    workflows = {workflow_of(task_id) for task_id in retried_ids if is_step(task_id) and number_of(task_id)}
-    if not supports(store, Workflows):
-        return
-    for workflow in sorted(workflows):
-        stages = store.stages(workflow)
-        root = store.get([stages[0].root or ""])[0] if stages else None
-        if root is not None and root.state is TaskState.FAILED and root.reason == STEPS:
-            _reopen(store, root)
-
-
-def _reopen(store: Inspect, root: TaskInfo) -> None:
-    """Retry a root, with a mark that keeps it from retrying its other failed steps."""
-    if has_checkpoints(store):
-        values = stored_values(store, [root.id])[0] | {REOPENED: _reopened_mark(root.replays + 1)}
-        checkpoints_of(store, "reopening a workflow").replace_checkpoints("", {root.id: values})
-    retry_tasks(store, [root.id])
-
-
-def was_reopened(store: Inspect, root_id: str, replays: int) -> bool:
-    """Return whether this replay of a root only follows the retry of a step."""
-    return stored_values(store, [root_id], REOPENED)[0].get(REOPENED) == _reopened_mark(replays)
-
-
-def _reopened_mark(replays: int) -> str:
-    return Entry(msgspec.Raw(b"%d" % replays)).text()
-
-
-def cancel_tasks(
-    store: Inspect,
-    task_ids: Sequence[str],
-    cancel_page: Callable[[Sequence[str]], list[TaskState | None]] | None = None,
-) -> list[TaskState | None]:
-    """Cancel tasks, their children and the steps that they wait for. Return each state, None for a missing task.
-
-    Later steps are cancelled before earlier ones, so that none of the given tasks starts because of another.
-    ``cancel_page`` replaces the store's ``cancel`` for the given tasks.
-    """
-    states: dict[str, TaskState | None] = {}
-    generation = sorted(set(task_ids), key=_cancel_order)
-    while generation:
-        children: list[str] = []
-        for start in range(0, len(generation), PAGE):
-            page = generation[start : start + PAGE]
-            page_states, page_children = cancel_generation(store, page, cancel_page or store.cancel)
-            states.update(zip(page, page_states, strict=True))
-            children += page_children
-            cancel_steps(store, page)
-        generation, cancel_page = [child for child in children if child not in states], None
-    return [states[task_id] for task_id in task_ids]
-
-
-def _cancel_order(task_id: str) -> tuple[str, bool, int]:
-    """Sort outer workflows first, and within a workflow the root first, then the steps from last to first."""
-    if len(task_id) != ID_LENGTH or not is_step(task_id):
-        return task_id, False, 0
-    return workflow_of(task_id), number_of(task_id) > 0, -number_of(task_id)
-
-
-def cancel_steps(store: Inspect, task_ids: Sequence[str]) -> None:
-    """Cancel all steps for which these tasks wait: those of a root, and those that a handler has returned."""
-    if supports(store, Workflows):
-        for workflow in _unfinished_workflows(store, task_ids):
-            cancel(store, workflow, store.stages(workflow))
-
-
-def _unfinished_workflows(store: Inspect, task_ids: Sequence[str]) -> list[str]:
-    """Return the workflows of these tasks that may still have unfinished steps."""
-    tasks = [task for task in store.get(task_ids) if task is not None and task.state is not TaskState.SUCCEEDED]
-    return [task.returned.workflow for task in tasks if task.returned is not None]
-
-
-def cancel(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
-    """Cancel the steps of these stages, then the steps that those have returned.
-
-    The last steps are cancelled first, so that no step starts because an earlier one has ended.
-    """
-    unvisited: list[tuple[str, Iterable[Stage] | None]] = [(workflow, stages)]
-    while unvisited:
-        workflow, selected_stages = unvisited.pop()
-        selected_stages = workflows_in(store).stages(workflow) if selected_stages is None else selected_stages
-        numbers = [number for stage in selected_stages if stage.first for number in stage.numbers]
-        for end in range(len(numbers), 0, -PAGE):
-            page = [step_id(workflow, number) for number in reversed(numbers[max(0, end - PAGE) : end])]
-            cancel_tasks(store, cancel_generation(store, page, store.cancel)[1])
-            unvisited += ((nested, None) for nested in _unfinished_workflows(store, page))
-
-
-def cancel_waiting(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
-    """Cancel the steps that can no longer start."""
-    cancel(store, workflow, [stage for stage in stages if stage.waits and stage.size])
-
-
-def withdraw(store: Inspect, workflow: str, *, with_root: bool) -> None:
-    """Delete the part of a workflow that was stored before a full queue rejected the rest."""
-    workflows = workflows_in(store)
-    stages = workflows.stages(workflow)
-    if stages:
-        if with_root:
-            store.cancel([step_id(workflow, 0)])
-            store.purge([step_id(workflow, 0)])
-        cancel(store, workflow, stages)
-        _delete(store, workflows, workflow, stages[-1].last)
-
-
-# ── recovery ──
-
-
-def recover_workflows(store: Inspect) -> None:
-    """Complete interrupted workflow operations. Maintenance calls this periodically."""
-    if supports(store, Workflows):
-        for workflow in store.stale_workflows(PAGE):
-            _finish(store, store, workflow)
-
-
-def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
-    """Check one workflow, and delete, cancel or recover its steps according to the state of its root."""
-    while workflows.open_steps(workflow):
-        pass
-    stages = workflows.stages(workflow)
-    if not stages:
-        workflows.forget_workflow(workflow)  # on a cluster, a start may have stored nothing but the time of this check
-        return
-    root = store.get([stages[0].root or ""])[0]
-    if root is None or _is_orphaned(root, workflow):
-        cancel(store, workflow, stages)
-        _delete(store, workflows, workflow, stages[-1].last)
-    elif root.state.terminal and root.state is not TaskState.FAILED:
-        if stages[0].waits and root.state is not TaskState.SUCCEEDED:  # after a success, only retried steps are live
-            cancel(store, workflow, stages)
-        else:
-            cancel_waiting(store, workflow, stages)
-    elif root.returned is not None and supports(store, Unblocking):
-        _recover(store, store, root, WorkflowView(store, workflow, stages))
-
-
-def _recover(store: Inspect, unblocking: Unblocking, root: TaskInfo, view: WorkflowView) -> None:
-    """Start the steps behind blocked ones, and wake the root if its workflow is deadlocked or stalled."""
-    if root.state is TaskState.FAILED and root.reason in (STEPS, START):  # it has concluded, and waits for a retry
-        if root.reason == STEPS and _has_recovered(root, view):
-            _reopen(store, root)
-        return
-    ready, recheck = view.review()
-    if ready:
-        unblocking.unblock_stages(view.workflow, ready)
-    elif root.state is TaskState.WAITING and view.live_count:
-        if cycle := find_deadlock(store, root):
-            if deadlock_victim(cycle).id == root.id:
-                log.warning("deadlock: %s; task %s will fail to resolve it", describe_deadlock(cycle), root.id)
-                unblocking.wake_root(view.workflow)
-        elif is_stalled(store, root, view):
-            log.warning("workflow %s is stalled: it is unfinished, but none of its steps can run", root.id)
-            unblocking.wake_root(view.workflow)
-    if recheck or (in_ordered_partition(root) and not root.state.terminal):
-        unblocking.check_workflow_in(view.workflow, recheck_delay(view.workflow, store.now(), view.step_count))
-
-
-def _has_recovered(root: TaskInfo, view: WorkflowView) -> bool:
-    """Return whether a step of a failed workflow was retried by a caller that did not reopen the workflow."""
-    assert root.returned is not None
-    if view.live_count:
-        return next(view.active_steps(), None) is not None
-    steps = view.read(root.returned.required())
-    return all(step is not None and step.state is TaskState.SUCCEEDED for _, step in steps)
-
-
 def is_stalled(store: Inspect, root: TaskInfo, view: WorkflowView) -> bool:
     """Return whether a root waits although no step has been active or stored for a while.
 
@@ -413,28 +223,6 @@ def is_stalled(store: Inspect, root: TaskInfo, view: WorkflowView) -> bool:
         return False
     since = view.idle_since()
     return since is not None and since <= limit
-
-
-def _is_orphaned(root: TaskInfo, workflow: str) -> bool:
-    """Return whether the steps are orphaned: a worker stored them and died before their task began to wait."""
-    if root.id == step_id(workflow, 0) or (root.returned is not None and root.returned.workflow == workflow):
-        return False
-    return root.state.terminal or root.returned is not None
-
-
-def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> None:
-    """Delete the records of all steps. Steps that are still running are deleted in a later round."""
-    has_remaining_steps = False
-    for start in range(1, last + 1, PAGE):
-        ids = [step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))]
-        nested = [task.returned.workflow for task in store.get(ids) if task is not None and task.returned is not None]
-        store.purge(ids)
-        if supports(store, Unblocking):
-            for returned in nested:
-                store.check_workflow_in(returned, 0)
-        has_remaining_steps = has_remaining_steps or any(store.get(ids))
-    if not has_remaining_steps:
-        workflows.forget_workflow(workflow)
 
 
 # ── why ──

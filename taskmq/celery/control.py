@@ -19,6 +19,7 @@ from celery.backends.base import DisabledBackend
 from kombu.utils.functional import maybe_list
 from msgspec.structs import replace
 
+from taskmq._actions.endings import cancel_tasks
 from taskmq._utils.validation import covers, short
 from taskmq.app import App
 from taskmq.celery import transactions
@@ -107,7 +108,7 @@ def revoke(celery_app: Any, ids: Iterable[str], terminate: bool | None, signal: 
         is_running = any(task.state is TaskState.RUNNING for task in unfinished)
         if is_running or not tasks:
             _store_marker(app, celery_app.conf.task_default_queue, task_id)
-        store.cancel([task.id for task in unfinished if terminate or task.state is not TaskState.RUNNING])
+        cancel_tasks(store, [task.id for task in unfinished if terminate or task.state is not TaskState.RUNNING])
         if not is_running:
             _mark_as_revoked(celery_app, task_id)
 
@@ -124,11 +125,11 @@ def _revoke_uncommitted(celery_app: Any, task: transactions.SentTask, terminate:
     if task.has_substitute:  # a copy that runs outside the transaction, or an earlier marker
         (substitute,) = app.store.get([substitute_id])
         if substitute is not None and (terminate or substitute.state is not TaskState.RUNNING):
-            app.store.cancel([substitute_id])
+            cancel_tasks(app.store, [substitute_id])
         return
 
     def cancel_both() -> None:
-        app.store.cancel([substitute_id])
+        cancel_tasks(app.store, [substitute_id])
         revoke(celery_app, [task.celery_id], terminate=False, signal=None)
         _mark_as_revoked(celery_app, task.celery_id)  # a worker that has already claimed the task discards it
 
@@ -147,7 +148,7 @@ def _store_marker(app: App, queue: str, task_id: str) -> None:
     def publish(messages: Any) -> Any:
         return store.publish(Publish(messages=messages))
 
-    store.cancel([external_ids.resolve_collision(store, marker, publish([marker])[0], publish).id])
+    cancel_tasks(store, [external_ids.resolve_collision(store, marker, publish([marker])[0], publish).id])
 
 
 def is_revoked(app: App, task_id: str) -> bool:

@@ -22,6 +22,8 @@ from celery.app.task import Context as Request
 from kombu.exceptions import ContentDisallowed, OperationalError
 from msgspec.structs import replace
 
+from taskmq._actions.endings import cancel_own_task
+from taskmq._actions.retries import retry_tasks
 from taskmq._handlers.context import Context, current
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater, RunAsLastAttempt
 from taskmq._utils.annotations import resolved_annotations
@@ -46,7 +48,7 @@ from taskmq.errors import ConfigError, TaskMQError
 from taskmq.message import Message
 from taskmq.options import TaskOptions
 from taskmq.outcome import Dead as DeadOutcome
-from taskmq.policy.lease import MAX_BLAMED
+from taskmq.policy.lease import DIED, MAX_BLAMED
 from taskmq.policy.retry import MAX_ATTEMPTS, Retry
 from taskmq.queue import Partition
 from taskmq.state import TaskInfo, TaskState
@@ -232,7 +234,7 @@ class Handlers:
         if substitute is None and not expired and not self._is_revoked(request, context):
             return False
         if reports_aborted(self._app):
-            self._app.store.cancel([context.task_id])
+            cancel_own_task(self._app.store, context.task_id)
             raise Defer(0)  # the task is now cancelled, and the aborted hook reports it
         self._announce_revoked(task, request, terminated=False)
         return True
@@ -314,6 +316,8 @@ class Handlers:
         envelope = context._envelope
         args, kwargs = decode_value(envelope.args), decode_value(envelope.kwargs)
         request = self._request_with_body(from_task(args, kwargs, envelope.attachment), context)
+        if error is None and control.result_state(task, request["id"]) == states.FAILURE:
+            return  # the attempt ran in a process that has since died, and the tracer has reported it there
         if isinstance(error, TimeoutError):
             time_limit = (request.get("timelimit") or [None])[0] or task.time_limit or self._celery.conf.task_time_limit
             error = exceptions.TimeLimitExceeded(time_limit)
@@ -325,7 +329,7 @@ class Handlers:
             close_django_connections()  # the result backend or a receiver may have opened one
 
     def _on_aborted(self, info: TaskInfo) -> None:
-        """Report a task that was cancelled, has expired, or was lost with its worker."""
+        """Report a task that was cancelled, has expired, was skipped, or was lost with its worker."""
         task = self.tasks.get(info.handler)
         if task is None:
             return
@@ -334,8 +338,8 @@ class Handlers:
         if info.state is not TaskState.FAILED:
             was_running = bool(info.attempts) and info.attempts[-1].ended_at == info.finished_at
             self._announce_revoked(task, request, terminated=was_running, expired=info.state is TaskState.EXPIRED)
-        elif may_repeat(self._celery, task) and sent_as_once and info.replays < MAX_BLAMED:
-            self._app.store.replay([info.id])  # the sender did not have the task's code, and so not its acks_late
+        elif info.error == DIED and may_repeat(self._celery, task) and sent_as_once and info.replays < MAX_BLAMED:
+            retry_tasks(self._app.store, [info.id])  # the sender did not have the task's code, and so not its acks_late
         else:
             self._announce_failure(task, request, exceptions.WorkerLostError(info.error))
 

@@ -10,6 +10,7 @@ from typing import Any
 import click
 import msgspec
 
+from taskmq._actions.deletions import delete_tasks
 from taskmq._diagnostics.explain import describe_limit
 from taskmq._diagnostics.state_names import describe_state, is_deferred
 from taskmq._diagnostics.wait_counts import FullPartition, longest_waits
@@ -279,7 +280,7 @@ def cancel_outcome(task_id: str, state: TaskState | None) -> tuple[str, int, str
 def purge_outcomes(store: Inspect, task_ids: Sequence[str]) -> Iterator[tuple[str, int, str]]:
     """Delete the given tasks that have failed, and yield the outcome for each."""
     tasks = store.get(task_ids)
-    store.purge([task.id for task in tasks if task is not None and task.state is TaskState.FAILED])
+    delete_tasks(store, [task.id for task in tasks if task is not None and task.state is TaskState.FAILED])
     for task_id, task in zip(task_ids, tasks, strict=True):
         if task is None:
             yield task_id, NOT_FOUND, _NOT_FOUND_MESSAGE

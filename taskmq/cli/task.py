@@ -9,10 +9,10 @@ from typing import Any
 
 import click
 
+from taskmq._actions.endings import cancel_tasks
 from taskmq._handlers import messages
 from taskmq._search import full_id
 from taskmq._utils.durations import TEN_YEARS, seconds
-from taskmq._workflows.runtime import cancel_tasks
 from taskmq.app import App
 from taskmq.cli.checkpoints import parse_value, show_task, start_over_option
 from taskmq.cli.completion import complete_handlers, complete_queues

@@ -11,6 +11,7 @@ _RECORDS = "a server keeps records until their retention ends, even those of a d
 _SAMPLES = "a server does not store samples for clients"
 _LOCKS = "a server does its own maintenance, so clients get no named leases"
 _INITIAL_SETTINGS = "a queue on a server keeps its initial settings until they are changed on the server or overwritten"
+_LINKS = "a server reacts to the end of a parent or child itself, so clients do not see its pending endings"
 _STEPS = "on a server, workflows are started with POST /v1/workflows"
 _TICKS = "on a server, schedules are created with POST /v1/schedules"
 _BUDGETS = "a server has no budgets, and cannot pause a limit key or change a partition"
@@ -40,6 +41,13 @@ LIMITATIONS: Mapping[str, str] = {
     "flush_deletes_everything": _LOCKS,
     "places_are_apart": _LOCKS,
     "configure_follows_the_app_but_for_operators": _INITIAL_SETTINGS,
+    "links_are_recorded_for_every_ending_of_a_child": _LINKS,
+    "links_are_recorded_for_a_child_with_default_options": _LINKS,
+    "links_are_recorded_for_cancelled_parents_and_stopped_workflows": _LINKS,
+    "links_of_a_retried_task_outlast_those_of_its_earlier_ending": _LINKS,
+    "links_keep_the_record_of_a_reported_task": _LINKS,
+    "links_do_not_prolong_an_idempotency_key": _LINKS,
+    "links_post_the_outcomes_of_many_children_together": _LINKS,
     "workflows": _STEPS,
     "steps": _STEPS,
     "schedules": _TICKS,

@@ -25,9 +25,9 @@ from taskmq._utils.clock import Clock
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import without_secrets
 from taskmq.client import requests
-from taskmq.client.checkpoints import ServerCheckpoints
 from taskmq.client.client import Client
 from taskmq.client.config import resolve, trust
+from taskmq.client.endings import ServerEndings
 from taskmq.client.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -117,7 +117,7 @@ def open_url(
     )
 
 
-class ServerStore(ServerCheckpoints):
+class ServerStore(ServerEndings):
     """A thread-safe store that calls a server. ``transport/base.py`` specifies the operations."""
 
     name = "server"
@@ -514,7 +514,10 @@ def _reader(kind: Any) -> Callable[[bytes], Any]:
 
 def _encode_outcomes(params: Settle) -> list[bytes]:
     """Encode the outcome of each finished delivery."""
-    return [_encode(store_api.Ended(str(item.delivery.token), item.outcome, item.started_ago)) for item in params.items]
+    return [
+        _encode(store_api.Ended(str(item.delivery.token), item.outcome, item.started_ago, item.reports_death))
+        for item in params.items
+    ]
 
 
 def _split_outcomes(ended: Sequence[bytes]) -> Iterator[Sequence[bytes]]:

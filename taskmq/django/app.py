@@ -12,12 +12,12 @@ from uuid import UUID
 import msgspec
 from django.db import connections
 
+from taskmq._actions.endings import cancel_tasks
 from taskmq._config.sources import configured_value
 from taskmq._handlers.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.ids import new_workflow
 from taskmq._utils.validation import check_id, check_name
 from taskmq._workflows.builder import Plan, decoder
-from taskmq._workflows.runtime import cancel_tasks
 from taskmq.app import App
 from taskmq.control import DeadLetters, LimitControl, PartitionControl, QueueControl, TaskQuery
 from taskmq.debounce import for_store

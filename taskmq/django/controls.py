@@ -14,11 +14,11 @@ from functools import partial
 from types import EllipsisType
 from typing import Any, Protocol
 
+from taskmq._actions.purges import WAITING
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_id
 from taskmq._workflows import purge as purging
 from taskmq.control import (
-    WAITING,
     DeadLetters,
     LimitControl,
     PartitionControl,

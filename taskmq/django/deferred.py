@@ -7,11 +7,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from taskmq._actions.endings import cancel_tasks
 from taskmq._handlers import early_start
 from taskmq._handlers.messages import Outgoing, check_sendable
 from taskmq._handlers.transactions import Transaction
 from taskmq._utils.durations import Duration
-from taskmq._workflows.runtime import ROOT, cancel_tasks
+from taskmq._workflows.runtime import ROOT
 from taskmq.django.mapping import info_of_message
 from taskmq.django.testing import in_own_savepoint, in_test_case
 from taskmq.errors import TaskMQError, TaskNotFound, TransportError

@@ -32,6 +32,7 @@ SENT = "sent"
 REPORTED = "reported"
 RENEWED = "renewed:budget"
 COMPLETED = "completed"
+HAS_CHILDREN = "task:children"
 
 SEPARATOR = "\x1f"
 """Ends the topic within a key. A name cannot contain control characters."""

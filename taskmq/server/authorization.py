@@ -113,9 +113,9 @@ class Authorizer:
 
         def check(task_ids: Sequence[str]) -> list[TaskState | None]:
             tasks = self._store.get(task_ids)
-            for task in tasks:
-                if task is not None and not task.state.terminal:
-                    self.check_queue(scopes, task.queue, "the queues of the workflow steps that this would cancel")
+            for task in _unfinished_tasks(tasks):
+                if not (self.allows(scopes, task.queue) and self.allows_steps(scopes, task)):
+                    raise _scope_error(scopes, "the queues of the workflow steps that this would cancel")
             self.check_children(scopes, tasks)
             return [None if task is None else task.state for task in tasks]
 

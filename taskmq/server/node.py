@@ -6,10 +6,11 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from sqlalchemy import Connection, select
 
+from taskmq._actions.endings import ENDINGS_PER_BATCH, react_to, react_to_pending
 from taskmq.errors import TaskMQError
 from taskmq.server.auth import Tokens
 from taskmq.server.authorization import Authorizer
@@ -70,6 +71,9 @@ class Node(Resources):
         self._concluding: dict[str, asyncio.Task[None]] = {}
         self._ended_steps: set[str] = set()
         """Environments in which steps have finished since the last check for workflow roots."""
+        self._reacting: dict[str, asyncio.Task[None]] = {}
+        self._settled_ids: dict[str, list[str]] = {}
+        """The tasks of each environment that have been settled and may need a reaction."""
 
     # ── lifecycle ──
 
@@ -88,7 +92,7 @@ class Node(Resources):
             self._sweeping.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await self._sweeping
-        if busy := {*self._tidying.values(), *self._concluding.values()}:
+        if busy := {*self._tidying.values(), *self._concluding.values(), *self._reacting.values()}:
             await asyncio.wait(busy, timeout=1.0)
         self.claims.close()
         await asyncio.to_thread(self.schedules.close)
@@ -169,6 +173,22 @@ class Node(Resources):
         finally:
             del self._tidying[environment_id]
 
+    def react_to(self, environment_id: str, task_ids: Sequence[str]) -> None:
+        """Schedule the reaction to those of these tasks that have ended. Concurrent requests share one batch."""
+        self._settled_ids.setdefault(environment_id, []).extend(task_ids)
+        if environment_id not in self._reacting and not self.closing:
+            self._reacting[environment_id] = asyncio.create_task(self._react(environment_id))
+
+    async def _react(self, environment_id: str) -> None:
+        try:
+            while task_ids := self._settled_ids.pop(environment_id, None):
+                await self.on_behalf(environment_id, "steps", react_to, self.stores.of(environment_id), task_ids)
+                self.claims.wake_all(environment_id)
+        except (TaskMQError, TimeoutError, RuntimeError) as error:
+            log.warning("endings of %s: %s; retrying soon", environment_id, error)
+        finally:
+            del self._reacting[environment_id]
+
     def conclude(self, environment_id: str) -> None:
         """Schedule the completion of workflows that have nothing left to run, after steps have finished."""
         self._ended_steps.add(environment_id)
@@ -202,16 +222,16 @@ class Node(Resources):
     async def _maintain(self, environment_id: str) -> bool:
         """Run one round of maintenance, and return whether work remains."""
 
-        def maintain() -> Maintained:
+        def maintain() -> tuple[Maintained, int]:
             store = self.stores.of(environment_id)
             maintained = store.maintain(Maintain(reap_until=self.stores.reap_until(environment_id)))
             self.stores.outage_grace.record_contact(store.now())
-            return maintained
+            return maintained, react_to_pending(store)
 
-        done = await self.on_behalf(environment_id, "sweep", maintain)
-        if done.promoted or done.reaped:
+        done, ending_count = await self.on_behalf(environment_id, "sweep", maintain)
+        if done.promoted or done.reaped or ending_count:
             self.claims.wake_all(environment_id)
-        return done.more
+        return done.more or ending_count == ENDINGS_PER_BATCH
 
     def _forget(self) -> bool:
         """Delete one batch each of expired sessions and audit entries. Return whether there may be more."""

@@ -103,6 +103,7 @@ MATRIX: Mapping[str, Mapping[str, Access]] = {
     "POST /v1/store/publish": {_S: "q"},
     "POST /v1/store/exchange": _LIBRARY_WORKING,
     "POST /v1/store/extend": _LIBRARY_WORKING,
+    "POST /v1/store/deaths": _LIBRARY_WORKING,
     "POST /v1/store/wait": _LIBRARY_WORKING,
     "POST /v1/store/heartbeat": _LIBRARY_WORKING,
     "POST /v1/store/forget": _LIBRARY_WORKING,

@@ -12,11 +12,13 @@ from collections.abc import Sequence
 
 import msgspec
 
+from taskmq._actions.retries import cancel_if_workflow_stopped, may_be_retried_step
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import ROOT, recover_workflows
+from taskmq._workflows.recovery import recover_workflows
+from taskmq._workflows.runtime import ROOT
 from taskmq.errors import InvalidArgument, TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Defer, Outcome
@@ -59,6 +61,8 @@ def resolve_deliveries(store: ServingStore, deliveries: Sequence[Delivery]) -> l
 
 def _resolve(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
     try:
+        if may_be_retried_step(delivery) and (cancellation := cancel_if_workflow_stopped(store, delivery)) is not None:
+            return cancellation
         envelope = decode_envelope(delivery.body)
         if not envelope.needs_store:
             return delivery

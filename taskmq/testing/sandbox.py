@@ -9,11 +9,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
+from taskmq._actions.endings import react_to_all_pending
 from taskmq._handlers.resources import Resource, Scope
 from taskmq._utils.clock import SystemClock
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import short
-from taskmq._workflows.runtime import ROOT, recover_workflows
+from taskmq._workflows.recovery import recover_workflows
+from taskmq._workflows.runtime import ROOT
 from taskmq.app import App
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.handle import Handle
@@ -151,6 +153,7 @@ class Sandbox:
         self._clock.advance(max(0, to - self._clock.now()) / 1e6)  # another coroutine may have advanced it further
         while self._store.maintain(Maintain()).more:
             pass
+        react_to_all_pending(self._store)
         self._store.wake()
 
     # ── inspection ──

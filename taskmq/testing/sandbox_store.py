@@ -10,10 +10,11 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from taskmq._actions.deletions import delete_tasks
+from taskmq._actions.endings import cancel_tasks
 from taskmq._utils import envelope
 from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.durations import Moment
-from taskmq._workflows.runtime import cancel_tasks
 from taskmq.errors import ConfigError, TransportError
 from taskmq.message import Message
 from taskmq.state import UNKNOWN
@@ -94,7 +95,7 @@ class SandboxStore(MemoryTransport):
         def drop() -> None:
             with suppress(TransportError):  # the sandbox has ended
                 cancel_tasks(self, list(task_ids))
-                self.purge(list(task_ids))
+                delete_tasks(self, list(task_ids))
             self.published[:] = [message for message in self.published if message.id not in task_ids]
 
         on_rollback(connection, drop)

@@ -159,6 +159,7 @@ class Settlement(msgspec.Struct, frozen=True, gc=False):
     ``started_ago`` is the number of microseconds since the handler started, by the worker's clock, or None if the
     handler never started. If the task's limit has a budget, ``cost`` replaces its estimate. ``claimed_at`` is the
     store's time at the claim, and may be omitted while ``delivery.lease_until`` still has the value of the claim.
+    With ``reports_death``, a store with ``Endings`` records a pending death if the outcome makes the task FAILED.
     """
 
     delivery: Delivery
@@ -166,6 +167,7 @@ class Settlement(msgspec.Struct, frozen=True, gc=False):
     started_ago: int | None = None
     cost: int | None = None
     claimed_at: int | None = None
+    reports_death: bool = False
 
     def correction(self) -> tuple[int | None, int, int | None]:
         """Return the arguments of ``LimitedKey.correct``. A task that was handed back has cost nothing."""

@@ -9,6 +9,7 @@ from taskmq.transport.aborted import ReportsAborted
 from taskmq.transport.base import AsyncWatch, QuickCheckup, Transactional, Unblocking, Workflows
 from taskmq.transport.checkpoints import Checkpoints, Joining, Sent
 from taskmq.transport.delays import Delays
+from taskmq.transport.endings import ClaimedDeath, Endings, PendingEnding, Post
 from taskmq.transport.limit_control import ControlsLimits, ResetsPartitions
 from taskmq.transport.markers import require, supports
 from taskmq.transport.purge import SupportsPurge
@@ -27,14 +28,18 @@ from taskmq.transport.transfer import SupportsTransfer
 __all__ = [
     "AsyncWatch",
     "Checkpoints",
+    "ClaimedDeath",
     "ControlsLimits",
     "Delays",
     "Difference",
     "DueSchedules",
+    "Endings",
     "FollowsApps",
     "Joining",
     "LookForDue",
     "NamesQueues",
+    "PendingEnding",
+    "Post",
     "QuickCheckup",
     "ReportsAborted",
     "ResetsPartitions",

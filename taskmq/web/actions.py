@@ -6,18 +6,19 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from taskmq._actions.deletions import delete_queue, delete_tasks
+from taskmq._actions.endings import cancel_tasks
+from taskmq._actions.retries import release_partition, retry_tasks, skip_head
 from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._handlers import early_start
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
 from taskmq._workflows.purge import ResultGuard
-from taskmq._workflows.runtime import cancel_tasks, retry_tasks
 from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import MAX_COUNT, MAX_WEIGHT, QueueConfig
 from taskmq.state import TaskState
 from taskmq.transport.base import Store
-from taskmq.transport.queue_config import delete_queue
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.context import Page, PageContext, link, number_of, queue_path, return_url
 from taskmq.web.formatting import number
@@ -98,7 +99,7 @@ def _skip_head(context: PageContext, form: Mapping[str, str]) -> bool:
     """Skip the head only if it is still the task in the form, so that a double click skips one task."""
     queue, code = _queue(form), _code(form)
     partitions = context.store.partitions(queue, [code])
-    return bool(partitions) and [partitions[0].head] == _task(form) and context.store.skip_head(queue, code)
+    return bool(partitions) and [partitions[0].head] == _task(form) and skip_head(context.store, queue, code)
 
 
 def _run_schedule(context: PageContext, form: Mapping[str, str]) -> bool:
@@ -110,7 +111,7 @@ def _delete_task(context: PageContext, form: Mapping[str, str]) -> bool:
     (task,) = context.store.get(_task(form))
     if task is not None and task.state is TaskState.SUCCEEDED and (root := ResultGuard(context.store).user_of(task)):
         raise Refused(409, f"workflow {root.id} still needs this step's result: cancel or delete the workflow first")
-    return context.store.purge(_task(form)) > 0
+    return delete_tasks(context.store, _task(form)) > 0
 
 
 def _delete_queue(context: PageContext, form: Mapping[str, str]) -> bool:
@@ -128,7 +129,7 @@ ACTIONS: Mapping[str, Do] = {
     "reset_partition": _reset_partition,
     "pause_limit": _limit_paused(True),
     "resume_limit": _limit_paused(False),
-    "release_head": lambda context, form: context.store.release_partition(_queue(form), _code(form)),
+    "release_head": lambda context, form: release_partition(context.store, _queue(form), _code(form)),
     "skip_head": _skip_head,
     "pause_schedule": _schedule_paused(True),
     "resume_schedule": _schedule_paused(False),

@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from taskmq._workflows.purge import purge_tasks
-from taskmq._workflows.runtime import retry_tasks
+from taskmq._actions.deletions import delete_tasks
+from taskmq._actions.purges import purge_tasks
+from taskmq._actions.retries import retry_tasks
 from taskmq.transport.base import Store
 from taskmq.web.selection import Batch, Selection, dead, waiting_batch
 
@@ -34,16 +35,12 @@ def _replay(store: Store, ids: Sequence[str]) -> int:
     return sum(retry_tasks(store, ids))
 
 
-def _purge(store: Store, ids: Sequence[str]) -> int:
-    return store.purge(ids)
-
-
 def _cancel(store: Store, ids: Sequence[str]) -> int:
     return sum(state is not None for state in purge_tasks(store, ids))
 
 
 BULK_ACTIONS = {
     "retry": BulkAction("Retry", "Retried", dead, _replay),
-    "delete": BulkAction("Delete", "Deleted", dead, _purge),
+    "delete": BulkAction("Delete", "Deleted", dead, delete_tasks),
     "cancel": BulkAction("Cancel", "Cancelled", waiting_batch, _cancel),
 }

@@ -20,6 +20,7 @@ from tests.conformance import (  # noqa: F401
     checkpoint_mutants,
     claim_mutants,
     debounce_mutants,
+    ending_mutants,
     inspection_mutants,
     limit_mutants,
     queue_limit_mutants,

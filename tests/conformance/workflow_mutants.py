@@ -8,10 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from taskmq._actions import endings
 from taskmq._diagnostics import blockers
 from taskmq._utils.durations import Moment
 from taskmq._utils.ids import is_step, new_id
-from taskmq._workflows import builder, purge
+from taskmq._workflows import builder, purge, recovery
 from taskmq._workflows import runtime as workflow
 from taskmq.message import Message
 from taskmq.outcome import Ack
@@ -150,7 +151,7 @@ def root_is_due_with_the_first_end(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def workflow_leaves_what_was_not_needed(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(worker, "cancel_waiting", lambda *_: None)
+    patch.setattr(worker, "cancel_waiting_steps", lambda *_: None)
 
 
 @mutant("steps")
@@ -193,7 +194,7 @@ def await_releases_the_partition(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def steps_of_dead_workers_stay(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(workflow, "_is_orphaned", lambda root, name: False)
+    patch.setattr(recovery, "_is_orphaned", lambda root, name: False)
 
 
 # ── how it ends ──
@@ -201,17 +202,18 @@ def steps_of_dead_workers_stay(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def cancel_begins_with_the_first_step(patch: pytest.MonkeyPatch) -> None:
-    def cancel(store: Any, name: str, stages: Iterable[Stage]) -> None:
-        for stage in stages:
+    def cancel(store: Any, name: str, stages: Iterable[Stage] | None) -> list[Any]:
+        for stage in store.stages(name) if stages is None else stages:
             for number in range(max(1, stage.first), stage.last + 1):
                 store.cancel([workflow.step_id(name, number)])
+        return []
 
-    patch.setattr(workflow, "cancel", cancel)
+    patch.setattr(endings, "_cancel_stages", cancel)
 
 
 @mutant("steps")
 def cancel_that_broke_off_stays_so(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(workflow, "recover_workflows", lambda store: None)
+    patch.setattr(recovery, "recover_workflows", lambda store: None)
     patch.setattr("taskmq.testing.conformance.steps.recover_workflows", lambda store: None)
 
 
@@ -222,7 +224,7 @@ def steps_are_deleted_before_their_workflow(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def steps_are_never_deleted(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(workflow, "_delete", lambda *_: None)
+    patch.setattr(recovery, "_delete", lambda *_: None)
 
 
 # ── how it begins ──

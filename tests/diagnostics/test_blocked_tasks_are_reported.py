@@ -33,7 +33,8 @@ from taskmq import (
 from taskmq._diagnostics.blockers import WorkflowView, awaits_turn, partition_holder
 from taskmq._scheduler import decide_due
 from taskmq._utils.ids import number_of, workflow_of
-from taskmq._workflows.runtime import ROOT, recover_workflows
+from taskmq._workflows.recovery import recover_workflows
+from taskmq._workflows.runtime import ROOT
 from taskmq.message import Delivery
 from taskmq.policy.workflow import parents_of
 from taskmq.testing.conformance.places import LEASE, Factory, Places, us

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from taskmq import App, Dead, Debounce, InvalidArgument, Partition, Retry, TaskFailed, TaskState, control, current
+from taskmq import App, Dead, Debounce, InvalidArgument, Partition, Retry, TaskFailed, TaskState, current
+from taskmq._actions import purges
 from taskmq._handlers import children
 from taskmq.testing import Sandbox
 
@@ -199,8 +200,8 @@ def test_purge_cancels_the_children_of_the_parents_that_it_cancels(app, quote, t
             handle.send("approval", True)
             assert handle.state() is TaskState.QUEUED
         if scenario == "claimed first":
-            list_children = control.children_by_parent
-            monkeypatch.setattr(control, "children_by_parent", lambda *args: (list_children(*args), tasks.run())[0])
+            disarm = purges.disarm_workflows
+            monkeypatch.setattr(purges, "disarm_workflows", lambda *args: (disarm(*args), tasks.run())[0])
         (app.queue("default") if target == "queue" else app.partition("default", "tenant")).purge()
         (child,) = [task for task in app.tasks() if task.parent == handle.id and task.args == [1]]
         assert child.state is (TaskState.SCHEDULED if scenario == "claimed first" else TaskState.CANCELLED)

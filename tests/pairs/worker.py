@@ -7,11 +7,13 @@ import os
 from collections.abc import Sequence
 
 from taskmq import App, __version__, outcome
+from taskmq._actions.endings import react_to_all_pending
 from taskmq._handlers.resources import Scope
 from taskmq._scheduler import decide_due
 from taskmq._utils import envelope
 from taskmq._utils.clock import monotonic
-from taskmq._workflows.runtime import ROOT, recover_workflows
+from taskmq._workflows.recovery import recover_workflows
+from taskmq._workflows.runtime import ROOT
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.testing.inline import InlineWorker
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, WorkerInfo
@@ -57,6 +59,7 @@ class SteppedWorker(InlineWorker):
         store = self.app.store
         while store.maintain(Maintain()).more:
             pass
+        react_to_all_pending(store)
         recover_workflows(store)
         if keeps_schedules(store):
             decide_due(store)

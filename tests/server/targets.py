@@ -238,6 +238,12 @@ REQUESTS: dict[str, Callable[[Target], list[Request]]] = {
     "POST /v1/store/extend": lambda t: [
         Request({"items": [{"token": t.delivery, "started": True, "progress": {"done": 1}}]})
     ],
+    "POST /v1/store/deaths": lambda t: [
+        Request(body)
+        for queue in t.names
+        for death in [{"task_id": t.failed, "queue": queue, "epoch": 1}]
+        for body in ({"queues": [queue], "limit": 5}, {"renew": [death]}, {"finish": [death]})
+    ],
     "POST /v1/store/wait": lambda t: [
         Request({"queues": [queue], "timeout": 0, "without": [["h", ""]]}) for queue in t.names
     ],

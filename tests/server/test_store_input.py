@@ -84,6 +84,13 @@ def examples(target: Target, operation: str) -> list[Any]:
         "extend": [
             {"items": [{"token": target.delivery, "started": True, "progress": {"done": 1, "total": 2, "note": "n"}}]}
         ],
+        "deaths": [
+            {
+                "queues": [queue],
+                "limit": 5,
+                **{name: [{"task_id": target.failed, "queue": queue, "epoch": 1}] for name in ("renew", "finish")},
+            }
+        ],
         "wait": [{"queues": [queue], "timeout": 0, "without": [["x", ""]]}],
         "heartbeat": [row],
         "forget": [{"names": ["w"]}],

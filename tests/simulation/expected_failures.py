@@ -7,18 +7,12 @@ import re
 from tests.simulation.promises import Violation
 
 _ABANDONED_HANDLER = "After the grace period, a task is handed back while its thread still runs."
-_EARLY_REACTION = "Hooks and parents learn an outcome from the worker, before the store has accepted it."
-_MISSED_ENDING = "Nothing reacts to a skipped task, or completes an interrupted cancellation."
 _FIRST_RULE = "why names the first rule that applies, although another would still block the task."
 _HIDDEN_PARTITION = "why does not say that no worker knows the handler of the partition's first task."
 
 EXPECTED_FAILURES: list[tuple[str, str, str]] = [
     ("an_ordered_partition_runs_one_task", "had abandoned$", _ABANDONED_HANDLER),
     ("no_concurrency_limit_is_exceeded", "had abandoned$", _ABANDONED_HANDLER),
-    ("an_unsuccessful_task_reaches_one_hook", "^the hook dead was called|^both hooks", _EARLY_REACTION),
-    ("an_unsuccessful_task_reaches_one_hook", "^no hook", _MISSED_ENDING),
-    ("a_parent_sees_the_stored_outcome", "", _EARLY_REACTION),
-    ("a_cancelled_parent_cancels_its_children", "", _MISSED_ENDING),
     ("a_long_wait_has_a_named_cause", "in the backlog of its limit", _FIRST_RULE),
     ("a_long_wait_has_a_named_cause", "waits for its turn.* in its partition acme", _HIDDEN_PARTITION),
 ]

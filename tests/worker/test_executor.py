@@ -613,11 +613,9 @@ def test_hooks_run_in_order(app: App, executor: Executor) -> None:
     assert seen == [
         ("before_run", message.id),
         ("failed", message.id, "bad"),
-        ("dead", message.id, "max_attempts"),
         ("after_run", message.id, "Dead"),
         ("before_run", "good"),
         ("after_run", "good", "Ack"),
-        ("dead", "misfit", "arguments"),
     ]
 
 
@@ -635,7 +633,7 @@ def test_coroutine_returned_after_timeout_times_out(app: App, executor: Executor
     assert ended.error == "TimeoutError: the attempt took longer than its timeout of 0.01 s"
 
 
-@pytest.mark.parametrize("event", ["before_run", "after_run", "failed", "dead"])
+@pytest.mark.parametrize("event", ["before_run", "after_run", "failed"])
 def test_a_hook_that_fails_loses_no_task(
     app: App, executor: Executor, caplog: pytest.LogCaptureFixture, event: Any
 ) -> None:
@@ -656,7 +654,7 @@ def test_internal_error_becomes_outcome(
     @app.task
     def handler() -> None: ...
 
-    monkeypatch.setattr("taskmq.worker.execution.executor.Executor._run", lambda *_: 1 / 0)
+    monkeypatch.setattr("taskmq.worker.execution.executor.Executor._call_handler", lambda *_: 1 / 0)
     ended = run(executor, handler)
     assert isinstance(ended, outcome.Retry)
     assert ended.error == "ZeroDivisionError: division by zero"

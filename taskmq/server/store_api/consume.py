@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
+from taskmq._actions.endings import needs_reaction
 from taskmq._protocol import store_api, strict_json
 from taskmq._utils.ids import is_step
 from taskmq.errors import TaskMQError
@@ -78,6 +79,12 @@ async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
     node.claims.freed(environment, {item.delivery.queue for item in items})
     if any(is_step(item.delivery.id) for item in items):
         node.conclude(environment)
+    if linked_ids := [
+        item.delivery.id
+        for item, accepted in zip(items, done, strict=True)
+        if needs_reaction(item.delivery, item.outcome, accepted)
+    ]:
+        node.react_to(environment, linked_ids)
     for item, accepted in zip(items, done, strict=True):
         if accepted:
             node.metrics.finished.labels(OUTCOME_LABELS[type(item.outcome)]).inc()
@@ -94,7 +101,12 @@ def _settlements(call: Call, ended: Sequence[store_api.Ended]) -> tuple[list[Sig
         if signed_delivery is not None
     ]
     return signed_deliveries, [
-        Settlement(signed_delivery.delivery(), _limit_outcome(call, item.outcome), item.started_ago)
+        Settlement(
+            signed_delivery.delivery(),
+            _limit_outcome(call, item.outcome),
+            item.started_ago,
+            reports_death=item.reports_death,
+        )
         for signed_delivery, item in pairs
     ]
 

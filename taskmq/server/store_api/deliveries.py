@@ -12,6 +12,7 @@ import hmac
 
 import msgspec
 
+from taskmq._utils import envelope
 from taskmq.message import Delivery
 
 _SIGNATURE = 16
@@ -26,11 +27,13 @@ class SignedDelivery(msgspec.Struct, array_like=True, frozen=True):
     queue_id: str
     lease: int
     plain: bool
+    parent: str | None = None
 
     def delivery(self) -> Delivery:
         """Return a delivery with the fields that the store needs to settle or renew it."""
+        body = b"" if self.parent is None else envelope.encode(envelope.Envelope(parent=self.parent))
         return Delivery(
-            id=self.task_id, queue=self.queue_id, handler="", body=b"", priority=0, attempt=1, max_attempts=1,
+            id=self.task_id, queue=self.queue_id, handler="", body=body, priority=0, attempt=1, max_attempts=1,
             epoch=self.epoch, lease_until=0, lease=self.lease, partition=None if self.plain else "", token=self.seq,
         )  # fmt: skip
 
@@ -38,7 +41,15 @@ class SignedDelivery(msgspec.Struct, array_like=True, frozen=True):
 def sign(key: bytes, environment_id: str, delivery: Delivery) -> str:
     """Return the signed token for a delivery from the store."""
     plain = delivery.partition is None and delivery.limit_key is None
-    signed_delivery = SignedDelivery(delivery.id, delivery.epoch, delivery.token, delivery.queue, delivery.lease, plain)
+    signed_delivery = SignedDelivery(
+        delivery.id,
+        delivery.epoch,
+        delivery.token,
+        delivery.queue,
+        delivery.lease,
+        plain,
+        envelope.parent_of(delivery.body),
+    )
     content = msgspec.msgpack.encode(signed_delivery)
     return base64.b64encode(_signature(key, environment_id, content) + content).decode()
 

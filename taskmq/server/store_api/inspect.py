@@ -10,10 +10,11 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
+from taskmq._actions.endings import cancel_tasks
+from taskmq._actions.retries import retry_tasks
 from taskmq._protocol import store_api, strict_json
 from taskmq._protocol.strict_json import ITEMS
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import cancel_tasks, retry_tasks
 from taskmq.server.authorization import CANCEL, READ, REPLAY
 from taskmq.server.errors import ApiError, invalid, permission_denied
 from taskmq.server.http.endpoint import Call, Reply
@@ -28,7 +29,7 @@ from taskmq.transport.base import Line, WorkerInfo
 from taskmq.transport.server_store import Search
 
 
-def _encode_with_names(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | None]:
+def encode_with_names(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | None]:
     """Encode tasks with the names of their queues and workers, and the data that the caller may read. Blocking."""
     access = call.access
     lookup = call.node.lookup(call.identity.environment_id, [info for info in infos if info is not None])
@@ -46,7 +47,7 @@ def _encode_with_names(call: Call, infos: Sequence[TaskInfo | None]) -> list[msg
 async def get(call: Call) -> Reply:
     """Return tasks by id."""
     return await call.on_thread(
-        lambda: answer_with_items(ITEMS, _encode_with_names(call, call.access.get(READ, call.body.ids)))
+        lambda: answer_with_items(ITEMS, encode_with_names(call, call.access.get(READ, call.body.ids)))
     )
 
 
@@ -78,7 +79,7 @@ async def find(call: Call) -> Reply:
         cursor = page.cursor
         if cursor is not None and not (page.tasks and page.tasks[-1].id == cursor):  # it may be a foreign task's id
             cursor = Cursors(call.node.cursor_key).make(cursor, call.identity.environment_id, {}, time.time())
-        return answer_with_items({"tasks": ITEMS, "cursor": cursor}, _encode_with_names(call, page.tasks))
+        return answer_with_items({"tasks": ITEMS, "cursor": cursor}, encode_with_names(call, page.tasks))
 
     return await call.on_thread(work)
 
@@ -104,7 +105,7 @@ async def line(call: Call) -> Reply:
         store = call.node.store_of(call.identity)
         page = store.line(dataclasses.replace(query, queue=next(iter(queues))))
         tasks = call.access.without_step_errors(page.tasks) if query.brief else page.tasks
-        return answer_with_items({"tasks": ITEMS, "cursor": page.cursor}, _encode_with_names(call, tasks))
+        return answer_with_items({"tasks": ITEMS, "cursor": page.cursor}, encode_with_names(call, tasks))
 
     return await call.on_thread(work)
 

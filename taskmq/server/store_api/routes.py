@@ -7,7 +7,7 @@ from typing import Any
 
 from taskmq._protocol import store_api
 from taskmq.server.http.endpoint import Call, Handler, Reply, Route
-from taskmq.server.store_api import checkpoints, consume, inspect, publish, validation
+from taskmq.server.store_api import checkpoints, consume, deaths, inspect, publish, validation
 
 
 def _route(name: str, handler: Handler, body: type[Any], *, batch: bool = False) -> Route:
@@ -35,6 +35,7 @@ ROUTES = (
     _route("publish", publish.publish, store_api.Publish, batch=True),
     _route("exchange", consume.exchange, store_api.Exchange, batch=True),
     _route("extend", consume.extend, store_api.Extend),
+    _route("deaths", deaths.deaths, store_api.Deaths),
     _route("wait", consume.wait, store_api.Wait),
     _route("heartbeat", consume.heartbeat, store_api.Heartbeat),
     _route("forget", consume.forget, store_api.Names),

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from taskmq import App, Retry, ended, failed, optional
 from taskmq._workflows.builder import Plan
-from taskmq._workflows.runtime import recover_workflows
+from taskmq._workflows.recovery import recover_workflows
 from taskmq.errors import InvalidArgument, QueueFull, TaskFailed
 from taskmq.handle import Handle
 from taskmq.outcome import Ack

@@ -13,7 +13,9 @@ import pytest
 
 from taskmq._utils import system
 from taskmq.testing.conformance.kit import Factory, Kit
+from taskmq.transport import markers
 from taskmq.transport.checkpoints import has_checkpoints
+from taskmq.transport.endings import Endings
 
 Scenario = Callable[[Kit], None]
 
@@ -63,7 +65,7 @@ FAMILIES = (
         "steps",
         "checkpoints",
     ),
-    *("control", "lifecycle", "schedules", "concurrency", "processes", "crowds"),
+    *("control", "lifecycle", "schedules", "concurrency", "processes", "crowds", "endings"),
 )
 """The scenario families. Each is a module of this package."""
 _ADJECTIVES = ("durable", "shared")
@@ -134,6 +136,8 @@ def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
             raise Skipped(reason)
         if family_of(scenario) == "checkpoints" and not has_checkpoints(kit.store):
             raise Skipped("this store does not implement the optional protocol Checkpoints")
+        if family_of(scenario) == "endings" and not markers.supports(kit.store, Endings):
+            raise Skipped("this store does not record pending endings")
         is_current = any(getattr(kit.store.capabilities, name) for name in _CAPABILITIES_OF_1_0)
         if scenario.__name__ in _RULES_OF_1_0 and not is_current:
             raise Skipped(f"this rule is new in 1.0, and the store declares none of {', '.join(_CAPABILITIES_OF_1_0)}")

@@ -34,7 +34,7 @@ _FAMILIES = {
     f"a broker cannot replace a waiting task; {SUPPORTING_STORES}": "debounce",
     "a dead task never holds its partition": "hold",
     f"a step cannot wait for others on a broker; {SUPPORTING_STORES}": "workflows steps",
-    f"a broker cannot keep values with a task; {SUPPORTING_STORES}": "checkpoints",
+    f"a broker cannot keep values with a task; {SUPPORTING_STORES}": "checkpoints endings",
     f"ticks are decided in a database: {STATE}": "schedules",
     KEYS: "idempotency",
 }

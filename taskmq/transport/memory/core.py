@@ -11,17 +11,21 @@ from itertools import count
 
 from sortedcontainers import SortedList
 
+from taskmq._utils import envelope
 from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.ids import is_step
 from taskmq.errors import TransportError
+from taskmq.policy.checkpoints import HAS_CHILDREN
 from taskmq.policy.workflow import Ledger
 from taskmq.state import TaskState
 from taskmq.transport import aborted
 from taskmq.transport.base import WorkerInfo
+from taskmq.transport.endings import DEATH, DEATH_LEASE, LINKS, PendingEnding, has_links
 from taskmq.transport.memory.limits import Limits
 from taskmq.transport.memory.records import BATCH, QueueRecord, TaskRecord
 from taskmq.transport.scheduling import ScheduleRow
+from taskmq.transport.transfer import MOVED
 
 
 class MemoryCore:
@@ -53,6 +57,8 @@ class MemoryCore:
         self._schedules: dict[str, ScheduleRow] = {}
         self._ledgers: dict[str, Ledger] = {}
         self._checkpoints: dict[str, dict[str, str]] = {}
+        self._pending_endings: dict[PendingEnding, int] = {}
+        """The time from which any worker may handle each entry."""
         self._samples: dict[int, str] = {}
         self._review_times: dict[str, int] = {}
         """The time of each workflow's next check."""
@@ -77,15 +83,15 @@ class MemoryCore:
     def _promote(self, queue: QueueRecord, now: int) -> int:
         return queue.promote(now, BATCH)
 
-    def _finish(self, task: TaskRecord, state: TaskState, now: int) -> None:
+    def _finish(self, task: TaskRecord, state: TaskState, now: int, reports_death: bool = False) -> None:
         """Give a task its final state and deletion time. The caller has removed it from the lists that held it."""
         task.location, task.state, task.finished_at = task.ENDED, state, now
         del task.queue.tasks[task.seq]
-        task.delete_at = now + task.retention(state)
-        if aborted.TAG in task.message.tags and aborted.is_aborted(state, task.error):
-            # Keep the record until a worker has reported it (transport/aborted.py).
-            task.delete_at = aborted.UNREPORTED + task.retention(state)
-        if task.message.key_until != "retention" and task.message.key_ttl is None:
+        retention = task.retention(state)
+        task.delete_at = now + retention
+        if state is not TaskState.SUCCEEDED or envelope.has_parent(task.body):
+            self._record_ending(task, state, now, reports_death=reports_death)
+        if (task.message.key_until != "retention" or retention <= 0) and task.message.key_ttl is None:
             self._free_key(task)
         if is_step(task.id):
             self._ends.append((task.id, state is TaskState.SUCCEEDED))
@@ -93,6 +99,36 @@ class MemoryCore:
         if task.delete_at <= now:
             self._delete(task)
         self._work.notify_all()  # wake callers of watch()
+
+    def _record_ending(self, task: TaskRecord, state: TaskState, now: int, *, reports_death: bool) -> None:
+        """Record the work that must follow a task's end, and keep its record until that work is done."""
+        links, death = self._endings_of(task)
+        if has_links(
+            state,
+            is_moved=task.reason == MOVED and state is TaskState.CANCELLED,
+            has_parent=envelope.has_parent(task.body),
+            has_steps=envelope.may_have_steps(task.body),
+            has_children=HAS_CHILDREN in self._checkpoints.get(task.id, ()),
+        ):
+            self._pending_endings[links], task.delete_at = now, aborted.KEPT_FOR_ENDING
+        if reports_death and state is TaskState.FAILED:
+            self._pending_endings[death], task.delete_at = now + DEATH_LEASE, aborted.KEPT_FOR_ENDING
+        if aborted.TAG in task.message.tags and aborted.is_aborted(state, task.error):
+            task.delete_at = aborted.UNREPORTED + task.retention(state)
+
+    @staticmethod
+    def _endings_of(task: TaskRecord) -> tuple[PendingEnding, PendingEnding]:
+        """Return the entries that the task's latest ending may have."""
+        queue = task.queue.name
+        return PendingEnding(LINKS, task.id, queue, task.replays), PendingEnding(DEATH, task.id, queue, task.epoch)
+
+    def _restore_deletion_time(self, task: TaskRecord) -> None:
+        """Give a finished task its normal deletion time, unless it still has a pending ending."""
+        assert task.state is not None
+        self._ended.remove((task.delete_at or 0, task.id))
+        is_pending = any(ending in self._pending_endings for ending in self._endings_of(task))
+        task.delete_at = aborted.KEPT_FOR_ENDING if is_pending else (task.finished_at or 0) + task.retention(task.state)
+        self._ended.add((task.delete_at, task.id))
 
     def _delete(self, task: TaskRecord) -> None:
         del self._tasks[task.id]

@@ -21,7 +21,7 @@ from taskmq.policy.order import SEQ, Key
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport import reordering
-from taskmq.transport.aborted import UNREPORTED, visible_deletion
+from taskmq.transport.aborted import SKIPPED, UNREPORTED, visible_deletion
 from taskmq.transport.base import (
     Find,
     Finding,
@@ -289,10 +289,7 @@ class MemoryInspect(MemoryWorkflows):
         with self._lock:
             for task in map(self._tasks.get, task_ids):
                 if task is not None and task.delete_at is not None and task.delete_at >= UNREPORTED:
-                    self._ended.remove((task.delete_at, task.id))
-                    # From UNREPORTED + retention to finished_at + retention.
-                    task.delete_at += (task.finished_at or 0) - UNREPORTED
-                    self._ended.add((task.delete_at, task.id))
+                    self._restore_deletion_time(task)
 
     def purge(self, task_ids: Sequence[str]) -> int:
         with self._lock:
@@ -523,7 +520,7 @@ class MemoryInspect(MemoryWorkflows):
                 task = record.tasks[head[SEQ]]
                 record.drop(task)
                 record.unblock(partition)
-                task.reason, task.error = "skipped", "an operator skipped it"
+                task.reason, task.error = "skipped", SKIPPED
                 self._finish(task, TaskState.FAILED, now)
             partition.held_by = None
             record.update_eligibility(partition)

@@ -47,8 +47,8 @@ from taskmq.transport.base import (
 from taskmq.transport.capabilities import with_all_features
 from taskmq.transport.debouncing import Collapsed, Holder, claim_releases, key_expiry
 from taskmq.transport.idempotency import refusal
-from taskmq.transport.memory.checkpoints import MemoryCheckpoints
 from taskmq.transport.memory.eligibility import MemoryGate
+from taskmq.transport.memory.endings import MemoryEndings
 from taskmq.transport.memory.limit_control import MemoryLimitControl
 from taskmq.transport.memory.ready_lists import Runs, Spec
 from taskmq.transport.memory.records import BATCH, PartitionRecord, QueueRecord, TaskRecord
@@ -57,7 +57,7 @@ from taskmq.transport.queue_config import Difference, check_room, config_drift, 
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 
 
-class MemoryTransport(MemoryCheckpoints, MemoryTransfer, MemoryLimitControl):
+class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
     """A store in this process. ``clock`` overrides the wall clock in tests."""
 
     name = "memory"

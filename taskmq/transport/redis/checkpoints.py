@@ -12,6 +12,7 @@ from itertools import chain
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import MESSAGE, POST, SEPARATOR, companion_of, quota_of, topic_of
 from taskmq.transport.checkpoints import Sent
+from taskmq.transport.endings import Post
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import RedisInspect
 
@@ -48,15 +49,24 @@ class RedisCheckpoints(RedisInspect):
 
     def send_message(self, task_id: str, key: str, data: str) -> Sent:
         """Store a message, and make its task due if it waits for the message."""
-        (key_group,) = self._key_groups_of([task_id])
-        if key_group is None:
-            return Sent("missing")
-        # A post is appended to a topic: the script adds the next index to this stem to form the message's key.
-        stem = f"{MESSAGE}{topic_of(key)}{SEPARATOR}" if key.startswith(POST) else ""
-        reply = self._run(
-            SEND, task_id, key, data, companion_of(key), *quota_of(key), stem, key_group=key_group, idempotent=True
-        )
-        return Sent(*(word.decode() for word in reply))
+        return self._send_messages([Post(task_id, key, data)])[0]
+
+    def _send_messages(self, posts: Sequence[Post]) -> list[Sent]:
+        """Store messages in one round trip."""
+        task_ids = list(dict.fromkeys(post.task_id for post in posts))
+        key_groups = dict(zip(task_ids, self._key_groups_of(task_ids), strict=True))
+        calls = []
+        for task_id, key, data in posts:
+            # A post is appended to a topic: the script adds the next index to this stem to form the message's key.
+            stem = f"{MESSAGE}{topic_of(key)}{SEPARATOR}" if key.startswith(POST) else ""
+            if (key_group := key_groups[task_id]) is not None:
+                arguments = (task_id, key, data, companion_of(key), *quota_of(key), stem)
+                calls.append(self._call(SEND, *arguments, key_group=key_group))
+        replies = iter(self._replies(calls, idempotent=True) if calls else ())
+        return [
+            Sent("missing") if key_groups[post.task_id] is None else Sent(*(word.decode() for word in next(replies)))
+            for post in posts
+        ]
 
     def end_delays(self, task_ids: Sequence[str]) -> list[bool]:
         """Make delayed tasks due now, with one call for each."""

@@ -7,6 +7,7 @@
     {p}log:<id>               the task's failed attempts
     {p}values:<id>            the task's checkpoints and messages
     {p}tagged                 the index of tasks by tag (lua/include/format.lua)
+    {p}endings                the finished tasks on which other tasks depend (lua/include/ending.lua)
     {p}state:<q>              a queue; its other keys also end with its name (lua/include/queue.lua)
     {p}part:<n>:<q>:<code>    a partition; n is the byte length of q, because both names may contain colons
     {p}key:<n>:<q>:<key>      an idempotency key
@@ -36,14 +37,14 @@ WORKFLOWS = "*flows"
 
 ALONE = (
     *("queues", "live", "changed", "limits", "seq", "workers"),
-    *("schedules", "versions", "ticks", "looks", "booked", "samples", "tagged", "rebuild"),
+    *("schedules", "versions", "ticks", "looks", "booked", "samples", "tagged", "rebuild", "endings"),
 )
 NAMED_STRUCTURES = (
     *("t", "log", "values", "part", "key", "parked", "limit", "lock", "wake", "line", "turns"),
     *("conf", "state", "served", "specs", "flows", "counts", "delayed", "retries", "inplace", "blocks", "leases"),
     *("expiring", "done", "dead", "keys", "owing", "heads", "theirs", "tags", "waiting", "moved", "set"),
     *("stages", "waits", "seen", "ends", "rated", "opening", "returning", "rank", "ranked", "staged"),
-    *("budget", "resuming", "clocks", "overrides"),
+    *("budget", "resuming", "clocks", "overrides", "deaths"),
 )
 """The fixed words after the prefix. ``ALONE`` are complete keys, and ``NAMED_STRUCTURES`` are followed by a name."""
 _IDS = ("t", "log", "values", "moved", "set", "ranked", "staged")
@@ -95,6 +96,7 @@ class Keys:
         )
         self.looks = self._start + b"looks"
         """The sorted set of workflows by the time of their next check."""
+        self.endings = self._start + b"endings"
         self.samples = self._start + b"samples"
         self.declared: tuple[bytes, ...] = (self._start + b"state", self._start + b"nothing") if key_group else ()
         """The keys passed to scripts. In a cluster, these are one that selects the slot and one that never exists."""

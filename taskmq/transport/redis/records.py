@@ -223,6 +223,8 @@ def settlements(items: Sequence[Settlement]) -> Args:
         if item.outcome != outcome or delivery.queue != queue or delivery.epoch != epoch:
             outcome, queue, epoch = item.outcome, delivery.queue, delivery.epoch
             kind, outcome_arguments = _encode_outcome(outcome)
+            if kind == "x":  # the next item may differ in ``reports_death``, so it starts a new group
+                kind, outcome = "X" if item.reports_death else kind, None
             tasks: list[str] = []
             groups.append((f"{kind},{queues.setdefault(queue, len(queues) + 1)},{epoch}", tasks, outcome_arguments))
         tasks.append(f"{delivery.id} {'' if started_ago is None else started_ago} ")

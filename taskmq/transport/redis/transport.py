@@ -63,9 +63,9 @@ from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
 from taskmq.transport.redis import records, staging
-from taskmq.transport.redis.checkpoints import RedisCheckpoints
 from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import ScriptCall, script
+from taskmq.transport.redis.endings import RedisEndings
 from taskmq.transport.redis.inspect import CONFIGURE, WORKER
 from taskmq.transport.redis.keys import WORKERS, lock_key_group
 from taskmq.transport.redis.limit_control import RedisLimitControl
@@ -97,7 +97,7 @@ PUBLISH_STAGED = script("publish_staged")
 SUBSCRIBE, SET_HAS_WORK, NEEDS_MAINTENANCE = script("subscribe"), script("set_has_work"), script("needs_maintenance")
 
 
-class RedisTransport(RedisCheckpoints, RedisSchedules, RedisWorkflows, RedisTransfer, RedisPurge, RedisLimitControl):
+class RedisTransport(RedisEndings, RedisSchedules, RedisWorkflows, RedisTransfer, RedisPurge, RedisLimitControl):
     """A store in Redis or Valkey."""
 
     name = "redis"

@@ -16,6 +16,7 @@ ADDED_TABLES = (
     "taskmq_samples",
     "taskmq_checkpoints",
     "taskmq_budgets",
+    "taskmq_endings",
 )
 """Tables that an older database may lack (tables.py)."""
 ADDED_TO_FILES = ("taskmq_changes",)

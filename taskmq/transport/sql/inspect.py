@@ -27,7 +27,7 @@ from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import control, queue_admin
 from taskmq.transport.sql.operations.aborted import mark_reported, unreported_ids
-from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints
+from taskmq.transport.sql.operations.endings import SqlEndings
 from taskmq.transport.sql.operations.limit_control import SqlLimits
 from taskmq.transport.sql.operations.purge import SqlPurge
 from taskmq.transport.sql.operations.samples import SqlSamples
@@ -42,7 +42,7 @@ _decode_tags = msgspec.json.Decoder(list[str]).decode
 _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
-class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlCheckpoints):
+class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEndings):
     """``Inspect`` over the tables."""
 
     def __init__(self, engine: Engine) -> None:

@@ -287,8 +287,8 @@ class Session(Protocol):
         """Store new lease expiry times, and mark started tasks."""
         ...
 
-    def succeed(self, rows: Sequence[Success], now: int, keep: int) -> None:
-        """Move successful tasks to the history. ``keep`` is the default retention."""
+    def succeed(self, rows: Sequence[Success], now: int, keep: int, at_least: int = 0) -> None:
+        """Move successful tasks to the history. ``keep`` is the default retention, and ``at_least`` a minimum."""
         ...
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:

@@ -41,8 +41,6 @@ class Shutdown:
         self.requested = False
         self.owns_process = False
         """Whether the process is only a worker, so that its subprocesses belong to the handlers."""
-        self.abandoned: list[Job] = []
-        """The jobs that were still running after the grace period."""
         self._queue = queue
         self._outcome_buffer = outcome_buffer
         self._pool = pool
@@ -122,7 +120,6 @@ class Shutdown:
         running = [job for job in self._outcome_buffer.ledger if job.started and job.outcome is None]
         self._pool.abandon()
         self._outcome_buffer.give_up(running)
-        self.abandoned += running
         if running and self.owns_process and self._pool.runs_in_process:
             # The subprocesses would otherwise keep running alongside the next attempts.
             _forbid_subprocesses(running, self._pool)

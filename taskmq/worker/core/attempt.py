@@ -2,16 +2,16 @@
 
 The executor creates them, and pools and the event loop resume them.
 
-A ``Pause`` lets the synchronous executor use ``await``: it returns the thing to await together with the function to
-call next. This is unrelated to the suspension of a long task, which ends the attempt.
+The executor is a generator that yields a ``Pause`` where a coroutine would use ``await``. Each pool awaits it in its
+own way, and sends the result back. This is unrelated to the suspension of a long task, which ends the attempt.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Generator, Sequence
 from enum import Enum
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -21,6 +21,8 @@ from taskmq._utils.envelope import Envelope
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome
 from taskmq.task import Task
+
+T = TypeVar("T")
 
 
 class Stop(Enum):
@@ -72,15 +74,12 @@ class Execution(msgspec.Struct, eq=False):
 class Pause(msgspec.Struct, eq=False):
     """An attempt that is suspended until something has been awaited.
 
-    * ``then``: The continuation. It is called with ``attempt``, the result, and the exception or None.
     * ``awaitable``: The object to await. If None, the handler is called on the loop and its result is awaited.
-    * ``handler``: True for the handler, which has a timeout and can be cancelled, and False for a hook.
+    * ``attempt``: The attempt, if its handler is awaited, which has a timeout and can be cancelled. None for a hook.
     """
 
-    then: Callable[[Any, Any, BaseException | None], Outcome | Pause]
-    attempt: Execution | None = None
     awaitable: Awaitable[Any] | None = None
-    handler: bool = True
+    attempt: Execution | None = None
 
     def begin(self) -> Awaitable[Any]:
         """Return the object to await. Call this on the loop, in the attempt's context."""
@@ -94,3 +93,12 @@ class Pause(msgspec.Struct, eq=False):
         close = getattr(self.awaitable, "close", None)
         if close is not None:
             close()
+
+
+AwaitResult = tuple[Any, BaseException | None]
+"""The return value of a call or an awaitable, and its exception or None."""
+AttemptSteps = Generator[Pause | Outcome, AwaitResult, None]
+"""A whole attempt. It yields whenever something must be awaited, and then its outcome. Returning that would raise
+StopIteration, which costs as much as the rest of a short attempt."""
+Steps = Generator[Pause, AwaitResult, T]
+"""A part of an attempt, which returns its result."""

@@ -107,7 +107,7 @@ def jobs_of(deliveries: Iterable[Delivery], sent: float, received: float) -> lis
     return jobs
 
 
-def settlements(jobs: Iterable[Job], now: float) -> list[Settlement]:
+def settlements(jobs: Iterable[Job], now: float, reports_deaths: bool = False) -> list[Settlement]:
     """Build the settlements for finished jobs. Start times are sent as ages, because the store's clock may differ."""
     return [
         Settlement(
@@ -116,6 +116,7 @@ def settlements(jobs: Iterable[Job], now: float) -> list[Settlement]:
             floor((now - job.started) * 1e6) if job.started else None,
             job.delivery.reported_cost,
             job.at,
+            reports_deaths,
         )
         for job in jobs
     ]

@@ -14,7 +14,7 @@ A batch of one item is an ordinary delivery, whose failure is that item's.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, cast
 
 import msgspec
@@ -27,19 +27,16 @@ from taskmq._workflows.builder import has_steps
 from taskmq.batch import ItemSignature
 from taskmq.errors import InvalidArgument
 from taskmq.message import BatchDelivery, Delivery
-from taskmq.outcome import Ack, Dead, Outcome, Retry
+from taskmq.outcome import Ack, Outcome, Retry
 from taskmq.task import Task
-from taskmq.worker.core.attempt import Execution, Pause, Stop
-from taskmq.worker.core.failure import after_shutdown, describe, interruption_error, timed_out, trace
+from taskmq.worker.core.attempt import Execution, Stop
+from taskmq.worker.core.failure import after_shutdown, describe, interruption_error, timed_out
+from taskmq.worker.execution.classifier import Classifier, InvalidBatchResult
 
 log = logging.getLogger("taskmq.worker")
 
 SUCCEEDED = Ack()
 decode_outcomes = msgspec.msgpack.Decoder(list[Outcome]).decode
-
-
-class InvalidBatchResult(InvalidArgument):
-    """A batch handler returned something other than None or one entry for each item."""
 
 
 def decode_items(task: Task[..., Any], deliveries: Sequence[Delivery]) -> list[Any]:
@@ -84,25 +81,21 @@ def only_entry(attempt: Execution, result: Any) -> tuple[Any, BaseException | No
     return (None, entry) if isinstance(entry, BaseException) else (entry, None)
 
 
-def invalid_result(delivery: Delivery, error: InvalidArgument) -> Dead:
-    """Fail a task without a retry, which would repeat the side effects and fail again."""
-    log.error("task %s (%s) failed permanently (result): %s", delivery.id, delivery.handler, error)
-    return Dead("result", describe(error), trace(error))
-
-
 class BatchClassifier:
     """Turns the result of one call of a batch handler into an outcome per item, by the executor's rules."""
 
-    def __init__(self, executor: Any, attempt: Execution) -> None:
-        self._executor = executor
+    def __init__(self, classifier: Classifier, attempt: Execution, prepare: Callable[[Delivery], Any]) -> None:
+        self._classifier = classifier
+        self._prepare = prepare
         self._attempt = attempt
         self._items = cast(BatchDelivery, attempt.delivery).items
         self._ordered = attempt.delivery.ordered
         self._outcomes: list[Outcome] = []
-        self._hooks: list[tuple[Any, ...]] = []
+        self.failures: list[tuple[Execution, Outcome]] = []
+        """The items that have not succeeded, for their hooks."""
 
-    def outcome(self, result: Any, error: BaseException | None, *, stopped: bool) -> Outcome | Pause:
-        """Return the batch's outcome, after the ``failed`` and ``dead`` hooks of its items and its ``after_run``."""
+    def outcome(self, result: Any, error: BaseException | None, *, stopped: bool) -> tuple[Outcome, Outcome]:
+        """Return the outcome of the call, and the one that its ``after_run`` hooks receive."""
         attempt, count = self._attempt, len(self._items)
         if stopped and attempt.stop is Stop.SHUTDOWN:
             self._outcomes = [after_shutdown(item) for item in self._items[: 1 if self._ordered else count]]
@@ -117,7 +110,7 @@ class BatchClassifier:
         elif error is not None:
             return self._split(error)
         elif result is None:
-            return self._after_hooks(SUCCEEDED, SUCCEEDED)
+            return SUCCEEDED, SUCCEEDED
         else:
             try:
                 entries = check_result(attempt, result, count)
@@ -125,7 +118,7 @@ class BatchClassifier:
                 entries = [invalid] * count
             self._classify(entries)
         reported_outcome = next((ended for ended in self._outcomes if type(ended) is not Ack), SUCCEEDED)
-        return self._after_hooks(Ack(msgspec.msgpack.encode(self._outcomes)), reported_outcome)
+        return Ack(msgspec.msgpack.encode(self._outcomes)), reported_outcome
 
     def _classify(self, entries: Sequence[Any]) -> None:
         for delivery, entry in zip(self._items, entries, strict=False):
@@ -133,7 +126,7 @@ class BatchClassifier:
                 ended = self._item_failure(delivery, entry)
             else:
                 try:
-                    ended = Ack(self._executor._encode_result(self._attempt.task, entry))
+                    ended = Ack(self._classifier.encode_result(self._attempt.task, entry))
                 except InvalidArgument as invalid:
                     ended = self._item_failure(delivery, InvalidBatchResult(str(invalid)))
             self._outcomes.append(ended)
@@ -141,22 +134,15 @@ class BatchClassifier:
                 return
 
     def _item_failure(self, delivery: Delivery, error: BaseException) -> Outcome:
-        item: Execution = self._executor._prepare(delivery)
-        ended: Outcome = self._executor._error_outcome(item, error)
-        if item.failure is not None:
-            self._hooks.append(("failed", item.context, item.failure))
-        if type(ended) is Dead:
-            self._hooks.append(("dead", item.context, ended))
+        item: Execution = self._prepare(delivery)
+        ended = self._classifier.of_error(item, error)
+        self.failures.append((item, ended))
         return ended
 
-    def _split(self, error: BaseException) -> Outcome | Pause:
+    def _split(self, error: BaseException) -> tuple[Outcome, Outcome]:
         first, text = self._items[0], describe(error)
         log.info(
             "a batch of %d tasks from %s (%s) failed and is split: %s", len(self._items), first.id, first.handler, text
         )
         ended = Retry(0, text)
-        return self._after_hooks(ended, ended)
-
-    def _after_hooks(self, ended: Outcome, reported_outcome: Outcome) -> Outcome | Pause:
-        calls = (*self._hooks, ("after_run", self._attempt.context, reported_outcome))
-        return cast("Outcome | Pause", self._executor._after_hooks(ended, *calls))
+        return ended, ended

@@ -4,7 +4,7 @@ Because the thread waits, a coroutine occupies a worker slot like any other task
 apply to it in the same way. Unlike a function in a thread, it can be stopped: a timeout or a cancel request raises
 ``CancelledError`` at its next ``await``.
 
-The executor returns a ``Pause`` (``core/attempt.py``) whenever something must be awaited, and one ``CoroutineRun``
+The executor yields a ``Pause`` (``core/attempt.py``) whenever something must be awaited, and one ``CoroutineRun``
 awaits one ``Pause``. The asyncio pool, which already runs on the loop, uses ``pools/coroutine_runner.py`` instead.
 """
 
@@ -16,11 +16,8 @@ from threading import Lock
 from typing import Any
 
 from taskmq._utils.clock import monotonic
-from taskmq.worker.core.attempt import Execution, Pause
+from taskmq.worker.core.attempt import AwaitResult, Execution, Pause
 from taskmq.worker.core.failure import interruption_error, timed_out
-
-AwaitResult = tuple[Any, BaseException | None]
-"""A coroutine's return value, and its exception or None."""
 
 
 class CoroutineRun:
@@ -38,7 +35,7 @@ class CoroutineRun:
 
     def result(self, context: Context) -> AwaitResult:
         """Run the awaitable to completion in ``context``, which no other thread may have entered."""
-        attempt = self._pause.attempt if self._pause.handler else None
+        attempt = self._pause.attempt
         if attempt is not None:
             attempt.coroutine = self
         self._loop.call_soon_threadsafe(self._begin, context)
@@ -69,9 +66,8 @@ class CoroutineRun:
         # Return exceptions as values: a SystemExit that escapes an asyncio task would stop the loop and all its tasks.
         pause = self._pause
         try:
-            if not pause.handler:
+            if pause.attempt is None:
                 return await pause.begin(), None
-            assert pause.attempt is not None
             pause.attempt.context._handler_task = asyncio.current_task()
             if self._cancelled or pause.attempt.must_not_begin:
                 self._cancelled = True

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from msgspec.structs import replace
 
 from taskmq import outcome
+from taskmq._actions.endings import react_to_all_pending
 from taskmq._handlers.context import IN_CALLER
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater
 from taskmq._utils.clock import SECOND
@@ -30,17 +31,19 @@ from taskmq.message import Delivery, Message
 from taskmq.outcome import Outcome
 from taskmq.state import Progress
 from taskmq.task import AsyncCaller
-from taskmq.transport.base import Extend, Maintain, Publish, Receipt, Renewal, Reserve, Settle, Settlement, Start
+from taskmq.transport.base import Extend, Maintain, Publish, Receipt, Renewal, Reserve, Settlement, Start
 from taskmq.transport.checkpoints import Sent
 from taskmq.transport.memory.transport import MemoryTransport
 from taskmq.transport.scheduling import ScheduleTable
-from taskmq.worker.core.attempt import Execution
 from taskmq.worker.execution.blocking_guard import BlockingGuard
+from taskmq.worker.execution.deaths import settle_and_react
 from taskmq.worker.execution.executor import Executor, RunnableApp
 from taskmq.worker.execution.loop import LoopThread
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
+
+    from taskmq._handlers.hooks import RemainingHooks
 
 T = TypeVar("T")
 
@@ -139,15 +142,12 @@ class EagerStore(MemoryTransport):
         with self._claiming:
             if self._changing:  # one operation of the memory store is calling another
                 return change()
-            self._changing = True
-            try:
-                result = change()
-            finally:
-                self._changing = False
+            result = self._change(change)
             if _depth.get() >= MAX_DEPTH and not is_awaited:
                 self._postponed += 1
                 return result
             self.maintain(Maintain())
+            self._change(partial(react_to_all_pending, self))
             ready = deque(self._claim_all())
         interrupt: BaseException | None = None
         postponed_before = self._postponed
@@ -158,18 +158,46 @@ class EagerStore(MemoryTransport):
                     f"{MAX_CHAIN:,} tasks have enqueued each other in a row, the last being {delivery.handler}. An "
                     "eager app ignores delays, so a task that repeats itself needs a worker or a schedule"
                 )
+            interrupt = self._run_task(delivery, interrupt, ready)
+        if interrupt is not None:
+            raise interrupt
+        return result
+
+    def _change(self, change: Callable[[], T]) -> T:
+        """Make a change, without running the tasks that it makes ready. The caller holds ``_claiming``."""
+        self._changing = True
+        try:
+            return change()
+        finally:
+            self._changing = False
+
+    def _run_task(
+        self, delivery: Delivery, interrupt: BaseException | None, ready: deque[Delivery]
+    ) -> BaseException | None:
+        """Run and settle a task, or fail it after an ``interrupt``, and add the tasks that follow to ``ready``.
+
+        Return the exception that must reach the caller, if any.
+        """
+        with self._event_loop() as loop:
+            resources = self._app._resources.scope_for_caller()
+            executor = _Executor(self._app, BlockingGuard(IN_CALLER, (), loop, resources), self._report)
             if interrupt is None:
-                ended, interrupt = self._attempt(delivery)
+                task = self._app.handlers.get(delivery.handler)
+                if task is not None and (task.is_coroutine or task.can_be_cancelled) and resources.needs_loop:
+                    resources.open_async(loop())
+                ended = self._attempt(executor, delivery)
+                interrupt = executor.error if isinstance(executor.error, KeyboardInterrupt | EndlessChain) else None
             if interrupt is not None:
                 ended = outcome.Dead("interrupted", type(interrupt).__name__)
             elif isinstance(ended, outcome.Retry):
                 ended = replace(ended, delay=0)
             with self._claiming:
-                self.settle(Settle(items=[Settlement(delivery, ended, started_ago=0)]))
+                items = [Settlement(delivery, ended, started_ago=0)]
+                deaths = self._change(partial(settle_and_react, self, items, executor.deaths))
                 ready += self._claim_all()
-        if interrupt is not None:
-            raise interrupt
-        return result
+            for death in deaths:
+                executor.deaths.call_hooks(death, partial(_run_on, loop))
+        return interrupt
 
     def _claim_all(self) -> Iterator[Delivery]:
         while queues := self.queue_names():
@@ -180,26 +208,21 @@ class EagerStore(MemoryTransport):
             if not (reserved.deliveries or reserved.more):
                 return
 
-    def _attempt(self, delivery: Delivery) -> tuple[Outcome, BaseException | None]:
-        """Run one attempt. Return its outcome, and the exception that must reach the caller, if any."""
+    def _attempt(self, executor: _Executor, delivery: Delivery) -> Outcome:
+        """Run one attempt, and return its outcome."""
         self.extend(Extend(items=[Renewal(delivery, started=True)]))
-        with self._event_loop() as loop:
-            resources, task = self._app._resources.scope_for_caller(), self._app.handlers.get(delivery.handler)
-            if task is not None and (task.is_coroutine or task.can_be_cancelled) and resources.needs_loop:
-                resources.open_async(loop())
-            executor = _Executor(self._app, BlockingGuard(IN_CALLER, (), loop, resources), self._report)
-            if self._caller is not None:
-                self._caller.on_cancel = partial(executor.cancel, delivery)
-                if self._caller.is_cancelled:
-                    return outcome.Dead("interrupted", "the caller of aapply() was cancelled"), None
-            token = _depth.set(_depth.get() + 1)
-            try:
-                ended = executor.run(delivery)
-            finally:
-                _depth.reset(token)
+        if self._caller is not None:
+            self._caller.on_cancel = partial(executor.cancel, delivery)
+            if self._caller.is_cancelled:
+                return outcome.Dead("interrupted", "the caller of aapply() was cancelled")
+        token = _depth.set(_depth.get() + 1)
+        try:
+            ended = executor.run(delivery)
+        finally:
+            _depth.reset(token)
         if executor.error is not None:
             self.on_error(delivery.id, executor.error)
-        return ended, executor.error if isinstance(executor.error, KeyboardInterrupt | EndlessChain) else None
+        return ended
 
     def _report(self, delivery: Delivery, progress: Progress) -> None:
         self.extend(Extend(items=[Renewal(delivery, started=True, progress=progress)]))
@@ -240,12 +263,15 @@ class _Executor(Executor):
         self.runtime.transaction = lambda: None
         if not cast(EagerStore, app.store).has_senders:  # the children of an applied task run in its temporary store
             self.runtime.spawner.enqueue = lambda message: app.store.publish(Publish(messages=[message]))[0].id
-        self._misfit_wait = 0
         self.error: BaseException | None = None
+        self.classifier.misfit_wait = 0
+        self.classifier.on_error = lambda _, error: setattr(self, "error", error)
 
-    def _error_outcome(self, attempt: Execution, error: BaseException) -> Outcome:
-        self.error = error
-        return super()._error_outcome(attempt, error)
+
+def _run_on(loop: Callable[[], AbstractEventLoop], hooks: RemainingHooks) -> None:
+    import asyncio  # imported lazily: it takes 35 ms
+
+    asyncio.run_coroutine_threadsafe(hooks, loop()).result()
 
 
 def apply(app: RunnableApp, message: Message, caller: AsyncCaller | None = None) -> Any:

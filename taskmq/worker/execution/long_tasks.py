@@ -1,4 +1,4 @@
-"""The worker's part of long tasks: end an attempt that has used its journal, and connect children to parents.
+"""The worker's part of long tasks: end an attempt that has used its journal, and enqueue its children.
 
 A *long task* stores values, such as the results of its *steps* (checkpoints), through a *journal*
 (``_handlers/journal.py``). It *suspends* itself to wait in the store without a worker slot, and its handler later runs
@@ -13,33 +13,30 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from taskmq._handlers import control_flow
 from taskmq._handlers.checkpoint_values import LAST_PROGRESS, Entry
-from taskmq._handlers.child_outcomes import ChildOutcome, children_of, report
 from taskmq._handlers.children import Children
 from taskmq._handlers.control_flow import Stopped, Suspended
 from taskmq._handlers.inheritance import has_own_priority
 from taskmq._handlers.journal import HAND_BACK, Journal, Pending, renewal_in
 from taskmq._handlers.long_task_runtime import Runtime, in_own_thread
 from taskmq._utils.clock import monotonic
-from taskmq._utils.envelope import Envelope
-from taskmq._workflows.runtime import cancel_tasks, value_of
 from taskmq.errors import LeaseLost, TaskMQError
 from taskmq.handle import Handle, typed_by
 from taskmq.message import Delivery, Message, MessageWithPriority
-from taskmq.outcome import Ack, Dead, Defer, Outcome, Suspend
+from taskmq.outcome import Ack, Defer, Outcome, Suspend
 from taskmq.policy.checkpoints import COMPLETED, IS_REJECTED, REJECTED, RENEWED, SUSPENDED
-from taskmq.state import TaskState
 from taskmq.task import Task
 from taskmq.transport.checkpoints import stored_values
-from taskmq.worker.core.attempt import Execution, Pause, Stop
+from taskmq.worker.core.attempt import Execution, Pause, Steps
 from taskmq.worker.core.failure import after_shutdown
 
+T = TypeVar("T")
 log = logging.getLogger("taskmq.worker")
 
 STEP_POLL_INTERVAL = 0.005
@@ -80,13 +77,15 @@ def is_on_loop() -> bool:
     return asyncio is not None and asyncio._get_running_loop() is not None
 
 
-def after_store_call(
-    call: Callable[[], Any], then: Callable[[Any, Any, BaseException | None], Outcome | Pause]
-) -> Outcome | Pause:
-    """Make a blocking call, in a thread if this is an event loop, and continue with its result."""
-    if is_on_loop():
-        return Pause(then, None, in_own_thread(call), handler=False)
-    return then(None, call(), None)
+def call_store(call: Callable[[], T]) -> Steps[T]:
+    """Make a blocking call, in a thread if this is an event loop."""
+    if not is_on_loop():
+        return call()
+    result: T
+    result, error = yield Pause(in_own_thread(call))
+    if error is not None:
+        raise error
+    return result
 
 
 # ── the end of an attempt ──
@@ -99,12 +98,24 @@ class Ending(NamedTuple):
     error: BaseException | None
 
 
-def needs_loop(attempt: Execution, journal: Journal) -> bool:
+def end_attempt(attempt: Execution, journal: Journal, result: Any, error: BaseException | None) -> Steps[Ending]:
+    """Wait for the steps of a long task, store its last values, and find out whether it has suspended itself."""
+    journal.ending = True
+    if not _needs_loop(attempt, journal):
+        return close(attempt, journal, result, error, grace=journal.runtime.grace)
+    ending: Ending
+    ending, failure = yield Pause(aclose(attempt, journal, result, error))
+    if failure is not None:
+        raise failure
+    return ending
+
+
+def _needs_loop(attempt: Execution, journal: Journal) -> bool:
     """Return whether the attempt must end with ``aclose``, to await its steps or to keep the loop responsive."""
     coordinator = attempt.context._coordinator
     if coordinator is not None and attempt.context._handler_task is not None and coordinator.is_active:
         return True
-    return is_on_loop() and (journal.may_write_at_end or attempt.context._children is not None)
+    return is_on_loop() and journal.may_write_at_end
 
 
 async def aclose(attempt: Execution, journal: Journal, result: Any, error: BaseException | None) -> Ending:
@@ -179,16 +190,6 @@ def _store_last_values(
     journal.settle_cursors(failed=not (error is None or is_suspended or isinstance(error, control_flow.Defer)))
     if journal.has_unsaved:
         journal.write({})
-    if attempt.context._children is not None and attempt.context._children.has_spawned:
-        _cancel_late_children(journal)
-
-
-def _cancel_late_children(journal: Journal) -> None:
-    """Cancel the children that the attempt has spawned after its task was asked to stop."""
-    store, task_ids = journal.open_store(), [journal.delivery.id]
-    (task,) = store.get(task_ids)
-    if task is not None and task.cancel_requested:
-        cancel_tasks(store, children_of(store, task_ids))
 
 
 def _suspension(waits: list[Pending]) -> Defer:
@@ -248,7 +249,7 @@ def shutdown_outcome(runtime: Runtime, delivery: Delivery) -> Outcome:
     return committed_completion(runtime, delivery) or after_shutdown(recent)
 
 
-# ── parents and children ──
+# ── parents ──
 
 
 def continued_wait(runtime: Runtime, delivery: Delivery) -> Defer | None:
@@ -261,34 +262,3 @@ def continued_wait(runtime: Runtime, delivery: Delivery) -> Defer | None:
     finally:
         journal.closed = True
     return _suspension(waits) if waits else None
-
-
-def then_report(runtime: Runtime, attempt: Execution, step: Outcome | Pause) -> Outcome | Pause:
-    """Continue a child's attempt, and copy its final outcome into the parent before it is settled."""
-    if isinstance(step, Pause):
-        then = step.then
-        step.then = lambda *ending: then_report(runtime, attempt, then(*ending))
-        return step
-    if isinstance(step, Ack) or (isinstance(step, Dead) and attempt.stop is not Stop.CANCEL):
-        return after_store_call(partial(_report, runtime, attempt.delivery, attempt.envelope, step), lambda *_: step)
-    return step
-
-
-def _report(runtime: Runtime, delivery: Delivery, envelope: Envelope, ended: Ack | Dead) -> None:
-    def send() -> None:
-        store, outcome = runtime.store(), ChildOutcome(delivery.id, delivery.handler, delivery.epoch)
-        if isinstance(ended, Dead):
-            outcome = replace(outcome, state=TaskState.FAILED, reason=ended.reason, error=ended.error)
-        else:
-            result = (
-                ended.result if envelope.returned is None else msgspec.json.encode(value_of(store, envelope.returned))
-            )
-            outcome = replace(outcome, state=TaskState.SUCCEEDED, result=msgspec.Raw(result or b"null"))
-        report(store, envelope.parent or "", outcome)
-
-    try:
-        Journal(runtime, delivery).retrying(send)
-    except TaskMQError as error:
-        log.warning(
-            "task %s could not report to its parent, which will read its record instead: %s", delivery.id, error
-        )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 
+from taskmq._actions.endings import cancel_own_task
 from taskmq._handlers.long_task_runtime import Runtime
 from taskmq.control import task_query
 from taskmq.errors import TaskMQError
@@ -30,12 +31,12 @@ def cancel_if_superseded(runtime: Runtime, delivery: Delivery) -> Defer | None:
         newer = next((other for other in tasks if _supersedes(other, task)), None)
         if newer is None:
             return None
-        store.cancel([task.id])
+        outcome = cancel_own_task(store, task.id)
     except TaskMQError as error:
         log.warning("task %s runs, although later calls of its debounce key are unknown: %s", delivery.id, error)
         return None
     log.warning("task %s (%s) is cancelled, because task %s has run with newer data", task.id, task.handler, newer.id)
-    return Defer(0)  # with the cancel request, the store ends it as CANCELLED
+    return outcome
 
 
 def _supersedes(other: TaskInfo, task: TaskInfo) -> bool:

@@ -18,6 +18,8 @@ from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from taskmq._actions.endings import cancel_own_task, cancel_waiting_steps
+from taskmq._actions.retries import retry_for_workflow, was_reopened
 from taskmq._diagnostics.blockers import (
     Blocker,
     WorkflowView,
@@ -33,19 +35,8 @@ from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import new_workflow, number_of, step_id, workflow_of
 from taskmq._utils.text import counted, failure_text
 from taskmq._workflows.builder import Plan, reject_old_workers
-from taskmq._workflows.runtime import (
-    DEADLOCK,
-    PAGE,
-    ROOT,
-    START,
-    STEPS,
-    cancel_waiting,
-    culprit,
-    fill,
-    was_reopened,
-    withdraw,
-    workflows_in,
-)
+from taskmq._workflows.recovery import withdraw
+from taskmq._workflows.runtime import DEADLOCK, PAGE, ROOT, START, STEPS, culprit, fill, workflows_in
 from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound, TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Await, Dead, Defer
@@ -97,10 +88,10 @@ def in_thread(work: Callable[..., T], app: HasStore, *args: Any) -> Coroutine[An
 def resolve_step(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments | Ack | Await | Dead | Defer:
     """Return the arguments of a step, or the outcome of a task whose handler is not to be called."""
     if envelope.guards and _has_expired(store, envelope.guards):
-        store.cancel([delivery.id])
+        cancellation = cancel_own_task(store, delivery.id)
         if supports(store, Unblocking):
             store.check_workflow_in(workflow_of(delivery.id), 0)
-        return Defer(0)  # with the cancel request, the store ends it as CANCELLED
+        return cancellation
     if envelope.returned is not None:
         return conclude(store, delivery, envelope, envelope.returned)
     if envelope.triggers and (outcome := _check_triggers(store, delivery, envelope.triggers)) is not None:
@@ -136,12 +127,14 @@ def _skip(store: Store, delivery: Delivery) -> Defer | Dead:
     """Cancel a step whose ``failed(…)`` condition no longer holds, and the steps that are skipped with it."""
     workflow, cause = workflow_of(delivery.id), "a retry of the step whose failure it handles has succeeded"
     try:
-        cancel_waiting(store, workflow, skipped_with(workflows_in(store).stages(workflow), number_of(delivery.id)))
-        store.cancel([delivery.id])
+        cancel_waiting_steps(
+            store, workflow, skipped_with(workflows_in(store).stages(workflow), number_of(delivery.id))
+        )
+        cancellation = cancel_own_task(store, delivery.id)
     except ConfigError as error:  # a server does not let every token cancel tasks
         return Dead("skipped", f"{cause}, but this worker cannot cancel it: {error}")
     log.info("task %s (%s) is cancelled: %s", delivery.id, delivery.handler, cause)
-    return Defer(0)  # with the cancel request, the store ends it as CANCELLED
+    return cancellation
 
 
 def _has_expired(store: Store, task_ids: Sequence[str]) -> bool:
@@ -213,9 +206,11 @@ def publish(
     except QueueFull:
         withdraw(store, workflow, with_root=False)
         raise
-    if delivery.ordered and supports(store, Unblocking):  # its partition waits with it, which can deadlock
+    task = store.get([delivery.id])[0]
+    is_ending = task is None or task.cancel_requested or task.state.terminal  # it will never release these steps
+    if (is_ending or delivery.ordered) and supports(store, Unblocking):  # a partition that waits with it can deadlock
         store.check_workflow_in(workflow, recheck_delay(workflow, store.now(), len(plan.calls)))
-    return _await(delivery, envelope, plan.returned(workflow, _replays(store, delivery)))
+    return _await(delivery, envelope, plan.returned(workflow, 0 if task is None else task.replays))
 
 
 def _reject_own_partition(plan: Plan, delivery: Delivery) -> None:
@@ -270,7 +265,7 @@ def conclude(store: Store, delivery: Delivery, envelope: Envelope, returned: Ret
     if early_outcome == "wait":
         return _await(delivery, envelope, returned)
     if failure is None:
-        cancel_waiting(store, workflow, view.stages)
+        cancel_waiting_steps(store, workflow, view.stages)
         return Ack()
     if blocked := sum(stage.size for stage in view.stages[1:] if stage.waits):
         log.warning(
@@ -327,4 +322,4 @@ def _failure(view: WorkflowView, returned: Returned) -> str | None:
 def _replay_failed(store: Store, workflow: str) -> None:
     last = max((stage.last for stage in workflows_in(store).stages(workflow)), default=0)
     for start in range(1, last + 1, PAGE):
-        store.replay([step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))])
+        retry_for_workflow(store, [step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))])

@@ -101,7 +101,11 @@ class AsyncioPool(Pool):
         if waiting is None:
             return
         slot_index, job, drive = waiting
-        self._end(slot_index, job, await drive.run_to_end())
+        try:
+            ended = await drive.run_to_end()
+        except Exception as error:
+            ended = self._executor.broken(job.delivery, error)
+        self._end(slot_index, job, ended)
         self._ensure_runner()
 
     async def _run_short_ones(self) -> tuple[int, Job, Drive] | None:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from threading import Lock
 from typing import TYPE_CHECKING, Protocol
 
-from taskmq.outcome import Dead
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.core.jobs import Job
 from taskmq.worker.core.local_queue import LocalQueue
@@ -14,7 +13,9 @@ from taskmq.worker.core.problems import Problem
 
 if TYPE_CHECKING:
     from taskmq._handlers.hooks import RemainingHooks
+    from taskmq.message import Delivery
     from taskmq.worker.core.threads import ThreadSupervisor
+    from taskmq.worker.execution.deaths import Death
     from taskmq.worker.execution.executor import Executor, RunnableApp
 
 STOP_DELAY = 0.2
@@ -69,6 +70,19 @@ class Pool:
         """Notify threaded handlers whose timeout has passed at ``now``. Called on the heartbeat thread."""
         self._executor.overdue(now)
 
+    def has_dead_hooks(self) -> bool:
+        """Return whether the app has a ``dead`` hook now. Safe from any thread."""
+        return self._executor.deaths.has_hooks
+
+    def call_dead_hooks(self, death: Death, run: Callable[[RemainingHooks], object]) -> None:
+        """Call the ``dead`` hooks where the attempt ran, and wait for them. ``run`` runs async hooks."""
+        self._executor.deaths.call_hooks(death, run)
+        self._executor.runtime.release_thread()
+
+    def forget_death(self, delivery: Delivery) -> None:
+        """Drop what was kept for the ``dead`` hooks of an attempt that has not made its task FAILED."""
+        self._executor.deaths.forget(delivery.id, delivery.epoch)
+
     def hook_problems(self) -> list[str]:
         """Describe the ``worker_start`` hooks that have raised in child processes."""
         return []
@@ -99,12 +113,6 @@ class Pool:
     def is_handler_running(self, job: Job) -> bool:
         """Return whether the job's handler is running in this process."""
         return self._executor.is_running(job.delivery)
-
-    def report_abandoned(self, jobs: list[Job], run: Callable[[RemainingHooks], object]) -> None:
-        """Call the ``dead`` hooks of the abandoned jobs that will not run again. ``run`` runs async hooks."""
-        for job in jobs:
-            if isinstance(job.outcome, Dead):
-                self._executor.report_abandoned(job.delivery, job.outcome, run)
 
     def stop(self) -> None:
         """Release the pool's threads and processes. Any jobs that still run have been abandoned."""

@@ -42,6 +42,7 @@ class Drive:
         "_future",
         "_loop",
         "_pause",
+        "_steps",
         "_task",
     )
 
@@ -55,14 +56,15 @@ class Drive:
 
     def begin(self, delivery: Delivery) -> Outcome | None:
         """Run the first step. Return the outcome if the attempt ended, or None if ``run_to_end`` must follow."""
-        return self._advance(self._context.run(self._executor.start, delivery))
+        self._steps = self._executor.attempt(delivery)
+        return self._advance(self._context.run(next, self._steps))
 
     async def run_to_end(self) -> Outcome:
         """Run the attempt from its first wait to its outcome. The current task now belongs to this attempt."""
         self._task = asyncio.current_task()
         ended = None
         while ended is None:
-            if self._pause.handler and self._pause.attempt is not None:
+            if self._pause.attempt is not None:
                 self._pause.attempt.context._handler_task = self._task
             timer = self._schedule_timeout(self._pause)
             value, error = await _RemainingSteps(self._context, self._coroutine, self._future)
@@ -84,7 +86,7 @@ class Drive:
         run = self._context.run
         while type(step) is Pause:
             try:
-                if step.handler:
+                if step.attempt is not None:
                     self._make_cancellable(step)
                 awaitable = run(step.begin)
                 self._coroutine = awaitable if type(awaitable) is CoroutineType else _await_value(awaitable)
@@ -96,13 +98,13 @@ class Drive:
             else:
                 self._pause = step
                 return None
+        next(self._steps, None)  # ending a generator is much cheaper than discarding it
         return step  # type: ignore[return-value]
 
     def _after(self, pause: Pause, value: Any, error: BaseException | None) -> Outcome | Pause:
         """Continue the attempt with the result or exception of what was awaited."""
         self._executor.end_fork()
-        if pause.handler:
-            assert pause.attempt is not None
+        if pause.attempt is not None:
             pause.attempt.coroutine = None
             if isinstance(error, asyncio.CancelledError):
                 error = self._translate_cancel(pause, error)
@@ -111,7 +113,7 @@ class Drive:
                 value, error = None, timed_out(pause.attempt.timeout or 0.0, "the handler stopped early")
             elif error is None and self._cancelled:
                 pause.attempt.context._cancel_seen = True
-        return self._context.run(pause.then, pause.attempt, value, error)
+        return self._context.run(self._steps.send, (value, error))
 
     # ── timeouts and cancels ──
 
@@ -127,14 +129,14 @@ class Drive:
     def _schedule_timeout(self, pause: Pause) -> asyncio.TimerHandle | None:
         """Schedule the timeout of a waiting handler, and cancel it if that was requested during its first step."""
         attempt = pause.attempt
-        if not pause.handler or attempt is None:
+        if attempt is None:
             return None
         if attempt.stop_requested:
             self._cancel()
         return None if attempt.timeout is None else self._loop.call_later(attempt.ends_at - monotonic(), self._expire)
 
     def _cancel(self) -> None:
-        if self._task is not None and self._pause.handler and not self._cancelled:
+        if self._task is not None and self._pause.attempt is not None and not self._cancelled:
             self._cancelled = True
             self._task.cancel()
 

@@ -1,4 +1,4 @@
-"""The thread that calls the ``aborted`` hooks for tasks that the store has finished without a handler.
+"""Call the ``aborted`` hooks for tasks that the store has finished without a handler.
 
 Every worker with such a hook polls its own queues. A named lease for each queue lets one worker report at a time. A
 task is marked as reported after its hooks have returned, so a crash repeats the call and never loses it.
@@ -6,23 +6,22 @@ task is marked as reported after its hooks have returned, so a crash repeats the
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
-from threading import Event
+from functools import partial
 
-from taskmq._utils.django_connections import close_django_connections
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo
 from taskmq.transport.aborted import ReportsAborted
 from taskmq.transport.base import Store
+from taskmq.transport.endings import DEATH_LEASE
 from taskmq.transport.markers import supports
 from taskmq.transport.named_leases import lease_name
-from taskmq.worker.core.backoff import FAILURES, Outage, SharedFailures
-from taskmq.worker.core.idle import IdleTimer
+from taskmq.worker.services.hook_threads import HookCall, HookThreads
 
-POLL_INTERVAL = 1.0
 BATCH_SIZE = 20
-LEASE = 60_000_000
-"""The time for one batch of hook calls, in microseconds. After that, another worker may repeat them."""
+LEASE = DEATH_LEASE
+"""The lease on a queue, in microseconds. Each poll renews it while hooks are running."""
 
 
 def require_support(store: Store) -> None:
@@ -35,47 +34,77 @@ def require_support(store: Store) -> None:
 
 
 class AbortedReporter:
-    """Polls the store for aborted tasks of ``queues`` and passes each to ``report``."""
+    """Passes each aborted task of ``queues`` to ``report``, in ``threads`` or else in the calling thread."""
 
     def __init__(
-        self, store: Store, owner: str, queues: Callable[[], Sequence[str]], report: Callable[[TaskInfo], object]
+        self,
+        store: Store,
+        owner: str,
+        queues: Callable[[], Sequence[str]],
+        report: Callable[[TaskInfo], object],
+        threads: HookThreads | None = None,
     ) -> None:
         self._store = store
         self._owner = owner
         self._queues = queues
         self._report = report
-        self._stopped = Event()
+        self._threads = threads
+        self._unmarked: dict[str, str] = {}
+        """The queue of each task whose hooks have been submitted, by id, until it is marked as reported."""
+        self._reported_ids: deque[str] = deque()
+        self._leased_queues: set[str] = set()
 
-    def stop(self) -> None:
-        """Make ``run`` return after the current batch."""
-        self._stopped.set()
-
-    def run(self, failures: SharedFailures, idle: IdleTimer) -> None:
-        """Report aborted tasks until stopped."""
-        outage = Outage("aborted hooks: the store", POLL_INTERVAL, POLL_INTERVAL, failures)
-        pause = 0.0
-        while not idle.wait(self._stopped, pause):
-            try:
-                pause = 0.0 if self.report_some() else POLL_INTERVAL
-                outage.record_success()
-            except FAILURES as error:
-                pause = outage.failed(error)
+    @property
+    def needs_next_batch(self) -> bool:
+        """Whether hooks have returned since the last ``report_some``, and no others are waiting."""
+        return bool(self._reported_ids) and not (self._threads is not None and self._threads.has_backlog)
 
     def report_some(self) -> int:
-        """Report one batch for each queue that has aborted tasks, and return the number of tasks."""
+        """Start one batch of calls for each queue that has aborted tasks, and return the number of tasks."""
         assert supports(self._store, ReportsAborted)
         count = 0
-        for queue in sorted({task.queue for task in self._store.aborted(self._queues(), BATCH_SIZE)}):
-            lock = lease_name("aborted", queue)
-            if not self._store.lock(lock, self._owner, LEASE):
-                continue
-            try:
-                tasks = self._store.aborted([queue], BATCH_SIZE)  # another worker may have reported some by now
-                for task in tasks:
-                    self._report(task)
-                self._store.mark_reported([task.id for task in tasks])
-                count += len(tasks)
-            finally:
-                close_django_connections()
-                self._store.unlock(lock, self._owner)
+        self._mark_reported()
+        queues = list(self._queues())
+        # The tasks of one queue may fill a listing, while another worker has its lease or their hooks hang.
+        while queues and (listed_queues := {task.queue for task in self._store.aborted(queues, BATCH_SIZE)}):
+            count += sum(map(self._report_queue, sorted(listed_queues)))
+            queues = [queue for queue in queues if queue not in listed_queues]
+        if self._threads is None or not count:
+            self.finish()
         return count
+
+    def finish(self) -> None:
+        """Mark the tasks whose hooks have returned, and release the queues that have no others."""
+        self._mark_reported()
+        for queue in sorted(self._leased_queues.difference(self._unmarked.values())):
+            self._store.unlock(lease_name("aborted", queue), self._owner)
+            self._leased_queues.discard(queue)
+
+    def _report_queue(self, queue: str) -> int:
+        assert supports(self._store, ReportsAborted)
+        if not self._store.lock(lease_name("aborted", queue), self._owner, LEASE):
+            return 0
+        self._leased_queues.add(queue)
+        unmarked_count = list(self._unmarked.values()).count(queue)
+        if unmarked_count and self._threads is not None and self._threads.has_backlog:
+            return 0
+        listed_tasks = self._store.aborted([queue], BATCH_SIZE + unmarked_count)  # others may have reported some by now
+        tasks = [task for task in listed_tasks if task.id not in self._unmarked]
+        for task in tasks:
+            self._unmarked[task.id] = queue
+            if self._threads is None:
+                self._call_hooks(task)
+            else:
+                self._threads.submit(HookCall("aborted", task.id, partial(self._call_hooks, task)))
+        return len(tasks)
+
+    def _call_hooks(self, task: TaskInfo) -> None:
+        self._report(task)
+        self._reported_ids.append(task.id)
+
+    def _mark_reported(self) -> None:
+        if task_ids := [self._reported_ids[index] for index in range(len(self._reported_ids))]:
+            assert supports(self._store, ReportsAborted)
+            self._store.mark_reported(task_ids)
+        for _ in task_ids:
+            del self._unmarked[self._reported_ids.popleft()]

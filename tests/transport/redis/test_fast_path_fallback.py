@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq._utils.durations import Moment
+from taskmq._utils.envelope import Envelope, encode
 from taskmq._utils.ids import new_workflow, step_id
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Retry, Yield
@@ -329,6 +330,13 @@ def lost_lease(scene: Scene, leaves: bool) -> list[Settlement]:
 @of("settle")
 def no_retention(scene: Scene, leaves: bool) -> list[Settlement]:
     scene.publish(message(retention=0 if leaves else HOUR))
+    return [*map(acked, scene.claim())]
+
+
+@of("settle")
+def child(scene: Scene, leaves: bool) -> list[Settlement]:
+    fields = {"parent" if leaves else "external_id": "0" * 32}
+    scene.publish(replace(message(), body=encode(Envelope(**fields))))
     return [*map(acked, scene.claim())]
 
 

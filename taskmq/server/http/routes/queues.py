@@ -11,11 +11,11 @@ import msgspec
 from msgspec import UNSET
 from sqlalchemy import Connection
 
-from taskmq._handlers.child_outcomes import children_by_parent, children_of_purged
+from taskmq._actions.purges import purge_waiting
+from taskmq._actions.retries import release_partition, skip_head
 from taskmq._protocol.queues import QueueRate, QueueSettings
 from taskmq._utils.validation import check_code
-from taskmq._workflows import purge as purging
-from taskmq._workflows.runtime import cancel_tasks
+from taskmq._workflows.purge import Selector, disarm_workflows
 from taskmq.server.auth import unauthenticated_error
 from taskmq.server.authorization import CANCEL, MANAGE_QUEUE, READ, Scopes
 from taskmq.server.database import queues as queue_rows
@@ -29,7 +29,6 @@ from taskmq.server.http.serializers import partition_object, queue_object, state
 from taskmq.server.permissions import MATRIX
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, PartitionInfo
-from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.server_store import Search, ServingStore
 
 ANY = tuple(MATRIX["GET /v1/queues"])
@@ -37,6 +36,7 @@ MANAGE = MANAGE_QUEUE
 _ETAG = re.compile(r'(?:W/)?"?([0-9]{1,9})"?\Z')
 _DEFAULTS = QueueSettings()
 _PAGE = 500
+_WAITING = (TaskState.QUEUED, TaskState.SCHEDULED, TaskState.RETRYING)
 
 
 def _etag(record: QueueRecord) -> dict[str, str]:
@@ -245,53 +245,33 @@ async def purge(call: Call) -> Reply:
     """Cancel a queue's waiting tasks."""
     record = await find(call, MANAGE)
     states = [TaskState(state) for state in call.body.states]
-    store = call.node.store_of(call.identity)
-
-    def work() -> int:
-        cancelled, after = 0, None
-        while True:
-            search = Search(queues=[record.queue_id], states=stored_states(states), after=after, limit=_PAGE)
-            page = store.search(search)
-            selected = [info.id for info in page.tasks if state_of(info) in states]
-            cancelled += store.withdraw(selected).count(TaskState.CANCELLED)
-            if page.cursor is None:
-                return cancelled
-            after = page.cursor
-
-    def selects(info: TaskInfo) -> bool:
-        return info.queue == record.queue_id and state_of(info) in states
-
-    cancelled = await call.on_thread(_purge, call, record.queue_id, None, selects, work)
+    cancelled = await call.on_thread(
+        _purge, call, record.queue_id, None, stored_states(states), lambda task: state_of(task) in states
+    )
     call.node.task_waiters.notify_all()
     await call.note_done("queue.purge", record.queue_id, {"name": record.name, "cancelled": cancelled})
     return Reply({"cancelled": cancelled})
 
 
-def _purge(
-    call: Call, queue: str, partition: str | None, selects: purging.Selector, cancel_selected: Callable[[], int]
-) -> int:
+def _purge(call: Call, queue: str, partition: str | None, states: Sequence[TaskState], only: Selector) -> int:
     """Purge, if the caller may also cancel the steps and children in other queues that go with it. Blocking."""
     store, scopes = call.node.store_of(call.identity), (*MANAGE, *CANCEL)
-    call.access.check_cancellations(scopes, lambda read_only: purging.purge(read_only, selects, lambda: 0))
-    children: dict[str, list[str]] = {}
-    if has_checkpoints(store):
-        for page in _waiting_pages(store, queue, partition):
-            parents = [task for task in page if task.epoch and selects(task)]
-            call.access.check_children(scopes, parents)
-            children |= children_by_parent(store, parents)
-    cancelled = purging.purge(store, selects, cancel_selected)
-    cancel_tasks(store, children_of_purged(store, children))
-    return cancelled
 
+    def pages() -> Iterator[list[TaskInfo]]:
+        after = None
+        while True:
+            page = store.search(Search(queues=[queue], states=states, partition=partition, after=after, limit=_PAGE))
+            yield list(filter(only, page.tasks))
+            if (after := page.cursor) is None:
+                return
 
-def _waiting_pages(store: ServingStore, queue: str, partition: str | None) -> Iterator[Sequence[TaskInfo]]:
-    """Yield the waiting tasks in pages. A parent is QUEUED between its wake-up and its next run."""
-    states, after = [TaskState.QUEUED, TaskState.SCHEDULED, TaskState.RETRYING], None
-    while True:
-        page = store.search(Search(queues=[queue], states=states, partition=partition, after=after, limit=_PAGE))
-        yield page.tasks
-        if (after := page.cursor) is None:
-            return
+    def selects(task: TaskInfo) -> bool:
+        return task.queue == queue and partition in (None, task.partition) and only(task)
+
+    call.access.check_cancellations(scopes, lambda read_only: disarm_workflows(read_only, selects))
+    for page in () if call.access.allows_all(scopes) else pages():
+        call.access.check_children(scopes, [task for task in page if task.epoch])
+    return purge_waiting(store, queue, partition, pages, only)
 
 
 # ── partitions ──
@@ -330,23 +310,6 @@ def _from(store: ServingStore, queue: str, after: str | None) -> Iterator[Partit
         after = page[-1].code
 
 
-def _purge_partition(call: Call, queue: str, code: str) -> int:
-    """Cancel a partition's waiting tasks and return their number."""
-    store = call.node.store_of(call.identity)
-    waiting = [TaskState.QUEUED, TaskState.SCHEDULED, TaskState.RETRYING]
-
-    def selects(info: TaskInfo) -> bool:
-        return (info.queue, info.partition) == (queue, code) and info.state in waiting
-
-    def cancel_selected() -> int:
-        cancelled = 0
-        while tasks := store.search(Search(queues=[queue], states=waiting, partition=code, limit=_PAGE)).tasks:
-            cancelled += len(store.withdraw([info.id for info in tasks]))
-        return cancelled
-
-    return _purge(call, queue, code, selects, cancel_selected)
-
-
 async def partition_action(call: Call) -> Reply:
     """Pause, resume, release, skip or purge a partition."""
     body: PartitionAction = call.body
@@ -362,10 +325,10 @@ async def partition_action(call: Call) -> Reply:
         if body.action in ("pause", "resume"):
             store.pause_partition(queue, body.partition, body.action == "pause")
         elif body.action == "purge":
-            done["cancelled"] = _purge_partition(call, queue, body.partition)
+            done["cancelled"] = _purge(call, queue, body.partition, _WAITING, lambda task: task.state in _WAITING)
         else:
-            act = store.release_partition if body.action == "release" else store.skip_head
-            if not act(queue, body.partition):
+            act = release_partition if body.action == "release" else skip_head
+            if not act(store, queue, body.partition):
                 state = "not held" if body.action == "release" else "without a head that could be skipped"
                 raise ApiError("FAILED_PRECONDITION", f"the partition is {state}", details={"state": state})
         return done

@@ -11,10 +11,12 @@ from typing import Any
 
 from msgspec import UNSET
 
+from taskmq._actions.endings import cancel_tasks
+from taskmq._actions.retries import revive_tasks
 from taskmq._protocol.times import parse_time
 from taskmq._search import Matcher, Scan, search_page
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import cancel_tasks, reopen_workflows, stopped_steps
+from taskmq._workflows.runtime import stopped_steps
 from taskmq.outcome import storable
 from taskmq.server.authorization import CANCEL, READ, REPLAY, Scopes
 from taskmq.server.database import sessions as session_rows
@@ -193,7 +195,7 @@ async def cancel(call: Call) -> Reply:
         await call.on_thread(call.access.check_children, CANCEL, [info])
     if reason or (info.state is TaskState.RUNNING and not is_reserved(info)):
         await call.on_thread(note_cancel, call, info.id, reason or None)
-    (state,) = await call.on_thread(cancel_tasks, store, [info.id], store.withdraw)
+    (state,) = await call.on_thread(lambda: cancel_tasks(store, [info.id], withdraws=True))
     if info.returned is not None or is_step(info.id):
         call.node.conclude(call.identity.environment_id)
     if state is not None and state.terminal and state is not TaskState.CANCELLED:
@@ -241,13 +243,12 @@ async def replay(call: Call) -> Reply:
         state_details = {"state": "queue_deleted"}
         raise ApiError("FAILED_PRECONDITION", "the task's queue is deleted", details=state_details) from None
     revival = Revival(task_id=info.id, available_at=available_at, expected=info.replays)
-    revived = await call.on_thread(store.revive, revival)
+    (revived,) = await call.on_thread(revive_tasks, store, [revival])
     if revived is None:
         raise not_replayable
     if info.state is TaskState.CANCELLED:
         await call.on_thread(_forget_cancel, call, info.id)
     call.node.claims.wake(call.identity.environment_id, info.queue)
-    await call.on_thread(reopen_workflows, store, [info.id])
     if info.returned is not None or is_step(info.id):
         call.node.conclude(call.identity.environment_id)
     return await _reply(call, revived)
@@ -283,14 +284,10 @@ async def replay_many(call: Call) -> Reply:
 
     def work() -> dict[str, Any]:
         search = Search(queues=[queue.queue_id], states=[TaskState.FAILED], oldest_first=True, limit=call.body.limit)
-        replayed_ids = [
-            info.id
-            for info in islice(read_permitted(search), call.body.limit)
-            if store.revive(Revival(task_id=info.id, expected=info.replays)) is not None
-        ]
-        reopen_workflows(store, replayed_ids)
+        tasks = islice(read_permitted(search), call.body.limit)
+        revived = revive_tasks(store, [Revival(task_id=info.id, expected=info.replays) for info in tasks])
         stats = store.stats([queue.queue_id])
-        return {"replayed": len(replayed_ids), "remaining": stats[0].dead if stats else 0}
+        return {"replayed": len(revived) - revived.count(None), "remaining": stats[0].dead if stats else 0}
 
     data = await call.on_thread(work)
     call.node.claims.wake(call.identity.environment_id, queue.queue_id)

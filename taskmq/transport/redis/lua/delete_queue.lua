@@ -46,11 +46,14 @@ if slot_name then -- maintenance will no longer run here, so keys that must outl
 end
 local structures = {
   'conf', 'state', 'served', 'specs', 'flows', 'counts', 'delayed', 'retries', 'inplace', 'blocks', 'leases',
-  'expiring', 'done', 'dead', 'keys', 'owing', 'opening', 'returning', 'resuming', 'wake', 'clocks', 'overrides'
+  'expiring', 'done', 'dead', 'keys', 'owing', 'opening', 'returning', 'resuming', 'wake', 'clocks', 'overrides',
+  'deaths'
 }
 for i = 1, #structures do write('DEL', queue_key(structures[i], name)) end
 for spec = 1, #queue.specs do write('DEL', queue_key('turns:' .. spec, name), queue_key('line:' .. spec, name)) end
-if not slot_name then
+if slot_name then
+  write('DEL', endings.key('links'))
+else
   write('ZREM', key_prefix .. 'queues', name)
   write('SREM', key_prefix .. 'live', name)
   write('DEL', key_prefix .. 'changed') -- forces all rankings to be rebuilt

@@ -1,4 +1,5 @@
 -- Give aborted tasks their normal deletion time, after a worker has reported them (transport/aborted.py).
+-- A record with a pending ending is still kept.
 --
 -- ARGV   ids, each once
 -- reply  1 for each id
@@ -8,7 +9,7 @@ local ids, reply = load_batch(ARGV, 3), {}
 for i = 1, #ids do
   local task = load_task(ids[i])
   if task and match(task.state, '[FCE]') then
-    zadd(queue_set(load_queue(task.texts.queue), 'done'), task.id, task.numbers.delete_at)
+    zadd(queue_set(load_queue(task.texts.queue), 'done'), task.id, endings.deletion_time(task))
   end
   reply[i] = 1
 end

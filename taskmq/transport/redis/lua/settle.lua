@@ -12,12 +12,13 @@
 --          y  yield
 --          l  leave            version, new body
 --          x  dead             reason, error, traceback
+--          X  dead, and the worker has a `dead` hook: the arguments of x
 --          w  wait for steps   workflow, new body
 --          c  no deliveries    "index cost,claimed_at,pause " for each delivery of the call that has a limit key
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
-local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, w = 2, l = 2, c = 1}
+local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, X = 3, w = 2, l = 2, c = 1}
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
 -- waits outside its ready list.
@@ -73,6 +74,8 @@ local function settle(task, kind, ago, ARGV, position, correction)
   local partition = get_partition(queue, partition_code(task))
   local rerun = kind == 'n'
   if rerun then kind = 'r' end
+  local reports_death = kind == 'X'
+  if reports_death then kind = 'x' end
   local awaited = kind == 's' and ARGV[position + 1]
   if awaited then kind = 'd' end
   local is_returned = kind == 'y' or kind == 'l'
@@ -87,12 +90,13 @@ local function settle(task, kind, ago, ARGV, position, correction)
   local acked = kind == 'A' or kind == 'a'
   if partition.ordered and not acked and not is_returned then set(task, 'keeps_partition', 1) end
   if kind ~= 'd' and not is_returned and kind ~= 'w' then task.attempts = task.attempts + 1 end
-  local forced = not acked and forced_state(task)
+  local forced = not acked and endings.forced_state(task)
   if kind == 'r' then
     local delay = tonumber(match(ARGV[position], '^%d+'))
-    log_attempt(task, 'retry', ARGV[position + 1], ARGV[position + 2], delay > 0 and not forced and now + delay)
+    local again_at = delay > 0 and not forced and now + delay
+    endings.log_attempt(task, 'retry', ARGV[position + 1], ARGV[position + 2], again_at)
   end
-  if kind == 'x' then log_attempt(task, 'dead', ARGV[position + 1], ARGV[position + 2]) end
+  if kind == 'x' then endings.log_attempt(task, 'dead', ARGV[position + 1], ARGV[position + 2]) end
   local holds_partition = kind == 'x' and partition.ordered and queue.hold and not forced
   if partition.ordered and (holds_partition or kind == 'r' or kind == 'd' or is_returned or kind == 'w') then
     hand_back_rest(queue, task, partition)
@@ -106,7 +110,7 @@ local function settle(task, kind, ago, ARGV, position, correction)
     if holds_partition then partition.held_by = task.id end
     finish(queue, task, 'F',
       '"reason":' .. ARGV[position] .. (ARGV[position + 1] ~= '' and ',"error":' .. ARGV[position + 1] or '')
-      .. (ARGV[position + 2] ~= '' and ',"traceback":' .. ARGV[position + 2] or ''))
+      .. (ARGV[position + 2] ~= '' and ',"traceback":' .. ARGV[position + 2] or ''), reports_death)
   elseif is_returned then
     if kind == 'l' then
       relabel(queue, task, ARGV[position])

@@ -19,6 +19,7 @@ DIALECT = Dialect(
     skip=" FOR UPDATE SKIP LOCKED",
     has_tag="JSON_CONTAINS(t.tags, JSON_QUOTE(%(tag)s))",
     has_text="LOCATE(LOWER(:text), LOWER(CONVERT({} USING utf8mb4)) COLLATE utf8mb4_bin)>0",
+    has_table="SELECT 1 FROM information_schema.tables WHERE table_schema=DATABASE() AND table_name=:name",
     least="least",
     number_table=lambda name: f"JSON_TABLE(:{name}, '$[*]' COLUMNS(n BIGINT PATH '$')) g",
     pack_number_table=lambda values: f"[{','.join(map(str, values))}]",

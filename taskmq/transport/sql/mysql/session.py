@@ -385,10 +385,11 @@ class MysqlSession(NetworkedSession):
             values = [(row.seq, row.due_at, row.progress) for row in rows]
             self._defer_join(statements.RENEW, ("seq", "due_at", "progress"), values)
 
-    def succeed(self, rows: Sequence[Success], now: int, keep: int) -> None:
+    def succeed(self, rows: Sequence[Success], now: int, keep: int, at_least: int = 0) -> None:
         if rows:
+            statement = statements.SUCCEED + ("TRUE" if at_least else statements.HAS_RETENTION)
             self._defer_join(
-                statements.SUCCEED, Success.__struct_fields__, [astuple(row) for row in rows], now, now, keep
+                statement, Success.__struct_fields__, [astuple(row) for row in rows], now, now, keep, at_least
             )
             self._defer(statements.DELETE_TASKS.format(seq_table(row.seq for row in rows)))
 

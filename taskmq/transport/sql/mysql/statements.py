@@ -206,9 +206,10 @@ INSERT INTO taskmq_history({_columns(*_HISTORY_COLUMNS)}, finished_at, started_a
 SELECT {_columns(*_HISTORY_COLUMNS, prefix="t.")}, %s, coalesce(r.started_at, t.started_at), """
 _FROM = " FROM {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq WHERE "
 SUCCEED = (
-    f"{_INTO_HISTORY}{SUCCEEDED}, t.attempts+1, t.attempt_log, %s+coalesce(t.retention, %s), NULL, NULL, NULL, r.result"
-    f"{_FROM}coalesce(t.retention, 1)>0"
+    f"{_INTO_HISTORY}{SUCCEEDED}, t.attempts+1, t.attempt_log, %s+greatest(coalesce(t.retention, %s), %s), "
+    f"NULL, NULL, NULL, r.result{_FROM}"
 )
+HAS_RETENTION = "coalesce(t.retention, 1)>0"
 FINISH = (
     f"{_INTO_HISTORY}r.state, r.attempts, coalesce(r.attempt_log, t.attempt_log), r.delete_at, "
     "LEFT(r.reason, 128), r.error, "

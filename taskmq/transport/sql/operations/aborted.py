@@ -8,28 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
-from taskmq.transport.aborted import TAG, UNREPORTED
+from taskmq.transport.aborted import KEPT_FOR_ENDING, UNREPORTED
+from taskmq.transport.sql.operations.ending_records import TABLE, has_table
+from taskmq.transport.sql.operations.endings import restore_deletion_times
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import in_namespace
 from taskmq.transport.sql.statements.queries import Queries
 
-TAGS = "SELECT seq, tags FROM taskmq_tasks WHERE seq IN #seqs"
 # The queue is tested in subqueries, so that the planner uses the index of deletion times.
 UNREPORTED_IDS = f"""
 SELECT t.id FROM taskmq_history t WHERE t.delete_at>={UNREPORTED} AND {in_namespace("t")}
   AND (SELECT name FROM taskmq_queues m WHERE m.queue_id=t.queue_id) IN @queues
 ORDER BY t.delete_at LIMIT :limit
 """
-MARK_REPORTED = f"""
-UPDATE taskmq_history SET delete_at=delete_at-{UNREPORTED}+finished_at WHERE id IN @ids AND delete_at>={UNREPORTED}
-"""
-
-
-def seqs_to_report(session: Session, seqs: Sequence[int]) -> set[int]:
-    """Return the seqs of those unfinished tasks whose app has an ``aborted`` hook."""
-    return {seq for seq, tags in session.query(TAGS, seqs=seqs) if tags and TAG in msgspec.json.decode(tags)}
+MARK_REPORTED = f"UPDATE taskmq_history SET delete_at={KEPT_FOR_ENDING} WHERE id IN @ids AND delete_at>={UNREPORTED}"
 
 
 def unreported_ids(queries: Queries, queues: Sequence[str], limit: int) -> list[str]:
@@ -38,5 +30,6 @@ def unreported_ids(queries: Queries, queues: Sequence[str], limit: int) -> list[
 
 
 def mark_reported(session: Session, task_ids: Sequence[str]) -> None:
-    """Give unreported tasks their normal deletion time."""
+    """Give unreported tasks their normal deletion time, unless they have pending endings."""
     session.execute(MARK_REPORTED, ids=task_ids)
+    restore_deletion_times(session, task_ids, has_entries=has_table(session, TABLE))

@@ -38,6 +38,7 @@ from taskmq.policy.checkpoints import (
 )
 from taskmq.state import UNKNOWN
 from taskmq.transport.checkpoints import Sent
+from taskmq.transport.endings import Post
 from taskmq.transport.sql.constants import DUE, FAILED, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.checkpoint_values import add_value, read_values, save_values, write_values
@@ -64,6 +65,7 @@ MOVE_GRACE = 3600 * SECOND
 _OF_TASKS = "FROM taskmq_checkpoints WHERE task_id IN @ids AND namespace=:namespace"
 LOAD = f"SELECT task_id, name, data {_OF_TASKS}"
 LOAD_ONE = f"{LOAD} AND name=:name"
+LOAD_SOME = f"{LOAD} AND name IN @names"
 CLEAR = f"DELETE {_OF_TASKS} AND name<>'{COMPLETED}'"
 DELETE_ORPHANS = "DELETE FROM taskmq_checkpoints WHERE task_id IN @ids AND coalesce(keep_until, 0)<=:now"
 # One statement reads both tables, because a task moves between them.
@@ -273,6 +275,50 @@ def _send(session: Session, task_id: str, key: str, data: str, *, inserted: bool
     if not tasks_by_id(session.query, [task_id]):
         return Sent("missing"), None
     return _earlier(session, task_id, key, read_values(session, task_id, [key])) or Sent("finished"), None
+
+
+def store_posts(session: Session, posts: Sequence[Post]) -> tuple[list[Sent], set[str]]:
+    """Store posts with the same few reads for any number. Return the results, and the queues of the woken tasks."""
+    locations = locate_unfinished(session, sorted({post.task_id for post in posts}))
+    results: dict[Post, Sent] = {}
+    woken_queues: set[str] = set()
+    seqs = sorted(seq for seq, _ in locations.values())
+    if seqs:
+        with locked_queues(session, {queue for _, queue in locations.values()}, seqs=seqs, new=False) as queue_states:
+            tasks = session.tasks_by_seq(seqs, lock=True)  # some may have finished in the meantime
+            for task in _store_posts_of(session, tasks, posts, results):
+                queue = locations[task.id][1]
+                if _end_delay(session, queue_states[queue], task):
+                    woken_queues.add(queue)
+    for post in posts:
+        if post not in results:  # its task has finished
+            results[post], queue_of_woken = _send(session, *post)
+            woken_queues.update(filter(None, [queue_of_woken]))
+    return [results[post] for post in posts], woken_queues
+
+
+def _store_posts_of(
+    session: Session, tasks: Sequence[TaskRow], posts: Sequence[Post], results: dict[Post, Sent]
+) -> list[TaskRow]:
+    """Store the posts of locked tasks and add their results. Return the tasks that are suspended on one."""
+    values: dict[str, dict[str, str]] = {task.id: {} for task in tasks}
+    writes: dict[str, dict[str, str]] = {task.id: {} for task in tasks}
+    keys = sorted({key for post in posts for key in keys_for_sending(post.key)})
+    for task_id, key, data in session.query(LOAD_SOME, ids=list(values), names=keys):
+        values[task_id][key] = data
+    for post in dict.fromkeys(post for post in posts if post.task_id in values):
+        task_values = values[post.task_id]
+        if (earlier := _earlier(session, post.task_id, post.key, task_values)) is not None:
+            results[post] = earlier
+        elif (new_values := accept_message(post.key, post.data, task_values)) is None:
+            results[post] = Sent("full")
+        else:
+            task_values |= new_values
+            writes[post.task_id] |= new_values
+            results[post] = Sent("stored")
+    for task_id, task_writes in writes.items():
+        write_values(session, task_id, task_writes)
+    return [task for task in tasks if wakes(writes[task.id], values[task.id], task.epoch)]
 
 
 def _store_message(

@@ -14,6 +14,7 @@ from taskmq.policy import partition_settings
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.order import SEQ, sort_key
 from taskmq.state import TaskState
+from taskmq.transport.aborted import SKIPPED
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING, SUCCEEDED
 from taskmq.transport.sql.operations.idempotency import expired_keys, holders_of
@@ -250,7 +251,7 @@ def skip_head(session: Session, queue: str, code: str) -> bool:
         if partition.held_by is None and head is not None:
             partition.blocked_until = partition.blocked_seq = None
             tasks = session.tasks_by_seq([head[SEQ]])
-            drop(session, queue_state, tasks, FAILED, session.now(), reason="skipped", error="an operator skipped it")
+            drop(session, queue_state, tasks, FAILED, session.now(), reason="skipped", error=SKIPPED)
         partition.held_by, partition.dirty = None, True
         queue_state.update_eligibility(partition)
     return True

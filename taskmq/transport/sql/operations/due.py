@@ -54,8 +54,9 @@ DUE_NAMESPACES = (
     f"SELECT DISTINCT namespace FROM taskmq_queues q WHERE {_IS_DUE_WITHOUT_SKIP_SCAN}",
     "SELECT DISTINCT namespace FROM taskmq_schedules WHERE due_at IS NOT NULL",
     "SELECT DISTINCT namespace FROM taskmq_stages WHERE look_at IS NOT NULL",
+    "SELECT DISTINCT namespace FROM taskmq_endings WHERE kind='links'",
 )
-"""Select the namespaces that have such queues, schedules, or workflows."""
+"""Select the namespaces that have such queues, schedules, workflows or pending endings."""
 BY_SKIP_SCAN = {DUE_NAMESPACES[0]: f"{_SKIP_SCANS} SELECT DISTINCT namespace FROM {_MATCHED_QUEUES} WHERE {_IS_DUE}"}
 """Replacements for ``DUE_NAMESPACES`` queries on engines that can skip-scan."""
 

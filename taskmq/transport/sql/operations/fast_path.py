@@ -1,9 +1,9 @@
 """The fast path: enqueue plain tasks, or acknowledge them and claim from one simple queue, in one round trip.
 
 A *plain task* has no partition or concurrency limit. Enqueueing it is one statement that checks the queue itself
-(publish.py lists the conditions). Unless its idempotency key ends with it, acknowledging it is one statement without
-the queue lock, which finds the task by epoch, removes it and decrements the running count. A single task that changes
-the serving order of a queue without limits is enqueued by one statement after the queue's lock.
+(publish.py lists the conditions). Unless it has a parent or its idempotency key ends with it, acknowledging it is one
+statement without the queue lock, which finds the task by epoch, removes it and decrements the running count. A single
+task that changes the serving order of a queue without limits is enqueued by one statement after the queue's lock.
 
 A *simple queue* has no partitions, limits or rate. If it is the only queue in a claim and has nothing due, its ready
 list is the result, and the claim is one statement after the queue's row lock. The lock is held only while the server
@@ -31,6 +31,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Sequence
 
+from taskmq._utils.envelope import has_parent
 from taskmq._utils.ids import is_step
 from taskmq._utils.randomness import system_random
 from taskmq.message import DEFAULT_RETENTION_OK, Delivery, Message
@@ -211,9 +212,8 @@ def _changes_only_order(message: Message) -> bool:
 
 def _is_plain_success(item: Settlement) -> bool:
     task: Delivery = item.delivery
-    return (
-        isinstance(item.outcome, Ack) and task.partition is None and task.limit_key is None and task.token is not None
-    )
+    is_plain = task.partition is None and task.limit_key is None and not has_parent(task.body)
+    return is_plain and isinstance(item.outcome, Ack) and task.token is not None
 
 
 def _applied_flags(items: Sequence[Settlement], deleted_seqs: set[int]) -> list[bool]:

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from taskmq._utils.envelope import has_parent
 from taskmq._utils.ids import is_step
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery
 from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Outcome, Rerun, Retry, Suspend, Yield
@@ -23,7 +24,6 @@ from taskmq.policy.checkpoints import SUSPENDED, is_write_once, suspension
 from taskmq.policy.lease import forced_state
 from taskmq.policy.order import is_aging
 from taskmq.state import UNKNOWN, Attempt, TaskState
-from taskmq.transport import aborted
 from taskmq.transport.attempts import append_attempt, decode_log
 from taskmq.transport.base import Settlement
 from taskmq.transport.sql.constants import (
@@ -41,9 +41,9 @@ from taskmq.transport.sql.constants import (
     RUNNING,
     SUCCEEDED,
 )
-from taskmq.transport.sql.operations.aborted import seqs_to_report
 from taskmq.transport.sql.operations.checkpoint_values import read_values, write_values
 from taskmq.transport.sql.operations.completion import Undecided, completion_of
+from taskmq.transport.sql.operations.ending_records import EndedTask, record_endings
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.workflows import ReleasedSteps, count_ends, promote_opened, release_returned_steps
 from taskmq.transport.sql.rows import Ending, Success, TaskRow, TaskUpdate
@@ -113,7 +113,8 @@ class SettleBatch:
         self._updated: list[TaskUpdate] = []
         self._succeeded: list[Success] = []
         self._finished: list[Ending] = []
-        self._aborted: list[tuple[TaskRow, Ending]] = []
+        self._ended_tasks: list[EndedTask] = []
+        """The finished tasks, except those whose settlements show that nothing must follow."""
         self._freed_keys: list[tuple[int, str, str]] = []
         self._ended_steps: list[tuple[str, bool]] = []
         """The workflow steps that have finished, and whether each succeeded."""
@@ -172,7 +173,7 @@ class SettleBatch:
                 limits.pause(limit.key, self.now + outcome.delay)
         if task.lane < 0 and isinstance(outcome, Ack):  # unpartitioned, so no partition needs an update
             self.release(task)
-            self.succeed(task, outcome.result)
+            self.succeed(task, outcome.result, item)
             return True
         queue_state = self.queue_states[task.queue_id]
         partition = queue_state.lane(task.lane)
@@ -209,13 +210,13 @@ class SettleBatch:
                 self.hand_back(member)
         self.release(task)
         if isinstance(outcome, Ack):
-            self.succeed(task, outcome.result)
+            self.succeed(task, outcome.result, item)
         else:
             if isinstance(outcome, Leave) and forced is None:
                 self._change_version(task, outcome)
             elif isinstance(outcome, (Retry, Defer)) and transition.to != "ended":
                 self._set_retry_times(task, transition.due, keeps_position=partition.ordered)
-            self.apply_transition(task, transition)
+            self.apply_transition(task, transition, item)
         queue_state.update_eligibility(partition)
         return True
 
@@ -255,7 +256,7 @@ class SettleBatch:
             body=outcome.body.decode(),
         )
 
-    def apply_transition(self, task: TaskRow, transition: transitions.End) -> None:
+    def apply_transition(self, task: TaskRow, transition: transitions.End, item: Settlement | None = None) -> None:
         """Move a released task to its next state."""
         queue_state = self.queue_states[task.queue_id]
         partition = queue_state.lane(task.lane)
@@ -268,6 +269,7 @@ class SettleBatch:
                 reason=transition.reason,
                 error=transition.error,
                 traceback=transition.traceback,
+                item=item,
             )
         elif transition.to == "line":  # back to its position in the ready list
             self.make_ready(task)
@@ -366,8 +368,10 @@ class SettleBatch:
             TaskUpdate(task.state, due, task.retry_at, task.available_at, task.expires_at, *counters, text, task.seq)
         )
 
-    def succeed(self, task: TaskRow, result: bytes | None) -> None:
-        """Record a task's success."""
+    def succeed(self, task: TaskRow, result: bytes | None, item: Settlement | None) -> None:
+        """Record a task's success. The body in ``item`` spares a plain task the query for its links."""
+        if item is None or has_parent(item.delivery.body):
+            self._add_ended_task(task, TaskState.SUCCEEDED)
         if is_step(task.id):
             self._ended_steps.append((task.id, True))
         task.state = SUCCEEDED
@@ -383,6 +387,7 @@ class SettleBatch:
         reason: str | None = None,
         error: str | None = None,
         traceback: str | None = None,
+        item: Settlement | None = None,
     ) -> None:
         """Finish a task without success. It goes to the history, or is deleted if its retention is 0."""
         if is_step(task.id):
@@ -396,8 +401,9 @@ class SettleBatch:
             self.queue_states[task.queue_id].count(task.handler_id, task.priority, into=COUNT_DEAD)
         details = (reason, error, traceback)
         self._finished.append(Ending(task.seq, state, task.attempts, text, delete_at, *details, task.started_at))
-        if aborted.is_aborted(_STATE_OF[state], error):
-            self._aborted.append((task, self._finished[-1]))
+        reports_death = item is not None and item.reports_death and state == FAILED
+        if item is None or state != FAILED or reports_death or has_parent(item.delivery.body):
+            self._add_ended_task(task, _STATE_OF[state], self._finished[-1], reports_death)
         if task.idem_key is not None:
             self._free_key(task, task.idem_key, retention)
 
@@ -406,21 +412,23 @@ class SettleBatch:
             self._freed_keys.append((task.queue_id, key, task.id))
             self.queue_states[task.queue_id].freed_keys = True
 
-    def _hold_unreported(self) -> None:
-        """Postpone the deletion of the aborted tasks that must be reported."""
-        tagged = seqs_to_report(self.session, [task.seq for task, _ in self._aborted])
-        for task, ending in self._aborted:
-            if task.seq in tagged:
-                if ending.delete_at is None and task.state == FAILED:
-                    self.queue_states[task.queue_id].count(task.handler_id, task.priority, into=COUNT_DEAD)
-                # ``UNREPORTED`` plus the retention (aborted.py)
-                ending.delete_at = aborted.UNREPORTED + (ending.delete_at or self.now) - self.now
-        self._aborted = []
+    def _add_ended_task(
+        self, task: TaskRow, state: TaskState, ending: Ending | None = None, reports_death: bool = False
+    ) -> None:
+        self._ended_tasks.append(EndedTask(task, self.queue_states[task.queue_id], state, ending, reports_death))
+
+    def _record_endings(self) -> None:
+        """Add the pending endings, and write the successes whose records must be kept for them."""
+        kept_seqs, kept_until = record_endings(self.session, self._ended_tasks, self.now)
+        kept_successes = [success for success in self._succeeded if success.seq in kept_seqs]
+        self.session.succeed(kept_successes, self.now, DEFAULT_RETENTION_OK, kept_until - self.now)
+        self._succeeded = [success for success in self._succeeded if success.seq not in kept_seqs]
+        self._ended_tasks = []
 
     def flush(self) -> None:
         """Write the task changes. ``locked_queues`` writes the queues."""
-        if self._aborted:
-            self._hold_unreported()
+        if self._ended_tasks:
+            self._record_endings()
         if self._ended_steps:
             count_ends(self.session, self.queue_states, self._ended_steps, self.now, self.opened)
             self._ended_steps = []

@@ -40,6 +40,7 @@ DIALECT = Dialect(
     skip=" FOR UPDATE SKIP LOCKED",
     has_tag="t.tags::jsonb @> to_jsonb(%(tag)s::text)",
     has_text='strpos(lower({} COLLATE "C"), :text)>0',
+    has_table="SELECT 1 WHERE has_table_privilege(to_regclass(:name), 'INSERT')",
     least="least",
     number_table=lambda name: f"unnest(:{name}::bigint[]) g(n)",
     pack_number_table=integers,

@@ -430,9 +430,9 @@ class PgSession(PlainStatements, NetworkedSession):
         if rows:
             self._defer(statements.RENEW, (_json(rows), now))
 
-    def succeed(self, rows: Sequence[Success], now: int, keep: int) -> None:
+    def succeed(self, rows: Sequence[Success], now: int, keep: int, at_least: int = 0) -> None:
         if rows:  # none is in a ready list, so the read-ahead cache stays valid
-            self._defer(statements.SUCCEED, (_json(rows), now, now, keep))
+            self._defer(statements.SUCCEED, (_json(rows), now, now, keep, at_least, at_least))
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:
         if rows:

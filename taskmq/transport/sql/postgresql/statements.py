@@ -285,8 +285,9 @@ SELECT {columns(*HISTORY_COLUMNS)}, %s, coalesce(r_started_at, started_at), {val
 
 SUCCEED = _into_history(
     Success,
-    f"{SUCCEEDED}, attempts+1, attempt_log, %s+coalesce(retention, %s), NULL, NULL, NULL, r_result",
-    "coalesce(retention, 1)>0",
+    f"{SUCCEEDED}, attempts+1, attempt_log, %s+greatest(coalesce(retention, %s), %s::bigint), "
+    "NULL, NULL, NULL, r_result",
+    "greatest(coalesce(retention, 1), %s::bigint)>0",
 )
 FINISH = _into_history(
     Ending,

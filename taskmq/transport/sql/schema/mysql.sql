@@ -304,6 +304,16 @@ CREATE TABLE IF NOT EXISTS taskmq_budgets (
     PRIMARY KEY (namespace, limit_key)
 ) COMMENT='budgets by key, while costs count or tasks are parked (policy/budget.py)' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
+CREATE TABLE IF NOT EXISTS taskmq_endings (
+    namespace VARCHAR(64) NOT NULL,
+    kind VARCHAR(8) NOT NULL COMMENT 'links or death (transport/endings.py)',
+    task_id VARCHAR(32) NOT NULL,
+    serial INTEGER NOT NULL COMMENT 'links: its replays; death: its epoch',
+    queue VARCHAR(128) NOT NULL,
+    due_at BIGINT NOT NULL COMMENT 'from when any worker may handle it',
+    PRIMARY KEY (namespace, kind, task_id, serial)
+) COMMENT='finished tasks whose parent, children, steps or hooks have yet to be notified' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,
     PRIMARY KEY (version)

@@ -466,6 +466,20 @@ COMMENT ON TABLE taskmq_budgets IS 'budgets by key, while costs count or tasks a
 COMMENT ON COLUMN taskmq_budgets.kept_until IS 'when the row no longer matters';
 COMMENT ON COLUMN taskmq_budgets.spending IS 'recent costs and reservations, JSON';
 
+CREATE TABLE IF NOT EXISTS taskmq_endings (
+    namespace VARCHAR(64) COLLATE "C" NOT NULL,
+    kind VARCHAR(8) COLLATE "C" NOT NULL,
+    task_id VARCHAR(32) COLLATE "C" NOT NULL,
+    serial INTEGER NOT NULL,
+    queue VARCHAR(128) COLLATE "C" NOT NULL,
+    due_at BIGINT NOT NULL,
+    PRIMARY KEY (namespace, kind, task_id, serial)
+);
+COMMENT ON TABLE taskmq_endings IS 'finished tasks whose parent, children, steps or hooks have yet to be notified';
+COMMENT ON COLUMN taskmq_endings.kind IS 'links or death (transport/endings.py)';
+COMMENT ON COLUMN taskmq_endings.serial IS 'links: its replays; death: its epoch';
+COMMENT ON COLUMN taskmq_endings.due_at IS 'from when any worker may handle it';
+
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,
     PRIMARY KEY (version)

@@ -321,6 +321,17 @@ CREATE TABLE IF NOT EXISTS taskmq_budgets (
     PRIMARY KEY (namespace, limit_key)
 ) WITHOUT ROWID, STRICT;
 
+-- finished tasks whose parent, children, steps or hooks have yet to be notified
+CREATE TABLE IF NOT EXISTS taskmq_endings (
+    namespace TEXT NOT NULL,
+    kind TEXT NOT NULL,  -- links or death (transport/endings.py)
+    task_id TEXT NOT NULL,
+    serial INTEGER NOT NULL,  -- links: its replays; death: its epoch
+    queue TEXT NOT NULL,
+    due_at INTEGER NOT NULL,  -- from when any worker may handle it
+    PRIMARY KEY (namespace, kind, task_id, serial)
+) WITHOUT ROWID, STRICT;
+
 -- schema version of this database
 CREATE TABLE IF NOT EXISTS taskmq_schema (
     version INTEGER NOT NULL,

@@ -610,6 +610,20 @@ budgets = Table(
     sqlite_with_rowid=False,
 )
 
+endings = Table(
+    "taskmq_endings",
+    metadata,
+    Column("namespace", _bytes(64), primary_key=True),
+    Column("kind", _bytes(8), primary_key=True, comment="links or death (transport/endings.py)"),
+    Column("task_id", _bytes(32), primary_key=True),
+    Column("serial", Integer, primary_key=True, autoincrement=False, comment="links: its replays; death: its epoch"),
+    Column("queue", _bytes(128), nullable=False),
+    Column("due_at", _Big, nullable=False, comment="from when any worker may handle it"),
+    comment="finished tasks whose parent, children, steps or hooks have yet to be notified",
+    sqlite_strict=True,
+    sqlite_with_rowid=False,
+)
+
 ADDED = tuple(metadata.tables[name] for name in ADDED_TABLES)
 """Tables that were added later and that earlier versions can ignore."""
 

@@ -33,6 +33,7 @@ DIALECT = Dialect(
     # Searching for the substring first avoids parsing the JSON of most rows.
     has_tag="instr(t.tags, json_quote(:tag))>0 AND EXISTS (SELECT 1 FROM json_each(t.tags) WHERE value=:tag)",
     has_text="instr(lower({}), :text)>0",
+    has_table="SELECT 1 FROM sqlite_master WHERE name=:name",
     least="min",
     number_table=lambda name: f"(SELECT value AS n FROM json_each(:{name})) g",
     pack_number_table=as_json_list,

@@ -276,9 +276,10 @@ class SqliteSession(BaseSession):
             values = as_json_list((row.seq, row.due_at, int(row.started), row.progress) for row in rows)
             self._run(statements.RENEW, {"rows": values, "now": now})
 
-    def succeed(self, rows: Sequence[Success], now: int, keep: int) -> None:
+    def succeed(self, rows: Sequence[Success], now: int, keep: int, at_least: int = 0) -> None:
         if rows:
-            self._run(statements.SUCCEED, {"now": now, "keep": keep, "rows": as_json_list(map(astuple, rows))})
+            values = as_json_list(map(astuple, rows))
+            self._run(statements.SUCCEED, {"now": now, "keep": keep, "at_least": at_least, "rows": values})
             self._run(statements.DELETE_TASKS, (as_json_list(row.seq for row in rows),))
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:

@@ -223,11 +223,12 @@ FINISH = f"""{_INTO_HISTORY}, json_extract(j.value, '$[1]'), json_extract(j.valu
 FROM json_each(:rows) j CROSS JOIN taskmq_tasks t ON t.seq=json_extract(j.value, '$[0]')
 WHERE json_extract(j.value, '$[4]') IS NOT NULL
 """
-_SUCCEEDED = f"""{_INTO_HISTORY}, {SUCCEEDED}, t.attempts+1, t.attempt_log, :now+coalesce(t.retention, :keep),
+_SUCCEEDED = f"""{_INTO_HISTORY}, {SUCCEEDED}, t.attempts+1, t.attempt_log,
+  :now+max(coalesce(t.retention, :keep), :at_least),
   NULL, NULL, NULL, coalesce(json_extract(j.value, '$[1]'), t.started_at), """
 SUCCEED = f"""{_SUCCEEDED}json_extract(j.value, '$[2]')
 FROM json_each(:rows) j CROSS JOIN taskmq_tasks t ON t.seq=json_extract(j.value, '$[0]')
-WHERE coalesce(t.retention, 1)>0
+WHERE coalesce(t.retention, 1)>0 OR :at_least>0
 """
 DELETE_TASKS = "DELETE FROM taskmq_tasks WHERE seq IN (SELECT value FROM json_each(?))"
 

@@ -36,6 +36,7 @@ class Dialect:
     * ``lock`` and ``skip``: SELECT suffixes that lock all rows, or only the rows that are not already locked.
     * ``has_tag``: the condition that the JSON array ``t.tags`` contains ``:tag``.
     * ``has_text``: the condition that the column ``{}`` contains ``:text``, ignoring the case of ASCII letters.
+    * ``has_table``: a query that returns a row if the table ``:name`` exists and this user may write it.
     * ``counts``: the tables whose sum is a handler's task count.
     * ``least``: the function that returns the smallest of its arguments.
     * ``number_table``: renders a parameter, packed by ``pack_number_table``, as a table ``g`` with the column ``n``.
@@ -53,6 +54,7 @@ class Dialect:
     skip: str
     has_tag: str
     has_text: str
+    has_table: str
     least: str
     number_table: Callable[[str], str]
     pack_number_table: Callable[[Iterable[int]], str]

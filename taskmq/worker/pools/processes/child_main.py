@@ -30,13 +30,14 @@ from taskmq._utils.paths import pin_working_directory
 from taskmq.app import App
 from taskmq.errors import ConfigError
 from taskmq.logs import mark_records
-from taskmq.message import Delivery
+from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Yield, blocked_by
 from taskmq.state import Progress
 from taskmq.worker.core.auto_reset_event import AutoResetEvent
 from taskmq.worker.core.failure import describe, trace
 from taskmq.worker.core.prefetch import BATCH_WINDOW
 from taskmq.worker.execution.blocking_guard import BlockingGuard
+from taskmq.worker.execution.deaths import Death
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
 from taskmq.worker.lifecycle.interpreter import SWITCH_INTERVAL, print_by_line
@@ -116,6 +117,8 @@ class ChildMain:
         """
         self._event = AutoResetEvent()
         self._leaving = False
+        self._undecided: dict[tuple[str, int], Delivery] = {}
+        """The attempts that wait for a verdict or whose ``dead`` hooks are running, by task id and epoch."""
         self._sending = Lock()
         self._running: tuple[int, Delivery] | None = None
         self._progress: Progress | None = None
@@ -153,6 +156,8 @@ class ChildMain:
         start_new_thread(self._read, (messages,))
         self._send(protocol.frame(protocol.Ready(sorted(app.handlers), system.resident_memory(), hook_problems)))
         self._work()
+        while self._undecided:  # the worker kills a child whose hooks take too long
+            self._event.wait()
         app.hooks.fire("worker_stop", me, run=self._loop.run)
         resources.close()
         self._loop.stop(1.0)
@@ -196,7 +201,17 @@ class ChildMain:
             self._over_memory = memory > self._max_memory
         if blocked_by(outcome, work.partition):
             self._blocked.add((work.queue, work.partition))
-        return protocol.Ended(work.number, now, monotonic(), outcome, self._progress, delivery.reported_cost)
+        deaths = self._keep_deaths(delivery) if self._executor.deaths.contexts else None
+        return protocol.Ended(work.number, now, monotonic(), outcome, self._progress, delivery.reported_cost, deaths)
+
+    def _keep_deaths(self, delivery: Delivery) -> list[tuple[str, int]]:
+        """Return the ids and epochs of a delivery's tasks whose contexts are kept for the ``dead`` hooks."""
+        items = delivery.items if isinstance(delivery, BatchDelivery) else [delivery]
+        deaths = {
+            (item.id, item.epoch): item for item in items if (item.id, item.epoch) in self._executor.deaths.contexts
+        }
+        self._undecided |= deaths
+        return list(deaths)
 
     def _keep(self, ended: protocol.Ended) -> None:
         """Buffer an outcome in the shared memory, first sending the earlier ones if it does not fit."""
@@ -271,9 +286,23 @@ class ChildMain:
                 running = self._running
                 if running is not None and running[0] == message.number:
                     self._executor.cancel(running[1], message.stop)
+            elif kind is protocol.Verdict:
+                start_new_thread(self._apply_verdict, (message,))
             elif kind is protocol.Leave:
                 self._leaving = True
                 self._event.signal()
+
+    def _apply_verdict(self, verdict: protocol.Verdict) -> None:
+        """Call the ``dead`` hooks if the task has failed. This has its own thread, so that it delays no task."""
+        key = verdict.id, verdict.epoch
+        if verdict.outcome is None:
+            self._executor.deaths.forget(*key)
+        else:
+            self._executor.deaths.call_hooks(Death(self._undecided[key], verdict.outcome), self._loop.run)
+            self._executor.runtime.release_thread()
+            self._send(protocol.frame(protocol.DeathReported(*key)))
+        del self._undecided[key]
+        self._event.signal()
 
     def _take_back(self) -> None:
         back: list[protocol.Work | protocol.BlockAcknowledged] = []

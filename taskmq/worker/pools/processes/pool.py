@@ -47,9 +47,9 @@ Preloading. A child is a new interpreter, unless it is forked from a process tha
 Credentials. The worker sends no URL or store state. A child imports the app and so gets the URL in the same way as the
 worker did, usually from the inherited environment. It connects to the store only if a handler uses it.
 
-Hooks. ``before_run``, ``after_run``, ``failed`` and ``dead`` run in the child with the handler, or in the worker if the
-child has died. ``worker_start`` and ``worker_stop`` run in the worker with the Worker, and also in each child with a
-``ChildWorker``, because connections must be opened in the process that uses them.
+Hooks. ``before_run``, ``after_run``, ``failed`` and ``dead`` (``death_relay.py``) run in the child with the handler, or
+in the worker if the child has died. ``worker_start`` and ``worker_stop`` run in the worker with the Worker, and also in
+each child with a ``ChildWorker``, because connections must be opened in the process that uses them.
 """
 
 from __future__ import annotations
@@ -63,6 +63,7 @@ from typing import TYPE_CHECKING, Any
 
 from taskmq._utils import system
 from taskmq._utils.clock import monotonic
+from taskmq.errors import TaskMQError
 from taskmq.outcome import blocked_by
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.core.jobs import NEVER, YIELD, Job
@@ -73,6 +74,7 @@ from taskmq.worker.core.problems import Problem
 from taskmq.worker.pools.base import FetchLoop, Pool
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
+from taskmq.worker.pools.processes.death_relay import DeathRelay
 from taskmq.worker.pools.processes.dispatch import Dispatch
 from taskmq.worker.pools.processes.fork_server import ForkServer
 from taskmq.worker.pools.processes.shared_status import ProgressReport
@@ -83,8 +85,10 @@ if TYPE_CHECKING:
     from threading import Thread
 
     from taskmq._handlers.hooks import RemainingHooks
+    from taskmq.message import Delivery
     from taskmq.worker.core.progress import ProgressBuffer
     from taskmq.worker.core.threads import ThreadSupervisor
+    from taskmq.worker.execution.deaths import Death
     from taskmq.worker.execution.executor import Executor, RunnableApp
 
 log = logging.getLogger("taskmq.worker")
@@ -122,6 +126,7 @@ class ProcessesPool(Pool):
         self._mail: Mailbox[Callable[[], None]] = Mailbox(self._wake)
         self._dispatch = Dispatch(queue, self._supervisor, self._mail, max_tasks)
         self._enforcement = Enforcement(executor)
+        self._deaths = DeathRelay(self._mail.put, self._supervisor.send)
         self._withdrawing = False
         self._withdrawing_from: set[ChildState] = set()  # at shutdown, the children that have yet to return their jobs
         self._withdraw_deadline = 0.0
@@ -209,8 +214,22 @@ class ProcessesPool(Pool):
             if slot.child is not None and slot.child.in_flight:
                 slot.child.process.kill()
 
-    def report_abandoned(self, jobs: list[Job], run: Callable[[RemainingHooks], object]) -> None:
-        """Do nothing: the hooks were called when the killed children exited."""
+    def call_dead_hooks(self, death: Death, run: Callable[[RemainingHooks], object]) -> None:
+        """Have the attempt's child call the ``dead`` hooks. If it has died, call them in this process."""
+        if self._deaths.call_hooks((death.delivery.id, death.delivery.epoch), death.outcome):
+            return
+        if self._is_finished:
+            raise TaskMQError("the worker has stopped, so another worker will call it")
+        super().call_dead_hooks(death, run)
+
+    def has_dead_hooks(self) -> bool:
+        """Return whether the app has a ``dead`` hook, in this process or in a child."""
+        return self._deaths.has_hooks or super().has_dead_hooks()
+
+    def forget_death(self, delivery: Delivery) -> None:
+        """Drop what this process or a child has kept for the ``dead`` hooks."""
+        super().forget_death(delivery)
+        self._deaths.forget((delivery.id, delivery.epoch))
 
     def stop(self) -> None:
         """Ask the children to exit, and kill those that do not exit in time."""
@@ -364,6 +383,8 @@ class ProcessesPool(Pool):
                     total_run_time += run_time
             elif type(message) is protocol.Returned:
                 self._on_returned(child, message.numbers)
+            elif type(message) is protocol.DeathReported:
+                self._deaths.on_reported((message.id, message.epoch))
             elif type(message) is protocol.Ready:
                 self._supervisor.ready(slot, child, message)
             elif type(message) is protocol.Failed:
@@ -389,6 +410,8 @@ class ProcessesPool(Pool):
             run_time = message.ended - message.started
         if message.progress is not None:
             self._record_progress(child, message.number, job, ProgressReport(message.number, message.progress))
+        if message.deaths:
+            self._deaths.add(child, message.deaths)
         self._queue.done(job, message.outcome)
         if blocked_by(message.outcome, job.delivery.partition):
             child.process.send(protocol.frame(protocol.BlockAcknowledged(job.delivery.queue, job.delivery.partition)))
@@ -436,6 +459,7 @@ class ProcessesPool(Pool):
         self._supervisor.forget(child)
         exit_description = child.process.reap()
         self._handle_messages(slot, child, child.process.unsent())
+        self._deaths.on_exit(child)
         number, started_at = child.process.box.started()
         # A child that was killed at the end of the grace period may exit only after it was asked to leave.
         if self._supervisor.lost(slot, child, exit_description) and (child.in_flight or not child.leaving):
@@ -470,6 +494,7 @@ class ProcessesPool(Pool):
 
     def _stop_children(self) -> None:
         """Ask all children to exit, and process their messages until they have."""
+        self._deaths.forget_undecided()
         for _, child in self._supervisor.all():
             child.leaving = True
             child.process.send(protocol.frame(protocol.Leave()))

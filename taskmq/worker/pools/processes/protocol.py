@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from taskmq.message import BatchDelivery, Delivery
-from taskmq.outcome import Outcome
+from taskmq.outcome import Dead, Outcome
 from taskmq.state import Progress
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.pools.processes.app_loader import AppLocation
@@ -103,7 +103,15 @@ class Drain(msgspec.Struct, array_like=True, tag=7):
     """A notice that the worker is shutting down, so that a long task is handed back at its next checkpoint."""
 
 
-ToChild = Hello | Batch | TakeBack | Cancel | Flush | Leave | BlockAcknowledged | Drain
+class Verdict(msgspec.Struct, array_like=True, tag=8):
+    """The store's decision on an attempt in ``Ended.deaths``. With an outcome, the child calls the ``dead`` hooks."""
+
+    id: str
+    epoch: int
+    outcome: Dead | None = None
+
+
+ToChild = Hello | Batch | TakeBack | Cancel | Flush | Leave | BlockAcknowledged | Drain | Verdict
 
 
 # ── to the worker ──
@@ -137,6 +145,8 @@ class Ended(msgspec.Struct, array_like=True, tag=2):
     outcome: Outcome
     progress: Progress | None = None
     reported_cost: int | None = None
+    deaths: list[tuple[str, int]] | None = None
+    """The id and epoch of each task whose context the child keeps until a ``Verdict``."""
 
 
 class Returned(msgspec.Struct, array_like=True, tag=3):
@@ -145,7 +155,14 @@ class Returned(msgspec.Struct, array_like=True, tag=3):
     numbers: list[int]
 
 
-ToWorker = Ready | Failed | Ended | Returned
+class DeathReported(msgspec.Struct, array_like=True, tag=4):
+    """The response to a ``Verdict`` with an outcome: the ``dead`` hooks have returned."""
+
+    id: str
+    epoch: int
+
+
+ToWorker = Ready | Failed | Ended | Returned | DeathReported
 
 _encoder = msgspec.msgpack.Encoder()
 to_child: msgspec.msgpack.Decoder[ToChild] = msgspec.msgpack.Decoder(ToChild)

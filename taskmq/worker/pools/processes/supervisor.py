@@ -132,6 +132,12 @@ class Supervisor:
         except KeyError:
             self._selector.register(child.process.line, events, data)
 
+    def send(self, child: ChildState, data: bytes) -> None:
+        """Send a child data that may exceed its socket's buffer."""
+        child.process.send(data)
+        if child.process.stuck:
+            self.watch(next(slot for slot, other in self.all() if other is child), child)
+
     def supervise(self, slot: Slot, now: float) -> None:
         """Fill an empty slot, start a successor for a child near its limit, and retire a child at its limit."""
         child = slot.child

@@ -2,7 +2,10 @@
 -- core.py. policy/lease.py explains which expiries consume an attempt.
 --
 -- done:<q>             ZSET of the ids of finished tasks, by the end of their retention, or at HELD until they are
---                      reported (transport/aborted.py)
+--                      reported (transport/aborted.py), or at KEPT while they have a pending ending
+-- endings              ZSET of the pending endings of the kind "links" (transport/endings.py), by the time of the end.
+--                      A member is "id:serial:queue"
+-- deaths:<q>           ZSET of the pending endings of the kind "death", by the end of their leases. Members as above
 -- dead:<q>             ZSET of the ids of dead letters, by the time of failure
 -- leases:<q>           ZSET of lease members (format.lua), by expiry time
 -- key:<len>:<q>:<key>  an idempotency key: "task id\ncontent digest\nexpiry time, or nothing"
@@ -14,12 +17,14 @@ resets[#resets + 1] = function()
   if steps.ended[1] then steps.ended = {} end
 end
 local task_key = {UNTIL_STARTED = 8e15} -- the expiry time of a key that a claim releases (transport/debouncing.py)
-local delete, finish, forced_state, log_attempt
+local endings = {KEPT = 8e15 - 1, DEATH_LEASE = 10000000}
+local delete, finish
 local set_lease, release, hand_back, reap, expire, finish_operation
 do
 
 local MAX_BLAMED, MAX_EXPIRIES = 10, 100
 local DIED = '"the worker died or froze: its lease ended"'
+local SKIPPED = '"an operator skipped it"'
 local REPORT, HELD = '"taskmq:report"', 8e15
 local FIRST, LAST = 5, 20 -- how many of the first and last failed attempts a history keeps
 local LEASES = 500 -- how many unexpired leases are read to find the first task of each group
@@ -99,11 +104,48 @@ end
 -- Return whether a task that finishes like this must be reported. Port of aborted.is_aborted.
 local function must_report(task, state, outcome)
   if not string.find(task.texts.tags or '', REPORT, 1, true) then return false end
-  if state == 'F' then return sub(outcome, -#DIED) == DIED end
+  if state == 'F' then return sub(outcome, -#DIED) == DIED or sub(outcome, -#SKIPPED) == SKIPPED end
   return not outcome
 end
 
-function finish(queue, task, state, outcome)
+-- ── pending endings ──
+
+-- Return the key of the set that has a queue's entries of a kind.
+function endings.key(kind, name) return kind == 'links' and shared_prefix .. 'endings' or queue_key('deaths', name) end
+
+-- Return the set and the member of the entry of this kind that a task's latest ending may have.
+local function entry_of(task, kind)
+  local serial, name = kind == 'links' and (task.numbers.replays or 0) or task.epoch, task.texts.queue
+  return zset(endings.key(kind, name)), task.id .. ':' .. int_text(serial) .. ':' .. name
+end
+
+local function is_pending(task, kind)
+  local entries, member = entry_of(task, kind)
+  return not entries.removed[member] and redis.call('ZSCORE', entries.key, member)
+end
+
+-- Return the score in `done` of a finished task that is not waiting to be reported.
+function endings.deletion_time(task)
+  return (is_pending(task, 'links') or is_pending(task, 'death')) and endings.KEPT or task.numbers.delete_at
+end
+
+-- Return whether other tasks depend on an ending. Port of endings.has_links.
+local function has_links(task, state, outcome)
+  if state == 'C' and outcome then return false end -- it was moved to another store
+  if as_text.has_parent(task.text) then return true end
+  if state ~= 'C' and state ~= 'E' then return false end
+  if string.find(task.text, '"returned":{"workflow":"', task.body, true) then return true end
+  return state == 'C' and task.epoch > 0 and redis.call('HGET', shared_prefix .. 'values:' .. task.id, 'task:children')
+end
+
+-- Add a pending ending, and return the score that keeps the task's record.
+local function add_ending(task, kind, due)
+  local entries, member = entry_of(task, kind)
+  zadd(entries, member, due)
+  return endings.KEPT
+end
+
+function finish(queue, task, state, outcome, reports_death)
   if is_step(task.id) then
     steps.ended[#steps.ended + 1] = {id = task.id, succeeded = state == 'S', life = task.numbers.replays or 0}
   end
@@ -113,8 +155,15 @@ function finish(queue, task, state, outcome)
   set(task, 'delete_at', now + retention)
   if outcome then task.outcome = outcome end
   count(queue, 'h' .. task.spec, -1)
-  if task.numbers.key_life == 1 then task_key.free(task) end
-  local delete_at = state ~= 'S' and must_report(task, state, outcome) and HELD or task.numbers.delete_at
+  local delete_at = task.numbers.delete_at
+  if has_links(task, state, outcome) then delete_at = add_ending(task, 'links', now) end
+  if reports_death then delete_at = add_ending(task, 'death', now + endings.DEATH_LEASE) end
+  if state ~= 'S' and must_report(task, state, outcome) then delete_at = HELD end
+  if task.numbers.key_life == 1 then
+    task_key.free(task)
+  elseif retention == 0 and delete_at > now then -- the key ends with the record's retention, although that is kept
+    task_key.free(task, true)
+  end
   zadd(queue_set(queue, 'done'), task.id, delete_at)
   if state == 'F' then zadd(queue_set(queue, 'dead'), task.id, now) end
   change(task)
@@ -122,14 +171,14 @@ function finish(queue, task, state, outcome)
 end
 
 -- Return the state that a cancel request or a passed deadline forces on an unsuccessful task, if any.
-function forced_state(task)
+function endings.forced_state(task)
   if task.cancel then return 'C' end
   if task.numbers.deadline_at and task.numbers.deadline_at <= now then return 'E' end
 end
 
 -- ── failed attempts ──
 
-function log_attempt(task, kind, error_json, traceback, again_at)
+function endings.log_attempt(task, kind, error_json, traceback, again_at)
   local log = task.log
   if log == nil then log = redis.call('GET', shared_prefix .. 'log:' .. task.id) or '' end
   local lines = {}
@@ -179,7 +228,7 @@ end
 -- Return a claimed task that never started to its ready list, without consuming an attempt.
 function hand_back(queue, task, partition)
   release(queue, task, partition)
-  local end_state = forced_state(task)
+  local end_state = endings.forced_state(task)
   if end_state then
     finish(queue, task, end_state)
   else
@@ -198,7 +247,7 @@ local function count_expiry(queue, task, partition, guessed)
     set(task, 'blamed', (task.numbers.blamed or 0) + 1)
     task.attempts = task.attempts + 1
     set(task, 'expires_at', task.numbers.deadline_at)
-    log_attempt(task, 'lease expired', '', '')
+    endings.log_attempt(task, 'lease expired', '', '')
   end
   local reason
   if task.attempts >= (task.numbers.max_attempts or 3) then
@@ -206,7 +255,7 @@ local function count_expiry(queue, task, partition, guessed)
   elseif (task.numbers.blamed or 0) >= MAX_BLAMED or task.numbers.expiries >= MAX_EXPIRIES then
     reason = '"poison"'
   end
-  local end_state = forced_state(task)
+  local end_state = endings.forced_state(task)
   if end_state then
     finish(queue, task, end_state)
   elseif reason then

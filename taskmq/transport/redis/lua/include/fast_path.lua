@@ -55,6 +55,7 @@
 --     same_task               a task is named twice
 --     lost_lease              the delivery has ended before
 --     no_retention            the task is deleted immediately
+--     child                   the task has a parent, which must be told
 --     key_ends                the task's idempotency key is released when it finishes, or has a TTL
 --     out_of_order            the task is not the first of its partition's run
 --     opens_steps             the task is a step of a workflow, and another step may run after it; or any step in a

@@ -41,7 +41,7 @@ function as_text.succeeded(id, record, epoch, ago, result)
   end
   local claim, line_2, retention =
     sub(record, offset - 22, offset - 1), match(record, pattern.PLAIN_LINE_2, offset + #behind_claim)
-  if record_epoch ~= epoch or not line_2 or retention == '0' then return nil end
+  if record_epoch ~= epoch or not line_2 or retention == '0' or as_text.has_parent(record) then return nil end
   offset = offset + #behind_claim + #line_2
   if not lines_3_to_5 or sub(record, offset, offset + #lines_3_to_5 - 1) ~= lines_3_to_5 then
     lines_3_to_5, lines_3_and_4, line_3 = match(record, pattern.LINES_3_TO_5, offset)

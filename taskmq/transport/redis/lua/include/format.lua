@@ -270,10 +270,13 @@ function as_text.new_task() return ',0,0,,,0,,\nc' .. int_text(now) end
 -- Return the record of a ready task after it is parked.
 function as_text.parked(text) return 'P' .. sub(text, 2) end
 
+-- Return whether a record's body ends with the id of a parent. Port of envelope.has_parent.
+function as_text.has_parent(text) return byte(text, -2) == 34 and sub(text, -44, -35) == '"parent":"' end -- '"'
+
 -- Return the record of a ready task after it is cancelled, given its finish and deletion times. Returns nil if it has
--- an expiry, a retry, a custom retention or a key with a lifetime other than the record's.
+-- been claimed, or has a parent, an expiry, a custom retention or a key with a lifetime other than the record's.
 function as_text.cancelled(text, times)
-  local line_2_ends = match(text, '^W[^\n]*\nc[^\nefkrtz]*()\n')
+  local line_2_ends = not as_text.has_parent(text) and match(text, '^W...........,0,[^\n]*\nc[^\nefkrtz]*()\n')
   if line_2_ends and string.find(text, '"taskmq:report"', line_2_ends, true) then return nil end -- see ending.lua
   return line_2_ends and 'C' .. sub(text, 2, line_2_ends - 1) .. times .. sub(text, line_2_ends)
 end

@@ -1,0 +1,242 @@
+"""Cancel tasks, and react to the end of any task: tell its parent, and cancel its children and steps.
+
+``react`` decides by stored records alone, and may be repeated. The process that has ended a task calls it immediately.
+The store also keeps a pending ending (``transport/endings.py``), which ``react_to_pending`` finds if that process
+has died, or if the store has ended the task by itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TypeVar, cast
+
+from msgspec.structs import replace
+
+from taskmq._handlers.child_outcomes import ChildOutcome, children_of, post_of
+from taskmq._utils import envelope
+from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
+from taskmq._workflows.runtime import ID_LENGTH, PAGE, with_step_results, workflows_in
+from taskmq.errors import TaskNotFound
+from taskmq.message import Delivery
+from taskmq.outcome import Ack, Dead, Defer, Outcome, Yield
+from taskmq.policy.workflow import Stage
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Inspect, Settlement, Workflows
+from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, is_remote
+from taskmq.transport.delays import can_end_delays, end_delays
+from taskmq.transport.endings import Endings, PendingEnding, Post, has_links, records_endings
+from taskmq.transport.markers import supports
+from taskmq.transport.server_store import ServingStore
+from taskmq.transport.transfer import MOVED
+
+T = TypeVar("T")
+
+ENDINGS_PER_BATCH = 200
+"""The number of endings that one reaction reads and finishes."""
+
+
+def cancel_tasks(store: Inspect, task_ids: Sequence[str], *, withdraws: bool = False) -> list[TaskState | None]:
+    """Cancel tasks, and react to those that have ended. Return each state, or None for a missing task.
+
+    A running task is asked to stop, and the reaction follows its end. With ``withdraws``, a server's store also takes
+    back the tasks that it has only reserved. Later steps are cancelled before earlier ones, so that none of the given
+    tasks starts because of another.
+    """
+    cancel = cast(ServingStore, store).withdraw if withdraws else store.cancel
+    states: dict[str, TaskState | None] = {}
+    for page in _pages(sorted(set(task_ids), key=_cancel_order), PAGE):
+        states.update(zip(page, cancel(page), strict=True))
+        if is_remote(store) or not (has_checkpoints(store) or supports(store, Workflows)):
+            continue  # a server reacts itself, and the tasks of such a store have no links
+        tasks = _records(store, page)
+        for workflow in _failed_workflows(tasks):
+            cancel_steps(store, workflow)
+        _react_in_batches(store, tasks)
+    return [states[task_id] for task_id in task_ids]
+
+
+def cancel_own_task(store: Inspect, task_id: str) -> Defer:
+    """Request the cancellation of a claimed task, and return the outcome with which the store makes it CANCELLED."""
+    store.cancel([task_id])
+    return Defer(0)
+
+
+def cancel_steps(store: Inspect, workflow: str, stages: Iterable[Stage] | None = None) -> None:
+    """Cancel the steps of these stages, by default of all, and react to their endings."""
+    _react_in_batches(store, _cancel_stages(store, workflow, stages))
+
+
+def cancel_waiting_steps(store: Inspect, workflow: str, stages: Iterable[Stage]) -> None:
+    """Cancel the steps that can no longer start."""
+    cancel_steps(store, workflow, [stage for stage in stages if stage.waits and stage.size])
+
+
+def react_to(store: Inspect, task_ids: Sequence[str]) -> None:
+    """React to those of these tasks that have ended."""
+    for page in _pages(task_ids, ENDINGS_PER_BATCH):
+        _react_in_batches(store, _records(store, page))
+
+
+def needs_reaction(delivery: Delivery, outcome: Outcome | None, is_accepted: bool) -> bool:
+    """Return whether to react immediately after a settle. Other endings are found as pending endings.
+
+    An attempt that had lost its task may have spawned a child after the task was cancelled.
+    """
+    if not is_accepted:
+        return not isinstance(outcome, Yield)
+    return envelope.has_parent(delivery.body) and isinstance(outcome, Ack | Dead)
+
+
+def react_to_settled(store: Inspect, items: Sequence[tuple[Settlement, bool]]) -> None:
+    """React to the tasks of these settlements, each of which is paired with whether the store has accepted it."""
+    if records_endings(store):
+        if not is_remote(store):  # a server reacts itself
+            react_to(store, [item.delivery.id for item, _ in items])
+    elif has_checkpoints(store):
+        records = store.get([item.delivery.id for item, _ in items])
+        tasks = [
+            task or (_deleted_record(item) if is_accepted else None)
+            for task, (item, is_accepted) in zip(records, items, strict=True)
+        ]
+        _react_in_batches(store, [task for task in tasks if task is not None])
+
+
+def react_to_pending(store: Inspect) -> int:
+    """React to one batch of the store's pending endings, and return their number."""
+    if not supports(store, Endings) or not (endings := store.pending_links(ENDINGS_PER_BATCH)):
+        return 0
+    tasks = _records(store, list(dict.fromkeys(ending.task_id for ending in endings)))
+    _react_in_batches(store, react(store, tasks, endings))
+    return len(endings)
+
+
+def react_to_all_pending(store: Inspect) -> None:
+    """React to all endings that are pending now."""
+    while react_to_pending(store) == ENDINGS_PER_BATCH:
+        pass
+
+
+def react(store: Inspect, tasks: Sequence[TaskInfo], endings: Sequence[PendingEnding] = ()) -> list[TaskInfo]:
+    """Do all that follows from the end of these tasks. Return the tasks that this has cancelled, which need the same.
+
+    Their own entries and ``endings`` are finished last, so a crash repeats the reaction and never loses it.
+    """
+    ended_tasks = [task for task in tasks if _may_have_links(task)]
+    cancelled_tasks: list[TaskInfo] = []
+    for task in ended_tasks:
+        is_stopped = task.state in (TaskState.CANCELLED, TaskState.EXPIRED)
+        if is_stopped and task.returned is not None and supports(store, Workflows):
+            cancelled_tasks += _cancel_stages(store, task.returned.workflow, None)
+    for page in _pages(sorted(set(children_of(store, _cancelled_parent_ids(store, tasks)))), PAGE):
+        store.cancel(page)
+        cancelled_tasks += _cancelled_children(store, page)
+    posts = [post_of(task.parent, _outcome_of(store, task)) for task in ended_tasks if task.parent is not None]
+    _finish(store, list({*endings, *map(PendingEnding.links_of, ended_tasks)}), posts)
+    return cancelled_tasks
+
+
+def _react_in_batches(store: Inspect, tasks: list[TaskInfo]) -> None:
+    """React to these tasks, and then to those that each reaction has cancelled."""
+    while tasks:
+        tasks = [task for batch in _pages(tasks, ENDINGS_PER_BATCH) for task in react(store, batch)]
+
+
+def _may_have_links(task: TaskInfo) -> bool:
+    return task.state.terminal and has_links(
+        task.state,
+        is_moved=_is_moved(task),
+        has_parent=task.parent is not None,
+        has_steps=task.returned is not None,
+        has_children=task.epoch > 0,  # the epoch is 0 until the first claim
+    )
+
+
+def _is_moved(task: TaskInfo) -> bool:
+    return task.state is TaskState.CANCELLED and task.reason == MOVED
+
+
+def _cancelled_parent_ids(store: Inspect, tasks: Sequence[TaskInfo]) -> list[str]:
+    """Return the ids of the tasks whose children, if they have any, must be cancelled."""
+    task_ids = [task.id for task in tasks if task.state is TaskState.CANCELLED and task.epoch and not _is_moved(task)]
+    stopping_ids = [task.id for task in tasks if task.cancel_requested]
+    # Without a pending ending, no process might notice the end of a task that was asked to stop.
+    return task_ids + stopping_ids if stopping_ids and not records_endings(store) else task_ids
+
+
+def _outcome_of(store: Inspect, child: TaskInfo) -> ChildOutcome:
+    try:
+        return ChildOutcome.of(with_step_results(store, child))
+    except TaskNotFound:  # the parent wakes, reads the child's record, and gets this error itself
+        return ChildOutcome(child.id)
+
+
+def _deleted_record(item: Settlement) -> TaskInfo | None:
+    """Rebuild the record of a child with a retention of 0, which a store without pending endings has not kept."""
+    delivery, outcome = item.delivery, item.outcome
+    if not isinstance(outcome, Ack | Dead):
+        return None
+    body = envelope.decode(delivery.body)
+    task = TaskInfo(
+        id=delivery.id, queue=delivery.queue, handler=delivery.handler, state=TaskState.SUCCEEDED, priority=0, seq=0,
+        attempt=0, max_attempts=0, epoch=delivery.epoch, parent=body.parent, returned=body.returned,
+    )  # fmt: skip
+    if isinstance(outcome, Dead):
+        return replace(task, state=TaskState.FAILED, reason=outcome.reason, error=outcome.error)
+    return replace(task, result=envelope.decode_value(outcome.result or b"null"))
+
+
+def _finish(store: Inspect, endings: Sequence[PendingEnding], posts: Sequence[Post]) -> None:
+    """Copy the outcomes of children into their parents, and remove the entries."""
+    if supports(store, Endings):
+        results = store.finish_endings(endings, posts) if endings else []
+    else:
+        results = [checkpoints_of(store, "a child").send_message(*post) for post in posts]
+    full_ids = {post.task_id for post, sent in zip(posts, results, strict=True) if sent.status == "full"}
+    if full_ids and can_end_delays(store):
+        end_delays(store, sorted(full_ids))  # these parents fail when they try to copy the outcomes themselves
+
+
+def _cancel_stages(store: Inspect, workflow: str, stages: Iterable[Stage] | None) -> list[TaskInfo]:
+    """Cancel steps from the last to the first, so that none starts because another has ended.
+
+    Return the steps that need a reaction. A failed step has no further ending, so its own steps are cancelled here.
+    """
+    linked_tasks: list[TaskInfo] = []
+    unvisited = [(workflow, stages)]
+    while unvisited:
+        workflow, stages = unvisited.pop()
+        stages = workflows_in(store).stages(workflow) if stages is None else stages
+        numbers = [number for stage in stages if stage.first for number in stage.numbers]
+        for page in _pages([step_id(workflow, number) for number in reversed(numbers)], PAGE):
+            store.cancel(page)
+            steps = _records(store, page)
+            unvisited += [(nested, None) for nested in _failed_workflows(steps)]
+            linked_tasks += [step for step in steps if _may_have_links(step) or step.cancel_requested]
+    return linked_tasks
+
+
+def _failed_workflows(tasks: Sequence[TaskInfo]) -> list[str]:
+    return [task.returned.workflow for task in tasks if task.returned is not None and task.state is TaskState.FAILED]
+
+
+def _cancelled_children(store: Inspect, child_ids: Sequence[str]) -> list[TaskInfo]:
+    """Return the children that a cancellation has reached, after cancelling the steps of the failed ones."""
+    children = _records(store, child_ids)
+    workflows = _failed_workflows(children) if supports(store, Workflows) else []
+    steps = [step for workflow in workflows for step in _cancel_stages(store, workflow, None)]
+    return steps + [child for child in children if child.state is TaskState.CANCELLED or child.cancel_requested]
+
+
+def _records(store: Inspect, task_ids: Sequence[str]) -> list[TaskInfo]:
+    return [task for task in store.get(task_ids) if task is not None]
+
+
+def _cancel_order(task_id: str) -> tuple[str, bool, int]:
+    """Sort outer workflows first, and within a workflow the root first, then the steps from last to first."""
+    if len(task_id) != ID_LENGTH or not is_step(task_id):
+        return task_id, False, 0
+    return workflow_of(task_id), number_of(task_id) > 0, -number_of(task_id)
+
+
+def _pages(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+    return (items[start : start + size] for start in range(0, len(items), size))

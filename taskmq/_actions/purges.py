@@ -1,0 +1,63 @@
+"""Cancel the waiting tasks of a queue or partition, without starting any workflow step."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from taskmq._actions.endings import cancel_tasks, react_to_all_pending
+from taskmq._actions.retries import skip_head
+from taskmq._utils.ids import is_step
+from taskmq._workflows.purge import Selector, disarm_for, disarm_workflows
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Inspect
+from taskmq.transport.checkpoints import has_checkpoints
+from taskmq.transport.endings import records_endings
+from taskmq.transport.markers import supports
+from taskmq.transport.purge import SupportsPurge
+
+WAITING = (TaskState.WAITING, TaskState.SCHEDULED, TaskState.QUEUED, TaskState.RETRYING)
+BATCH_SIZE = 100
+"""The number of tasks that one store call cancels."""
+
+Pages = Callable[[], Iterator[Sequence[TaskInfo]]]
+
+
+def purge_waiting(store: Inspect, queue: str, partition: str | None, pages: Pages, only: Selector | None = None) -> int:
+    """Cancel waiting tasks, clear the partition's hold, and return how many tasks were cancelled.
+
+    ``pages`` lists the candidates, in case the store cannot cancel them in bulk. A server passes ``only``, which
+    selects among the candidates, and may select the tasks that it has reserved.
+    """
+
+    def selects(task: TaskInfo) -> bool:
+        is_candidate = task.queue == queue and partition in (None, task.partition)
+        return is_candidate and (task.state in WAITING if only is None else only(task))
+
+    cancelled = disarm_workflows(store, selects)
+    # A purge in bulk returns no ids, so only pending endings can lead to the parents and children of its tasks.
+    if only is None and supports(store, SupportsPurge) and (records_endings(store) or not has_checkpoints(store)):
+        cancelled += store.cancel_waiting(queue, partition)
+        react_to_all_pending(store)
+    else:
+        for task_ids in batches_to_cancel(filter(selects, page) for page in pages()):
+            cancelled += cancel_tasks(store, task_ids, withdraws=only is not None).count(TaskState.CANCELLED)
+    if partition is not None and any(info.held_by is not None for info in store.partitions(queue, [partition])):
+        skip_head(store, queue, partition)
+    return cancelled
+
+
+def batches_to_cancel(pages: Iterable[Iterable[TaskInfo]]) -> Iterator[list[str]]:
+    """Yield the ids of each page. The tasks of workflows come last and together, so that none starts another."""
+    of_workflows: list[str] = []
+    for page in pages:
+        plain_ids: list[str] = []
+        for task in page:
+            (of_workflows if is_step(task.id) or task.returned is not None else plain_ids).append(task.id)
+        yield from (plain_ids[start : start + BATCH_SIZE] for start in range(0, len(plain_ids), BATCH_SIZE))
+    yield of_workflows
+
+
+def purge_tasks(store: Inspect, task_ids: Sequence[str]) -> list[TaskState | None]:
+    """Cancel one batch of a purge, after the steps that this would start. Return each task's state."""
+    disarm_for(store, task_ids)
+    return cancel_tasks(store, task_ids)

@@ -1,0 +1,116 @@
+"""Complete the operations on workflows that were interrupted, and delete the steps of workflows that are gone."""
+
+from __future__ import annotations
+
+import logging
+
+from taskmq._actions.deletions import delete_tasks
+from taskmq._actions.endings import cancel_steps, cancel_tasks, cancel_waiting_steps
+from taskmq._actions.retries import reopen_root
+from taskmq._diagnostics.blockers import (
+    WorkflowView,
+    deadlock_victim,
+    describe_deadlock,
+    find_deadlock,
+    in_ordered_partition,
+)
+from taskmq._utils.ids import step_id
+from taskmq._workflows.runtime import PAGE, START, STEPS, is_stalled, workflows_in
+from taskmq.policy.workflow import recheck_delay
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Inspect, Unblocking, Workflows
+from taskmq.transport.markers import supports
+
+log = logging.getLogger("taskmq")
+
+
+def withdraw(store: Inspect, workflow: str, *, with_root: bool) -> None:
+    """Delete the part of a workflow that was stored before a full queue rejected the rest."""
+    workflows = workflows_in(store)
+    stages = workflows.stages(workflow)
+    if stages:
+        if with_root:
+            cancel_tasks(store, [step_id(workflow, 0)])
+            delete_tasks(store, [step_id(workflow, 0)])
+        cancel_steps(store, workflow, stages)
+        _delete(store, workflows, workflow, stages[-1].last)
+
+
+def recover_workflows(store: Inspect) -> None:
+    """Complete interrupted workflow operations. Maintenance calls this periodically."""
+    if supports(store, Workflows):
+        for workflow in store.stale_workflows(PAGE):
+            _finish(store, store, workflow)
+
+
+def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
+    """Check one workflow, and delete, cancel or recover its steps according to the state of its root."""
+    while workflows.open_steps(workflow):
+        pass
+    stages = workflows.stages(workflow)
+    if not stages:
+        workflows.forget_workflow(workflow)  # on a cluster, a start may have stored nothing but the time of this check
+        return
+    root = store.get([stages[0].root or ""])[0]
+    if root is None or _is_orphaned(root, workflow):
+        cancel_steps(store, workflow, stages)
+        _delete(store, workflows, workflow, stages[-1].last)
+    elif root.state.terminal and root.state is not TaskState.FAILED:
+        if stages[0].waits and root.state is not TaskState.SUCCEEDED:  # after a success, only retried steps are live
+            cancel_steps(store, workflow, stages)
+        else:
+            cancel_waiting_steps(store, workflow, stages)
+    elif root.returned is not None and supports(store, Unblocking):
+        _recover(store, store, root, WorkflowView(store, workflow, stages))
+
+
+def _recover(store: Inspect, unblocking: Unblocking, root: TaskInfo, view: WorkflowView) -> None:
+    """Start the steps behind blocked ones, and wake the root if its workflow is deadlocked or stalled."""
+    if root.state is TaskState.FAILED and root.reason in (STEPS, START):  # it has concluded, and waits for a retry
+        if root.reason == STEPS and _has_recovered(root, view):
+            reopen_root(store, root)
+        return
+    ready, recheck = view.review()
+    if ready:
+        unblocking.unblock_stages(view.workflow, ready)
+    elif root.state is TaskState.WAITING and view.live_count:
+        if cycle := find_deadlock(store, root):
+            if deadlock_victim(cycle).id == root.id:
+                log.warning("deadlock: %s; task %s will fail to resolve it", describe_deadlock(cycle), root.id)
+                unblocking.wake_root(view.workflow)
+        elif is_stalled(store, root, view):
+            log.warning("workflow %s is stalled: it is unfinished, but none of its steps can run", root.id)
+            unblocking.wake_root(view.workflow)
+    if recheck or (in_ordered_partition(root) and not root.state.terminal):
+        unblocking.check_workflow_in(view.workflow, recheck_delay(view.workflow, store.now(), view.step_count))
+
+
+def _has_recovered(root: TaskInfo, view: WorkflowView) -> bool:
+    """Return whether a step of a failed workflow was retried by a caller that did not reopen the workflow."""
+    assert root.returned is not None
+    if view.live_count:
+        return next(view.active_steps(), None) is not None
+    steps = view.read(root.returned.required())
+    return all(step is not None and step.state is TaskState.SUCCEEDED for _, step in steps)
+
+
+def _is_orphaned(root: TaskInfo, workflow: str) -> bool:
+    """Return whether the steps are orphaned: a worker stored them and died before their task began to wait."""
+    if root.id == step_id(workflow, 0) or (root.returned is not None and root.returned.workflow == workflow):
+        return False
+    return root.state.terminal or root.returned is not None
+
+
+def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> None:
+    """Delete the records of all steps. Steps that are still running are deleted in a later round."""
+    has_remaining_steps = False
+    for start in range(1, last + 1, PAGE):
+        ids = [step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))]
+        nested = [task.returned.workflow for task in store.get(ids) if task is not None and task.returned is not None]
+        delete_tasks(store, ids)
+        if supports(store, Unblocking):
+            for returned in nested:
+                store.check_workflow_in(returned, 0)
+        has_remaining_steps = has_remaining_steps or any(store.get(ids))
+    if not has_remaining_steps:
+        workflows.forget_workflow(workflow)

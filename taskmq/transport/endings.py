@@ -1,0 +1,102 @@
+"""The optional store protocols that record the work which must follow the end of a task (internals.md).
+
+The write that ends a task adds a *pending ending*, and the task's record is kept until that entry is finished. There
+are two kinds, so that a slow hook delays no other task:
+
+* ``LINKS``: other tasks depend on this ending. The task has a parent, or its children or steps must be cancelled.
+* ``DEATH``: an attempt has made the task FAILED, and its worker has a ``dead`` hook. That worker holds a lease on the
+  entry, and another worker takes over when the lease expires.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Literal, NamedTuple, Protocol
+
+from taskmq._utils.clock import SECOND
+from taskmq.message import Delivery
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.checkpoints import Sent
+from taskmq.transport.markers import marked_by, supports
+
+Kind = Literal["links", "death"]
+LINKS: Kind = "links"
+DEATH: Kind = "death"
+DEATH_LEASE = 10 * SECOND
+"""The lease on a pending death. ``redis/lua/include/ending.lua`` has a copy."""
+
+
+class PendingEnding(NamedTuple):
+    """An entry of a store. ``serial`` distinguishes the endings of a task that has been retried."""
+
+    kind: Kind
+    task_id: str
+    queue: str
+    serial: int
+
+    @classmethod
+    def links_of(cls, task: TaskInfo) -> PendingEnding:
+        """Return the entry that the ending in this record has, if other tasks depend on it."""
+        return cls(LINKS, task.id, task.queue, task.replays)
+
+    @classmethod
+    def death_of(cls, delivery: Delivery) -> PendingEnding:
+        """Return the entry that exists if this delivery has made its task FAILED."""
+        return cls(DEATH, delivery.id, delivery.queue, delivery.epoch)
+
+
+class Post(NamedTuple):
+    """The arguments of ``Checkpoints.send_message`` for a child's outcome."""
+
+    task_id: str
+    key: str
+    data: str
+
+
+class ClaimedDeath(NamedTuple):
+    """A pending death whose lease had expired. ``task`` is None if an operator has deleted the record."""
+
+    ending: PendingEnding
+    task: TaskInfo | None
+
+
+@marked_by("finish_endings")
+class Endings(Protocol):
+    """A store that records pending endings. Every operation may be repeated."""
+
+    def records_endings(self) -> bool:
+        """Return False if the database or server is too old to record endings. It then has no entries."""
+        ...
+
+    def pending_links(self, limit: int) -> list[PendingEnding]:
+        """Return up to ``limit`` entries of the kind ``LINKS``, from all queues."""
+        ...
+
+    def claim_deaths(self, queues: Sequence[str], limit: int) -> list[ClaimedDeath]:
+        """Take a new lease on up to ``limit`` deaths in these queues whose leases have expired."""
+        ...
+
+    def renew_deaths(self, deaths: Sequence[PendingEnding]) -> list[bool]:
+        """Renew the lease on each death. Return False for an entry that does not exist."""
+        ...
+
+    def finish_endings(self, endings: Sequence[PendingEnding], posts: Sequence[Post] = ()) -> list[Sent]:
+        """Store the posts, and then remove the entries. Return the result of each post.
+
+        A record without further entries gets its normal deletion time, and is deleted if that has passed.
+        """
+        ...
+
+
+def records_endings(store: object) -> bool:
+    """Return whether the store records pending endings now."""
+    return supports(store, Endings) and store.records_endings()
+
+
+def has_links(state: TaskState, *, is_moved: bool, has_parent: bool, has_steps: bool, has_children: bool) -> bool:
+    """Return whether other tasks depend on an ending. ``redis/lua/include/ending.lua`` has a port."""
+    if is_moved:  # the task continues in another store
+        return False
+    if state is TaskState.CANCELLED:
+        return has_parent or has_steps or has_children
+    return has_parent or (has_steps and state is TaskState.EXPIRED)

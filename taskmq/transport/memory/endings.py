@@ -1,0 +1,53 @@
+"""Pending endings in the memory store (transport/endings.py). ``MemoryCore._finish`` records them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+
+from taskmq.transport.aborted import KEPT_FOR_ENDING
+from taskmq.transport.checkpoints import Sent
+from taskmq.transport.endings import DEATH, DEATH_LEASE, LINKS, ClaimedDeath, PendingEnding, Post
+from taskmq.transport.memory.checkpoints import MemoryCheckpoints
+
+
+class MemoryEndings(MemoryCheckpoints):
+    """``Endings`` for the memory store."""
+
+    def records_endings(self) -> bool:
+        return True
+
+    def pending_links(self, limit: int) -> list[PendingEnding]:
+        with self._lock:
+            self._now()
+            return list(islice((ending for ending in self._pending_endings if ending.kind == LINKS), limit))
+
+    def claim_deaths(self, queues: Sequence[str], limit: int) -> list[ClaimedDeath]:
+        with self._lock:
+            now = self._now()
+            deaths = [
+                ending
+                for ending, due_at in self._pending_endings.items()
+                if ending.kind == DEATH and due_at <= now and ending.queue in queues
+            ][:limit]
+            self._pending_endings.update(dict.fromkeys(deaths, now + DEATH_LEASE))
+            return list(map(ClaimedDeath, deaths, self.get([death.task_id for death in deaths])))
+
+    def renew_deaths(self, deaths: Sequence[PendingEnding]) -> list[bool]:
+        with self._lock:
+            lease_until = self._now() + DEATH_LEASE
+            self._pending_endings.update({death: lease_until for death in deaths if death in self._pending_endings})
+            return [death in self._pending_endings for death in deaths]
+
+    def finish_endings(self, endings: Sequence[PendingEnding], posts: Sequence[Post] = ()) -> list[Sent]:
+        results = [self.send_message(*post) for post in posts]
+        with self._lock:
+            now = self._now()
+            for ending in endings:
+                self._pending_endings.pop(ending, None)
+                task = self._tasks.get(ending.task_id)
+                if task is not None and task.delete_at == KEPT_FOR_ENDING:
+                    self._restore_deletion_time(task)
+                    if task.delete_at <= now:
+                        self._delete(task)
+        return results

@@ -1,0 +1,117 @@
+"""Record the work that must follow the end of tasks, in the transaction that ends them (transport/endings.py).
+
+The deletion of such a task's record is postponed, so that no version's maintenance deletes it too early. An older
+database may lack ``taskmq_endings``. Only the process that ends a task then reacts, and a record is kept for at least
+``UNRECORDED_GRACE`` instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from taskmq._utils.clock import SECOND
+from taskmq.policy.checkpoints import HAS_CHILDREN
+from taskmq.state import TaskState
+from taskmq.transport import aborted
+from taskmq.transport.endings import DEATH, DEATH_LEASE, LINKS, Kind, has_links
+from taskmq.transport.sql.constants import COUNT_DEAD
+from taskmq.transport.sql.operations.queue_state import QueueState
+from taskmq.transport.sql.rows import Ending, TaskRow
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.queries import Queries
+from taskmq.transport.transfer import MOVED
+
+UNRECORDED_GRACE = 3600 * SECOND
+TABLE = "taskmq_endings"
+
+_WITH_PARENT, _WITH_STEPS = '%"parent":"' + "_" * 32 + '"}', '%"returned":{"workflow":"%'
+"""The LIKE patterns for ``has_parent`` and ``may_have_steps`` in ``_utils/envelope.py``."""
+FACTS = "SELECT seq, tags, body LIKE :with_parent, body LIKE :with_steps FROM taskmq_tasks WHERE seq IN #seqs"
+PARENTS = f"SELECT task_id FROM taskmq_checkpoints WHERE task_id IN @ids AND name='{HAS_CHILDREN}'"
+_INSERT = """INTO taskmq_endings(namespace, kind, task_id, serial, queue, due_at)
+SELECT :namespace, :kind, id, {}, :queue, :due_at FROM taskmq_tasks WHERE seq IN #seqs"""
+_SERIAL_COLUMNS = {LINKS: "replays", DEATH: "epoch"}
+
+
+class EndedTask(NamedTuple):
+    """A task that the transaction has finished. ``ending`` is its new record, or None for a success."""
+
+    row: TaskRow
+    queue_state: QueueState
+    state: TaskState
+    ending: Ending | None
+    reports_death: bool
+
+
+def has_table(source: Session | Queries, name: str) -> bool:
+    """Return whether the database has this table. Using a missing one would abort the transaction."""
+    return bool(source.query(source.dialect.has_table, name=name))
+
+
+def record_endings(session: Session, tasks: Sequence[EndedTask], now: int) -> tuple[set[int], int]:
+    """Add the pending endings of tasks that are about to move to the history, and postpone their deletion.
+
+    Return the seqs of the successes that must be kept, and until when.
+    """
+    rows = session.query(FACTS, seqs=[task.row.seq for task in tasks], with_parent=_WITH_PARENT, with_steps=_WITH_STEPS)
+    facts = {seq: other_columns for seq, *other_columns in rows}
+    parent_ids = _cancelled_parents(session, tasks)
+    entries: dict[tuple[Kind, str], list[EndedTask]] = {}
+    for task in tasks:
+        tags, has_parent, has_steps = facts[task.row.seq]
+        ending = task.ending
+        if has_links(
+            task.state,
+            is_moved=ending is not None and ending.reason == MOVED and task.state is TaskState.CANCELLED,
+            has_parent=bool(has_parent),
+            has_steps=bool(has_steps),
+            has_children=task.row.id in parent_ids,
+        ):
+            entries.setdefault((LINKS, task.queue_state.row.name), []).append(task)
+        if task.reports_death:
+            entries.setdefault((DEATH, task.queue_state.row.name), []).append(task)
+        is_aborted = ending is not None and aborted.is_aborted(task.state, ending.error)
+        if ending is not None and is_aborted and tags and aborted.TAG in msgspec.json.decode(tags):
+            _keep_until(task, ending, aborted.UNREPORTED + (ending.delete_at or now) - now)
+    return _add_entries(session, entries, now) if entries else (set(), now)
+
+
+def _cancelled_parents(session: Session, tasks: Sequence[EndedTask]) -> set[str]:
+    """Return the ids of the cancelled tasks that have spawned children."""
+    ids = [task.row.id for task in tasks if task.state is TaskState.CANCELLED and task.row.epoch]
+    if not ids or not has_table(session, "taskmq_checkpoints"):
+        return set()
+    return {row[0] for row in session.query(PARENTS, ids=ids)}
+
+
+def _add_entries(session: Session, entries: dict[tuple[Kind, str], list[EndedTask]], now: int) -> tuple[set[int], int]:
+    is_recorded = has_table(session, TABLE)
+    kept_until = aborted.KEPT_FOR_ENDING if is_recorded else now + UNRECORDED_GRACE
+    success_seqs = set()
+    for (kind, queue), tasks in entries.items():
+        if is_recorded:
+            insert = _INSERT.format(_SERIAL_COLUMNS[kind])
+            session.execute(
+                f"INSERT {insert} ON CONFLICT DO NOTHING"
+                if session.dialect.supports_on_conflict
+                else f"INSERT IGNORE {insert}",
+                kind=kind,
+                queue=queue,
+                due_at=now + DEATH_LEASE if kind == DEATH else now,
+                seqs=[task.row.seq for task in tasks],
+            )
+        for task in tasks:
+            if task.ending is None:
+                success_seqs.add(task.row.seq)
+            else:
+                _keep_until(task, task.ending, kept_until)
+    return success_seqs, kept_until
+
+
+def _keep_until(task: EndedTask, ending: Ending, delete_at: int) -> None:
+    if ending.delete_at is None and task.state is TaskState.FAILED:  # with a retention of 0, it was not counted
+        task.queue_state.count(task.row.handler_id, task.row.priority, into=COUNT_DEAD)
+    ending.delete_at = max(ending.delete_at or 0, delete_at)

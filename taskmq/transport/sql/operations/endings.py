@@ -1,0 +1,136 @@
+"""Read, lease and finish pending endings (transport/endings.py). ``ending_records.py`` adds them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK
+from taskmq.state import TaskInfo
+from taskmq.transport.aborted import UNREPORTED
+from taskmq.transport.checkpoints import Sent
+from taskmq.transport.endings import DEATH, DEATH_LEASE, LINKS, ClaimedDeath, PendingEnding, Post
+from taskmq.transport.sql.constants import SUCCEEDED
+from taskmq.transport.sql.operations.checkpoints import SqlCheckpoints, store_posts
+from taskmq.transport.sql.operations.ending_records import TABLE, has_table
+from taskmq.transport.sql.operations.retention import delete_records
+from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.fragments import in_namespace
+
+_SELECT = "SELECT kind, task_id, queue, serial FROM taskmq_endings WHERE namespace=:namespace"
+PENDING_LINKS = f"{_SELECT} AND kind='{LINKS}' ORDER BY task_id LIMIT :limit"
+EXPIRED_DEATHS = f"{_SELECT} AND kind='{DEATH}' AND due_at<=:now AND queue IN @queues ORDER BY task_id LIMIT :limit"
+_GROUP = "namespace=:namespace AND kind=:kind AND queue=:queue AND serial=:serial AND task_id IN @ids"
+RENEW = f"UPDATE taskmq_endings SET due_at=:due_at WHERE {_GROUP}"
+DEATHS_OF = f"{_SELECT} AND kind='{DEATH}' AND task_id IN @ids"
+DELETE = f"DELETE FROM taskmq_endings WHERE {_GROUP}"
+
+_DELETION_TIME = (
+    "finished_at+coalesce(retention, "
+    f"CASE WHEN state={SUCCEEDED} THEN {DEFAULT_RETENTION_OK} ELSE {DEFAULT_RETENTION_BAD} END)"
+)
+LOCK_RECORDS = f"SELECT id, retention FROM taskmq_history h WHERE id IN @ids AND {in_namespace('h')} ORDER BY id"
+# The +0 stops planners from scanning the index of deletion times.
+RESTORE = f"""
+UPDATE taskmq_history SET delete_at={_DELETION_TIME}
+WHERE id IN @ids AND delete_at+0<{UNREPORTED} AND delete_at+0>{_DELETION_TIME}
+"""
+_WITHOUT_ENTRIES = f"""AND (SELECT 1 FROM taskmq_endings e WHERE e.namespace=:namespace
+  AND e.kind IN ('{LINKS}', '{DEATH}') AND e.task_id=taskmq_history.id LIMIT 1) IS NULL"""
+EXPIRED_RECORDS = "SELECT id FROM taskmq_history WHERE id IN @ids AND delete_at+0<=:now"
+
+
+class SqlEndings(SqlCheckpoints):
+    """``Endings`` for the SQL store."""
+
+    get: Callable[[Sequence[str]], list[TaskInfo | None]]
+    _has_endings_table = False
+
+    def records_endings(self) -> bool:
+        """Return whether the database has the table. ``taskmq migrate up`` may add it at any time."""
+        if not self._has_endings_table:
+            self._has_endings_table = self._engine.read(lambda queries: has_table(queries, TABLE))
+        return self._has_endings_table
+
+    def pending_links(self, limit: int) -> list[PendingEnding]:
+        """Return entries of the kind ``LINKS``."""
+        if not self.records_endings():
+            return []
+        return [
+            PendingEnding(*row) for row in self._engine.read(lambda queries: queries.query(PENDING_LINKS, limit=limit))
+        ]
+
+    def claim_deaths(self, queues: Sequence[str], limit: int) -> list[ClaimedDeath]:
+        """Take over deaths whose leases have expired. This writes only if there are any."""
+
+        def claim(session: Session) -> list[PendingEnding]:
+            rows = session.query(EXPIRED_DEATHS + session.dialect.skip, now=session.now(), queues=queues, limit=limit)
+            deaths = [PendingEnding(*row) for row in rows]
+            _renew(session, deaths)
+            return deaths
+
+        if not queues or not self.records_endings():
+            return []
+        now = self._engine.clock.now()
+        if not self._engine.read(lambda queries: queries.query(EXPIRED_DEATHS, now=now, queues=queues, limit=1)):
+            return []
+        deaths = self._engine.write(claim)
+        return list(map(ClaimedDeath, deaths, self.get([death.task_id for death in deaths])))
+
+    def renew_deaths(self, deaths: Sequence[PendingEnding]) -> list[bool]:
+        """Renew the leases on deaths."""
+
+        def renew(session: Session) -> set[PendingEnding]:
+            _renew(session, deaths)
+            return {PendingEnding(*row) for row in session.query(DEATHS_OF, ids=[death.task_id for death in deaths])}
+
+        stored_deaths = self._engine.write(renew) if deaths and self.records_endings() else set()
+        return [death in stored_deaths for death in deaths]
+
+    def finish_endings(self, endings: Sequence[PendingEnding], posts: Sequence[Post] = ()) -> list[Sent]:
+        """Store the posts and remove the entries, in one transaction."""
+        has_entries = self.records_endings()
+
+        def finish(session: Session) -> tuple[list[Sent], set[str], list[str]]:
+            results, woken_queues = store_posts(session, posts) if posts else ([], set())
+            return results, woken_queues, _finish(session, endings, has_entries=has_entries) if endings else []
+
+        results, woken_queues, deleted_ids = self._engine.write(finish)
+        if woken_queues:
+            self._engine.signal(woken_queues)
+        self._delete_checkpoints(deleted_ids)
+        return results
+
+
+def restore_deletion_times(session: Session, task_ids: Sequence[str], *, has_entries: bool) -> None:
+    """Give locked records their normal deletion time, unless they are unreported or have pending endings."""
+    session.execute(RESTORE + (_WITHOUT_ENTRIES if has_entries else ""), ids=task_ids)
+
+
+def _finish(session: Session, endings: Sequence[PendingEnding], *, has_entries: bool) -> list[str]:
+    """Remove entries, and return the ids of the records that were deleted because their retention is 0."""
+    # Without the lock, two transactions could each see the other's entry, and neither would restore the time.
+    records = session.query(LOCK_RECORDS + session.dialect.lock, ids=[ending.task_id for ending in endings])
+    for group in _groups(endings) if has_entries else ():
+        session.execute(DELETE, **group)
+    restore_deletion_times(session, [task_id for task_id, _ in records], has_entries=has_entries)
+    unretained_ids = [task_id for task_id, retention in records if retention == 0]
+    if not unretained_ids:
+        return []
+    expired_ids = [row[0] for row in session.query(EXPIRED_RECORDS, ids=unretained_ids, now=session.now())]
+    delete_records(session, expired_ids)
+    return expired_ids
+
+
+def _renew(session: Session, deaths: Sequence[PendingEnding]) -> None:
+    for group in _groups(deaths):
+        session.execute(RENEW, due_at=session.now() + DEATH_LEASE, **group)
+
+
+def _groups(endings: Sequence[PendingEnding]) -> Iterator[dict[str, Any]]:
+    """Yield the parameters of ``_GROUP`` for the entries that differ only in their tasks."""
+    task_ids: dict[tuple[str, str, int], list[str]] = {}
+    for ending in sorted(endings):
+        task_ids.setdefault((ending.kind, ending.queue, ending.serial), []).append(ending.task_id)
+    for (kind, queue, serial), ids in task_ids.items():
+        yield {"kind": kind, "queue": queue, "serial": serial, "ids": ids}

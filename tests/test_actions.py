@@ -1,0 +1,61 @@
+"""Each operator's action has one implementation: no other code above the stores calls its store operation."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import taskmq
+
+PACKAGE = Path(taskmq.__file__).parent
+CALLERS = {
+    "cancel": {"_actions/endings.py", "_actions/deletions.py"},
+    "withdraw": {"_actions/endings.py"},
+    "cancel_waiting": {"_actions/purges.py"},
+    "replay": {"_actions/retries.py"},
+    "revive": {"_actions/retries.py"},
+    "release_partition": {"_actions/retries.py"},
+    "skip_head": {"_actions/retries.py"},
+    "purge": {"_actions/deletions.py"},
+    "delete_queue": {"_actions/deletions.py"},
+}
+STORES_AND_THEIR_TESTS = ("transport/", "testing/conformance/", "testing/machine.py", "testing/sql_fill.py")
+AMBIGUOUS = {"cancel", "withdraw", "replay", "skip_head", "purge", "delete_queue"}
+"""Names that other objects have too, such as a handle or a timer."""
+
+
+def store_operations(source: str) -> Iterator[str]:
+    """Yield the listed operations that the source calls or passes on."""
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Attribute) and node.attr in CALLERS:
+            owner = ast.unparse(node.value).lower()
+            is_store = owner.endswith(("store", "store()", "store)", "queue_config")) or "store_of(" in owner
+            if is_store or (node.attr not in AMBIGUOUS and owner != "retries"):
+                yield node.attr
+
+
+def test_only_the_actions_call_the_operations_that_end_retry_and_delete_tasks() -> None:
+    callers: dict[str, set[str]] = {name: set() for name in CALLERS}
+    for path in PACKAGE.rglob("*.py"):
+        module = path.relative_to(PACKAGE).as_posix()
+        if not module.startswith(STORES_AND_THEIR_TESTS):
+            for name in store_operations(path.read_text()):
+                callers[name].add(module)
+    assert callers == CALLERS
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "store.cancel(ids)",
+        "self._app.store.replay(ids)",
+        "runtime.store().purge(ids)",
+        "call.node.store_of(call.identity).skip_head(queue, code)",
+        "act = anything.release_partition",
+    ],
+)
+def test_a_call_that_bypasses_the_actions_is_found(source: str) -> None:
+    assert len(list(store_operations(source))) == 1
