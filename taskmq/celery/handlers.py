@@ -34,6 +34,7 @@ from taskmq._utils.field_types import has_encrypted_part
 from taskmq.app import App
 from taskmq.celery import broker, control, transactions
 from taskmq.celery.apps import reports_aborted
+from taskmq.celery.fencing import Fence, current_fence
 from taskmq.celery.messages import (
     CeleryMessage,
     accepted_types,
@@ -164,6 +165,8 @@ class Handlers:
         store_early = partial(self._store_retries_early, context)
         retries = broker.Retries(request["id"], request.get("retries") or 0, context.task_id, store_early)
         broker.retries.set(retries)
+        has_time_limit = context._envelope.timeout or self._app.handlers[context.handler].timeout
+        current_fence.set(Fence(lambda: self._app.store, context, request["id"], may_wait=not has_time_limit))
         try:
             info = self._tracers[task.name](request["id"], request["args"], request["kwargs"], request)[1]
         except exceptions.Reject as error:
@@ -174,6 +177,7 @@ class Handlers:
             raise
         finally:
             broker.retries.set(None)
+            current_fence.set(None)
             for store_replacement in retries.replacements:
                 store_replacement()
         state = states.SUCCESS if info is None else info.state

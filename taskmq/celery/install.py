@@ -15,10 +15,11 @@ import kombu.transport
 import msgspec
 from celery import signals
 from celery.app.control import Control
+from celery.backends.base import Backend
 from celery.result import AsyncResult, ResultSet
 from kombu.utils.json import register_type
 
-from taskmq.celery import broker, control, transactions
+from taskmq.celery import broker, control, fencing, transactions
 from taskmq.celery.apps import runs_schedules, uses_taskmq
 from taskmq.errors import TaskMQError
 from taskmq.queue import Limit, Partition
@@ -32,6 +33,7 @@ def install() -> None:
     celery.Task.replace = _with_original(celery.Task.replace, broker.replace_task)
     Control.broadcast = _with_original(Control.broadcast, control.broadcast)
     Control.purge = Control.discard_all = _with_original(Control.purge, control.purge)
+    Backend.store_result = _with_original(Backend.store_result, fencing.store_result)
     AsyncResult.get = AsyncResult.wait = _with_original(AsyncResult.get, transactions.wait_for_result)
     ResultSet.join = _with_original(ResultSet.join, transactions.wait_for_result)
     ResultSet.join_native = _with_original(ResultSet.join_native, transactions.wait_for_result)

@@ -91,6 +91,8 @@ def create_app(run: Run, release: int, *, is_worker: bool) -> App:
     _add_work_handlers(app, run, release if is_worker else 2)
     _add_wrappers(app, run)
     _add_hooks(app, run)
+    if run.celery is not None:
+        run.celery.add_to(app)
 
     @app.task(name="filler", retention=0)
     def filler(seconds: float) -> None:
@@ -178,8 +180,8 @@ def _add_hooks(app: App, run: Run) -> None:
     observe = run.history.observe
     app.on("before_run")(lambda context: observe("before_run", context.task_id, context.epoch))
     app.on("after_run")(lambda context, outcome: observe("after_run", context.task_id, context.epoch))
-    app.on("dead")(lambda context, outcome: observe("dead", context.task_id))
-    app.on("aborted")(lambda task: observe("aborted", task.id))
+    app.on("dead")(lambda context, outcome: observe("dead", context.task_id, (context.epoch, outcome.error)))
+    app.on("aborted")(lambda task: observe("aborted", task.id, task.state))
 
 
 async def _perform(run: Run, calls: Any, item: Item, client: Any) -> Item:

@@ -13,6 +13,7 @@ from math import inf
 from typing import Any
 
 from taskmq import TaskInfo, TaskState
+from taskmq._utils.ids import is_step, number_of, workflow_of
 from tests.simulation.runtime import EPOCH, World
 
 STORE = "the store"
@@ -161,6 +162,8 @@ class History:
         """The tasks of the last listing."""
         self.running_tasks: list[tuple[float, list[TaskInfo]]] = []
         """The time of each listing, and its RUNNING tasks."""
+        self.listings: list[tuple[float, dict[str, TaskInfo]]] = []
+        """The time of each listing, and its tasks by id."""
 
     @property
     def now(self) -> float:
@@ -178,7 +181,9 @@ class History:
         return [item for item in self.observations if item.kind == kind and subject in (None, item.subject)]
 
     def add_listing(self, tasks: list[TaskInfo]) -> None:
+        tasks = _without_abandoned_steps(tasks)
         self.stored_ids = {task.id for task in tasks}
+        self.listings.append((self.now, {task.id: task for task in tasks}))
         self.running_tasks.append((self.now, [task for task in tasks if task.state is TaskState.RUNNING]))
         for task in tasks:
             previous = self.records.get(task.id)
@@ -235,3 +240,10 @@ def spec_name(task: TaskInfo) -> str | None:
 
 def _outcome(task: TaskInfo) -> tuple[object, ...]:
     return task.state, task.epoch, task.replays, task.result, task.finished_at
+
+
+def _without_abandoned_steps(tasks: list[TaskInfo]) -> list[TaskInfo]:
+    """Leave out the unstarted steps that a task has stored without beginning to wait. Maintenance deletes them."""
+    workflows = {task.returned.workflow for task in tasks if task.returned is not None}
+    workflows |= {workflow_of(task.id) for task in tasks if is_step(task.id) and number_of(task.id) == 0}
+    return [task for task in tasks if task.epoch or not is_step(task.id) or workflow_of(task.id) in workflows]

@@ -19,8 +19,11 @@ from typing import Any
 
 from taskmq import App, TaskInfo, TaskNotFound, TaskState, TransportError
 from taskmq._utils.clock import SystemClock
+from taskmq.transport.endings import DEATH_LEASE
 from taskmq.transport.registry import open_store
 from tests.simulation.application import QUEUES, UNSERVED_QUEUE, create_app
+from tests.simulation.celery_tasks import HANDLERS as CELERY_HANDLERS
+from tests.simulation.celery_tasks import CeleryProgram, choose_calls
 from tests.simulation.history import STORE, History, Incident, TaskSpec, WorkerProcess
 from tests.simulation.network import Connection, Network
 from tests.simulation.operators import PASSWORD, Operator, Producer
@@ -52,6 +55,7 @@ class Run:
         self._live_workers: dict[str, tuple[Process, Any]] = {}
         self._clients: list[SimulatedThread] = []
         self._listed = threading.Condition()
+        self.celery = CeleryProgram(self) if scenario.has_celery_tasks else None
         self._inspector = create_app(self, 2, is_worker=False)
         """The app of the checks, which no incident affects."""
         self._inspector._store = open_store(url, clock=SystemClock())
@@ -65,6 +69,8 @@ class Run:
         self.world.spawn(self._list_tasks_regularly, "listing")
         producers = [self._start_client("producer", partial(self._produce, share)) for share in (0, 1)]
         producers += [self._start_client("backlog", partial(self._keep_backlog, item)) for item in scenario.backlogs]
+        if self.celery is not None:
+            producers.append(self._start_client("celery", partial(self.celery.produce, choose_calls(self.random))))
         self._cause_incidents()
         for producer in producers:
             self._wait_for_exit(producer)
@@ -216,6 +222,9 @@ class Run:
 
     # ── listings ──
 
+    def read_record(self, task_id: str) -> TaskInfo | None:
+        return self._inspector.store.get([task_id])[0]
+
     def list_tasks(self) -> None:
         self.history.add_listing([task for task in self._inspector.tasks() if task.handler != "filler"])
 
@@ -282,9 +291,15 @@ class Run:
         return not (task.state is TaskState.WAITING and root is not None and root.state is TaskState.FAILED)
 
     def _awaits_hook(self) -> bool:
-        """Return whether a record is kept for the hook ``aborted``, whose last caller may have died."""
-        tasks = [self.history.records[task_id] for task_id in self.history.stored_ids]
-        return any(task.state.terminal and task.delete_at is None and "taskmq:report" in task.tags for task in tasks)
+        """Return whether a call of ``dead`` or ``aborted`` is due, whose last caller may have died."""
+        unsuccessful_tasks = [
+            task
+            for task in map(self.history.records.get, self.history.stored_ids)
+            if task.state.terminal and task.state is not TaskState.SUCCEEDED
+        ]
+        # Redis shows the normal deletion time of a kept record, so also wait for the lease of a dead caller.
+        was_disturbed = self.history.had_incident(self.history.now - DEATH_LEASE / 1e6 - 3, self.history.now)
+        return any(task.delete_at is None or was_disturbed for task in unsuccessful_tasks)
 
     def _read_results(self) -> None:
         """Record the answers of the public API about each task, and stop the workers."""
@@ -297,6 +312,9 @@ class Run:
         for task in self._unfinished_tasks():
             if self._can_finish(task):
                 history.observe("unfinished", task.id, app.why(task.id))
+        for task in history.records.values():
+            if self.celery is not None and task.handler in CELERY_HANDLERS:
+                history.observe("celery result", task.id, self.celery.result_of(task))
         history.observe("search", PASSWORD, [task.id for task in app.tasks(search=PASSWORD)])
         for spec in history.specs.values():
             for task in history.records_of(spec):

@@ -51,6 +51,7 @@ class Scenario:
     latency: float = 0.001
     preempt_every: int = 0
     has_recurring_schedule: bool = False
+    has_celery_tasks: bool = False
     cancel_delay: float | None = None
     fault: CallFault | None = None
 
@@ -77,6 +78,7 @@ def scenario_of(seed: int, store: str, conditions: str | None = None, favourites
         latency=random.choice((0.0003, 0.005, 0.03)),
         preempt_every=random.choice((0, 300, 3000)),
         has_recurring_schedule=random.random() < 0.4,
+        has_celery_tasks=not is_endless and seed % 3 == 2,
     )
     if is_endless:
         scenario.backlogs, scenario.load_time = [Backlog("heavy"), Backlog("light")], 25.0

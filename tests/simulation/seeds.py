@@ -36,8 +36,9 @@ HISTORY_LINES = 30
 REAL_TIME_LIMIT = 120
 """Seconds after which a run counts as hung in real time."""
 _INCIDENT_KINDS = ("deploy", "kill", "freeze", "cut", "outage", "lossy", "fault", "pause", "resume", "worker stopped")
+_CELERY_MODULES = ("celery.backends.cache", "celery.app.amqp", "celery.app.builtins", "celery.loaders.app")
 _PRELOADED = {
-    "memory": ("worker", "_handlers", "_diagnostics", "_workflows", "policy", "transport.memory"),
+    "memory": ("worker", "_handlers", "_diagnostics", "_workflows", "_actions", "policy", "transport.memory"),
     "sqlite": ("transport.sql.sqlite", "transport.sql.operations"),
     "redis": ("transport.redis",),
     "postgresql": ("transport.sql.postgresql", "transport.sql.operations"),
@@ -64,7 +65,7 @@ def preload(store: str) -> None:
         for module in pkgutil.walk_packages([path], f"taskmq.{package}."):
             if ".processes" not in module.name and ".cluster" not in module.name and "local_lua" not in module.name:
                 importlib.import_module(module.name)
-    for name in ("asyncio", "cryptography.fernet", "taskmq.schedules", "taskmq._enqueue_groups"):
+    for name in ("asyncio", "cryptography.fernet", "taskmq.schedules", "taskmq._enqueue_groups", *_CELERY_MODULES):
         importlib.import_module(name)
     gc.freeze()
 

@@ -1,13 +1,15 @@
-"""Hooks, parents, children and steps agree with the stored record of a task."""
+"""Hooks, parents, children, steps and Celery's results agree with the stored record of a task."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from taskmq import TaskState
-from tests.simulation.history import History, seconds_of
+from taskmq import TaskInfo, TaskState
+from tests.simulation.history import STORE, History, seconds_of
 
 MAX_REACTION_TIME = 3.0
+MAX_NOTICE_TIME = 2.0
+"""Seconds within which an ending has reached the records of the parent, the children and the steps."""
 
 
 def an_unsuccessful_task_reaches_one_hook(history: History) -> Iterator[str]:
@@ -25,6 +27,77 @@ def an_unsuccessful_task_reaches_one_hook(history: History) -> Iterator[str]:
             yield f"both hooks were called for {task.id}, which is {task.state}"
         elif not hooks and task.id[12] != "8" and task.handler != "tick":
             yield f"no hook was called for {task.id}, which is {task.state}"
+
+
+def dead_is_called_for_exactly_the_attempts_that_have_failed_a_task(history: History) -> Iterator[str]:
+    """The rule covers steps, and each failure of a task that an operator has retried."""
+    for task in history.records.values():
+        calls = {item.value for item in history.observed("dead", task.id)}
+        overruled_at = None if task.state is TaskState.FAILED else task.finished_at  # by a cancel request or a deadline
+        failures = {
+            (entry.epoch, entry.error)
+            for entry in task.attempts
+            if entry.outcome == "dead" and entry.ended_at != overruled_at
+        }
+        if calls != failures:
+            yield f"the hook dead of {task.id} was called with {calls}, but it has failed with {failures}"
+
+
+def aborted_gets_a_stored_ending(history: History) -> Iterator[str]:
+    for item in history.observed("aborted"):
+        task = history.records.get(item.subject)
+        if task is not None and item.value is not task.state and not task.replays:
+            yield f"the hook aborted was told that {task.id} is {item.value}, but it is {task.state}"
+
+
+def an_ending_reaches_the_parent_children_and_steps_in_time(history: History) -> Iterator[str]:
+    for time, tasks in history.listings:
+        settled = {task_id: task for task_id, task in tasks.items() if _has_had_time(history, task, time)}
+        stopped_workflows = {
+            task.returned.workflow: task
+            for task in settled.values()
+            if task.returned and task.state in (TaskState.CANCELLED, TaskState.EXPIRED)
+        }
+        for task in tasks.values():
+            parent = tasks.get(task.parent or "")
+            is_asleep = parent and parent.state is TaskState.RETRYING and seconds_of(parent.available_at) > time + 1
+            if task.id in settled and is_asleep:
+                yield f"the parent {parent.id} still waits at {time:.3f} for {task.id}, which is {task.state}"
+            is_cancelled_parent = parent and parent.id in settled and parent.state is TaskState.CANCELLED
+            owner = parent if is_cancelled_parent else stopped_workflows.get(task.id[:26])
+            if owner and not (task.state.terminal or task.cancel_requested or task.replays):
+                yield f"{task.id} is {task.state} at {time:.3f}, although {owner.id} is {owner.state}"
+
+
+def _has_had_time(history: History, task: TaskInfo, time: float) -> bool:
+    """Return whether a task has ended, and an undisturbed period for the reactions has passed before ``time``."""
+    if not task.state.terminal or seconds_of(task.finished_at) > time - MAX_NOTICE_TIME:
+        return False
+    return any(
+        worker.started_at < time - MAX_NOTICE_TIME
+        and time < min(worker.stop_requested_at, worker.ended_at)
+        and not history.had_incident(time - MAX_NOTICE_TIME - 1, time, worker.name, STORE)
+        for worker in history.workers.values()
+    )
+
+
+def a_child_is_cancelled_only_by_an_operator_or_with_its_parent(history: History) -> Iterator[str]:
+    for child in history.records.values():
+        parent = history.records.get(child.parent or "")
+        if parent is None or child.state is not TaskState.CANCELLED or history.observed("cancel", child.id):
+            continue
+        if parent.state is not TaskState.CANCELLED:
+            yield f"{child.id} was cancelled, although its parent {parent.id} is {parent.state}"
+
+
+def the_result_of_a_celery_task_agrees_with_its_record(history: History) -> Iterator[str]:
+    """The backend may also keep the success of an attempt that held the task, and was lost before its settle."""
+    for item in history.observed("celery result"):
+        task = history.records[item.subject]
+        expected = {TaskState.SUCCEEDED: task.epoch, TaskState.FAILED: "FAILURE"}.get(task.state, "REVOKED")
+        held_successes = {outcome.value for outcome in history.observed("celery outcome", task.id)} - {"FAILURE"}
+        if item.value != expected and item.value not in held_successes:
+            yield f"the backend has {item.value} for {task.id}, which is {task.state} in epoch {task.epoch}"
 
 
 def each_attempt_has_its_hooks(history: History) -> Iterator[str]:
