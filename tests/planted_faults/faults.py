@@ -136,6 +136,31 @@ FAULTS = {
         "outcome is None",
         tests("handlers/test_child_failures.py", "test_"),
     ),
+    # ── endings ──
+    "endings: a parent is not told": PlantedFault(
+        "_actions/endings.py",
+        "for task in ended_tasks if task.parent is not None]",
+        "for task in ended_tasks if False]",
+        seeds("an_ending_reaches_the_parent_children_and_steps_in_time", "calm", "Child"),
+    ),
+    "endings: children are not cancelled": PlantedFault(
+        "_actions/endings.py",
+        "        store.cancel(page)\n        cancelled_tasks +=",
+        "        cancelled_tasks +=",
+        seeds("an_ending_reaches_the_parent_children_and_steps_in_time", "calm", "Child,Cancellation"),
+    ),
+    "endings: the call of dead is lost in a crash": PlantedFault(
+        "transport/memory/core.py",
+        "if reports_death and state is TaskState.FAILED:",
+        "if False:",
+        tests("test_endings.py", "memory"),
+    ),
+    "endings: a lost attempt writes Celery's result": PlantedFault(
+        "celery/fencing.py",
+        " and fence.has_lost_task():",
+        " and False:",
+        tests("celery/test_fencing.py", "test_"),
+    ),
     # ── rules that the Python stores share ──
     "policy: a retry has half its delay": PlantedFault(
         "policy/transitions.py",
