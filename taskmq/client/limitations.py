@@ -20,6 +20,7 @@ LIMITATIONS: Mapping[str, str] = {
     "reserve_of_nothing_brings_nothing": _IDS,
     "reserve_alternates_between_equal_queues": _IDS,
     "reserve_breaks_ties_by_the_bytes_of_names": _IDS,
+    "reserve_breaks_equal_tags_by_the_bytes_of_codes": "a server changes the order only of an empty queue",
     "lost_crowd_blames_one_each": _TURN,
     "publish_takes_a_full_batch_in_order": _TURN,
     "publish_from_many_threads_loses_nothing": _TURN,

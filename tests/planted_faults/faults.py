@@ -90,7 +90,7 @@ FAULTS = {
     ),
     "worker: a lost claim hands back the tasks that were received": PlantedFault(
         "worker/claiming/lost_claims.py",
-        " and task.id not in received_ids",
+        " and (task.id, task.epoch) not in received_claims",
         "",
         seeds("a_success_is_repeated_only_after_a_crash", "outages"),
     ),

@@ -17,6 +17,9 @@ from tests.simulation.scenario import scenario_of
 from tests.sizes import extended, size
 
 SERVERS = {"redis": redis_server, "postgresql": postgres_server}
+REGRESSION_SEEDS = {
+    159939179: "with prefetch=0, a batch takes the slot for which an urgent task was claimed",
+}
 
 
 def simulate(store: str, *arguments: str) -> str:
@@ -33,6 +36,7 @@ def simulate(store: str, *arguments: str) -> str:
     [
         ("memory", "0-49"),
         ("memory", "50-99"),
+        ("memory", ",".join(map(str, REGRESSION_SEEDS))),
         *((store, size("0-9", "0-59")) for store in ("sqlite", "redis", "postgresql")),
     ],
 )

@@ -7,7 +7,7 @@ them would be assumed to have started, and would lose an attempt to an outage.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Iterable, Iterator
 
 from taskmq.message import Delivery
 from taskmq.outcome import Yield
@@ -17,14 +17,16 @@ from taskmq.transport.base import MAX_PAGE_SIZE, Find, Settle, Settlement, Store
 log = logging.getLogger("taskmq.worker")
 
 
-def hand_back_lost_claims(store: Store, worker_id: str, received_ids: Collection[str]) -> None:
-    """Hand back the tasks that the store lists for this worker, other than those that the worker has received."""
+def hand_back_lost_claims(store: Store, worker_id: str, received: Iterable[Delivery]) -> None:
+    """Hand back the tasks that the store lists for this worker, other than the deliveries that it has received."""
     if not store.capabilities.lists_claims:
         return
+    # The call that settles a deferred task can claim the same task again, with the next epoch.
+    received_claims = {(delivery.id, delivery.epoch) for delivery in received}
     lost_tasks = [
         task
         for task in _running_tasks(store)
-        if task.worker == worker_id and task.started_at is None and task.id not in received_ids
+        if task.worker == worker_id and task.started_at is None and (task.id, task.epoch) not in received_claims
     ]
     if lost_tasks:
         lost_tasks.sort(key=lambda task: (task.priority, -task.seq))  # last first

@@ -15,8 +15,8 @@ per thread, or the tasks that finish during two store calls. Otherwise each thre
 before an urgent one could be claimed. An urgent task can still start a few milliseconds later than with ``prefetch=0``.
 
 After a hand-back the forecast is known to be wrong, so nothing is prefetched until a task finishes. An explicit
-``prefetch=N`` replaces both the forecast and the time limit, until the worker claims a task with a limit key or a rate.
-Such a task counts from its claim, so it must not be held for long.
+``prefetch=N`` replaces the forecast, and above 0 also the time limit, until the worker claims a task with a limit key
+or a rate. Such a task counts from its claim, so it must not be held for long.
 
 Settling outcomes in batches is cheaper, but an isolated outcome should not be delayed. The fetch thread waits for a
 batch only if recent outcomes arrived less than 1 ms apart, and for at most 2 ms. While it marks last
