@@ -96,7 +96,7 @@ class App:
         self._carriers: tuple[Carrier, ...] = ()
         self._registry = Registry()
         self._resources = Resources()
-        self._typed = typed_by(self._registry.handlers, self.config._keyring)
+        self._typed = typed_by(self._registry.handlers, self.config._keyring, defaults=self.config._defaults)
         self._created_on_import: dict[str, Definition] = {}
         self._store: Store | None = None
         self._closed = False
@@ -524,7 +524,7 @@ class App:
         """
         queues = {task.queue for task in self.handlers.values()} or {DEFAULT_QUEUE}
         plan = Plan(value, also, DEFAULT_QUEUE if DEFAULT_QUEUE in queues else min(queues))
-        plan.raised_priorities = self._raised_priorities
+        plan.raised_priorities, plan.steps_inherit = self._raised_priorities, self.config._defaults.steps_inherit
         receipt, queue = plan.start(self._enqueue_store, options, self.hooks, self._carriers)
         typed = typed_by({}, self.config._keyring, decoder(value))
         return Handle(self.store, receipt.id, queue, duplicate=receipt.duplicate, typed=typed)

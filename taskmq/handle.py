@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from taskmq._actions.endings import cancel_tasks
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._celery_terms import celery_attribute
+from taskmq._defaults import STANDARD, Defaults
 from taskmq._diagnostics.explain import why
 from taskmq._handlers import early_start, messages, stored_log, streams
 from taskmq._handlers.checkpoint_listing import list_checkpoints, status_of
@@ -97,6 +98,10 @@ class Handle(StoreUser, Generic[R]):
     @property
     def _keyring(self) -> Keyring:
         return self._typed.keyring if isinstance(self._typed, _TypedBy) else NO_KEYS
+
+    @property
+    def _defaults(self) -> Defaults:
+        return self._typed.defaults if isinstance(self._typed, _TypedBy) else STANDARD
 
     def info(self) -> TaskInfo:
         """Return the task's current record."""
@@ -209,7 +214,7 @@ class Handle(StoreUser, Generic[R]):
     def _send(self, outgoing: Outgoing, connection: Any) -> None:
         handlers = self._typed.handlers if isinstance(self._typed, _TypedBy) else {}
         batch_handlers = [name for name, handler in list(handlers.items()) if handler.batch_size]
-        messages.send(self._store, self.id, outgoing, connection, batch_handlers)
+        messages.send(self._store, self.id, outgoing, connection, batch_handlers, self._defaults)
 
     def events(self, after: int = 0) -> Iterator[Event]:
         """Yield the events that the task emits, in order, until it has finished.
@@ -476,15 +481,21 @@ class Decoding(Protocol):
 
 
 def typed_by(
-    handlers: Mapping[str, Decoding], keyring: Keyring = NO_KEYS, decode: Callable[[Any], Any] = lambda result: result
+    handlers: Mapping[str, Decoding],
+    keyring: Keyring = NO_KEYS,
+    decode: Callable[[Any], Any] = lambda result: result,
+    defaults: Defaults = STANDARD,
 ) -> Callable[[TaskInfo], Any]:
     """Return a function that decrypts a task's result, and converts it by its handler or else with ``decode``."""
-    return _TypedBy(handlers, keyring, decode)
+    return _TypedBy(handlers, keyring, decode, defaults)
 
 
 class _TypedBy:
-    def __init__(self, handlers: Mapping[str, Decoding], keyring: Keyring, decode: Callable[[Any], Any]) -> None:
+    def __init__(
+        self, handlers: Mapping[str, Decoding], keyring: Keyring, decode: Callable[[Any], Any], defaults: Defaults
+    ) -> None:
         self.handlers = handlers
+        self.defaults = defaults
         self.keyring = keyring
         self._decode = decode
 

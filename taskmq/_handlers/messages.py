@@ -2,7 +2,7 @@
 
 A *message* has a name, and the handler reads it with ``receive(name)``. A *post* is appended to a *topic*, a numbered
 list that the handler reads in order. Both are stored among the task's values (``policy/checkpoints.py``). A FAILED task
-still accepts them, because it may be retried.
+still accepts them, because it may be retried, unless the setting ``defaults`` says otherwise.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from taskmq._defaults import STANDARD, Defaults
 from taskmq._handlers import checkpoint_values as values
 from taskmq._handlers.checkpoint_values import RECEIVE, Entry, parse_entry
 from taskmq._handlers.encryption import NO_KEYS, Keyring
@@ -83,7 +84,7 @@ def check_recipient(store: object, task: TaskInfo, key: str, batch_handlers: Con
             )
 
 
-def check_sendable(store: object, task: TaskInfo, outgoing: Outgoing) -> None:
+def check_sendable(store: object, task: TaskInfo, outgoing: Outgoing, defaults: Defaults) -> None:
     """Raise the error that sending would raise now, as far as reading can tell, for a message that is sent later."""
     key = outgoing.key
     checkpoints = checkpoints_of(store, "sending a message")
@@ -93,16 +94,29 @@ def check_sendable(store: object, task: TaskInfo, outgoing: Outgoing) -> None:
         stored |= checkpoints.load_checkpoints([task.id], companion_of(key))[0]
     if earlier_message(key, stored) == key:
         _raise_for(Sent("exists", stored[key]), task.id, outgoing)
-    elif not stored and task.state.terminal and task.state is not TaskState.FAILED:
+    elif not stored and _is_closed(task, defaults):
         _raise_for(Sent("finished"), task.id, outgoing)
 
 
+def _is_closed(task: TaskInfo, defaults: Defaults) -> bool:
+    """Return whether a task takes no new messages."""
+    return task.state.terminal and not (task.state is TaskState.FAILED and defaults.failed_tasks_take_messages)
+
+
 def send(
-    store: Inspect, task_id: str, outgoing: Outgoing, connection: Any = None, batch_handlers: Container[str] = ()
+    store: Inspect,
+    task_id: str,
+    outgoing: Outgoing,
+    connection: Any = None,
+    batch_handlers: Container[str] = (),
+    defaults: Defaults = STANDARD,
 ) -> bool:
     """Deliver a message or a post. Return False if the task already had it."""
     checkpoints, key, data = checkpoints_of(store, "sending a message"), outgoing.key, outgoing.data
-    if not is_remote(store) and (task := store.get([task_id])[0]) is not None:
+    reads_task = not (is_remote(store) and defaults.failed_tasks_take_messages)  # a sender may lack the scope to read
+    if reads_task and (task := store.get([task_id])[0]) is not None:
+        if task.state is TaskState.FAILED and _is_closed(task, defaults):
+            check_sendable(store, task, outgoing, defaults)
         check_recipient(store, task, key, batch_handlers)
     if connection is None or (traits_of(store).assumes_commit and traits_of(store).stands_for_sql):
         sent = checkpoints.send_message(task_id, key, Entry(data).text())

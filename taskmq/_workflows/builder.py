@@ -356,6 +356,9 @@ class Plan:
     raised_priorities: Mapping[str, int] = {}
     """The default priority of each handler whose default was 0 in 0.1.0. Keys of that release still match."""
 
+    steps_inherit = True
+    """Whether the steps inherit the priority, tags and headers of ``app.start``. They always get its partition."""
+
     def __init__(self, value: Any, also: Sequence[object] = (), queue: str = "default", annotation: Any = Any) -> None:
         self.heritage = Heritage()
         self._queue = queue
@@ -519,7 +522,7 @@ class Plan:
                 f"start takes no ordered partition such as {partition.code!r}: set it on a step, "
                 "shop.ship.using(partition=…).step(…)"
             )
-        self.heritage = Heritage.of_start(fields)
+        self.heritage = Heritage.of_start(fields) if self.steps_inherit else Heritage(partition)
         calls = self._gaps[0].calls if self._gaps else self.calls
         first = calls[0].fields.message if calls else {"queue": self._queue}
         message = fields.over({"queue": first["queue"], "priority": first.get("priority", 0)}).message

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from itertools import islice
@@ -104,7 +105,8 @@ def list_tasks(target: Target, limit: int, as_json: bool, **filters: Any) -> Non
     with opened_app(target) as app:
         tasks = _matching_tasks(app, **filters)
         if filters["search"] is None or as_json:
-            echo_tasks(islice(tasks, limit), as_json, app.store)
+            shows_waits = sys.stdout.isatty() or app.config._defaults.pipes_show_waits
+            echo_tasks(islice(tasks, limit), as_json, app.store if shows_waits else None)
         else:
             echo_matches(islice(tasks, limit), app.handlers)
 
@@ -164,9 +166,9 @@ def send(target: Target, task_id: str, name: str, value: str, as_json: bool) -> 
     VALUE is JSON, such as true, 42, '"text"' or '{"by": "ada"}'. The default is null.
     """
     parsed = parse_value(value)
-    with opened_store(target) as store:
-        task_id = full_id(store, task_id)
-        is_new = messages.send(store, task_id, messages.Outgoing.message(name, parsed))
+    with opened_app(target) as app:
+        task_id, outgoing = full_id(app.store, task_id), messages.Outgoing.message(name, parsed)
+        is_new = messages.send(app.store, task_id, outgoing, defaults=app.config._defaults)
     return echo_outcomes([(task_id, OK, f"{'was sent' if is_new else 'already has'} message {name!r}")], as_json)
 
 
@@ -183,9 +185,9 @@ def post(target: Target, task_id: str, topic: str, value: str, key: str | None, 
     VALUE is JSON, as for send.
     """
     outgoing = messages.Outgoing.post(topic, parse_value(value), key)
-    with opened_store(target) as store:
-        task_id = full_id(store, task_id)
-        is_new = messages.send(store, task_id, outgoing)
+    with opened_app(target) as app:
+        task_id = full_id(app.store, task_id)
+        is_new = messages.send(app.store, task_id, outgoing, defaults=app.config._defaults)
     return echo_outcomes([(task_id, OK, f"{'was sent' if is_new else 'already has'} {outgoing.label}")], as_json)
 
 

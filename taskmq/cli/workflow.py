@@ -26,7 +26,7 @@ from taskmq.cli.formatters import (
     task_row,
 )
 from taskmq.cli.output import RowLimit, duration, echo_json, echo_table, json_option, short_time
-from taskmq.cli.target import Target, opened_store, target_options
+from taskmq.cli.target import Target, opened_app, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import workflow_query
 from taskmq.handle import find_task
@@ -57,13 +57,13 @@ def command() -> None:
 @json_option
 def list_workflows(target: Target, states: tuple[TaskState, ...], limit: int, as_json: bool) -> None:
     """List workflows, newest first."""
-    with opened_store(target) as store:
-        roots = list(islice(workflow_query(store, states), limit))
+    with opened_app(target) as app:
+        roots = list(islice(workflow_query(app.store, states), limit))
         if as_json:
             echo_tasks(roots, as_json)
             return
-        names = names_of(store, roots)
-    if not sys.stdout.isatty():  # scripts select columns by position, so new ones come last
+        names = names_of(app.store, roots)
+    if not sys.stdout.isatty() and app.config._defaults.pipes_show_waits:  # scripts select columns by position
         columns = (*TASK_COLUMNS, "name", "key")
         echo_table(columns, [(*task_row(root), names[root.id], root.key or "") for root in roots])
         return

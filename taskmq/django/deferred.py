@@ -107,7 +107,7 @@ class DjangoHandle(Handle[R]):
             super()._send(outgoing, transaction.connection)
             transaction.follow(self._deliver_outbox, bool)
         else:
-            check_sendable(self._store, self.info(), outgoing)
+            check_sendable(self._store, self.info(), outgoing, self._defaults)
             transaction.follow(partial(super()._send, outgoing, None), bool)
 
     def _deliver_outbox(self) -> None:

@@ -55,6 +55,7 @@ def running(task: BoundTask[..., Any], /, *, attempt: int = 1, tick: datetime | 
     delivery.attempt = check_int("attempt", attempt, 1, 1_000_000)
     runtime = Runtime(lambda: store, lambda _, value: encode(value))
     runtime.keyring = task._app.config._keyring
+    runtime.defaults = task._app.config._defaults
     runtime.spawner = AppSpawner(runtime, lambda child: store.publish(Publish(messages=[child]))[0].id, {})
     context = Context(delivery, envelope, runtime=runtime)
     token = _current.set(context)

@@ -121,6 +121,7 @@ class Executor:
         )
         self.deaths = DeathContexts(app.hooks, host)
         self.runtime.keyring = app.config._keyring
+        self.runtime.defaults = app.config._defaults
         self.runtime.spawner = long_tasks.AppSpawner(
             self.runtime,
             lambda message: app.enqueue_many([message])[0].id,
@@ -448,9 +449,9 @@ class Executor:
         except InvalidArgument as invalid:
             if not has_steps(result):
                 return invalid_result(attempt.delivery, invalid)
-        annotation = attempt.task.signature.result_annotation
+        annotation, inherits = attempt.task.signature.result_annotation, self.runtime.defaults.steps_inherit
         waiting, failure = yield Pause(
-            workflows.keep_publishing(self._app, attempt.delivery, attempt.envelope, result, annotation)
+            workflows.keep_publishing(self._app, attempt.delivery, attempt.envelope, result, annotation, inherits)
         )
         return cast(Outcome, waiting) if failure is None else self.classifier.of_unstored_steps(attempt, failure)
 

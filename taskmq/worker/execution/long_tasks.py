@@ -55,7 +55,7 @@ class AppSpawner:
     ) -> None:
         self.enqueue = enqueue
         self.handle: Callable[[str, str], Handle[Any]] = lambda task_id, queue: Handle(
-            runtime.store, task_id, queue, False, typed_by(handlers, runtime.keyring)
+            runtime.store, task_id, queue, False, typed_by(handlers, runtime.keyring, defaults=runtime.defaults)
         )
         self._handlers = handlers
         self._default_priority = default_priority

@@ -168,7 +168,7 @@ def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments
 
 
 async def keep_publishing(
-    app: HasStore, delivery: Delivery, envelope: Envelope, value: Any, annotation: Any = Any
+    app: HasStore, delivery: Delivery, envelope: Envelope, value: Any, annotation: Any = Any, inherits: bool = True
 ) -> Await:
     """Retry ``publish`` for up to one lease while the store fails, to avoid running the handler again."""
     import asyncio
@@ -177,7 +177,7 @@ async def keep_publishing(
     outage = Outage(f"storing the steps of task {delivery.id}", MIN_RETRY_DELAY, MAX_RETRY_DELAY)
     while True:
         try:
-            return await in_thread(publish, app, delivery, envelope, value, workflow, annotation)
+            return await in_thread(publish, app, delivery, envelope, value, workflow, annotation, inherits)
         except TransportError as error:
             remaining_seconds = until - monotonic()
             if remaining_seconds <= 0 or not error.retryable:
@@ -186,15 +186,23 @@ async def keep_publishing(
 
 
 def publish(
-    store: Store, delivery: Delivery, envelope: Envelope, value: Any, workflow: str, annotation: Any = Any
+    store: Store,
+    delivery: Delivery,
+    envelope: Envelope,
+    value: Any,
+    workflow: str,
+    annotation: Any = Any,
+    inherits: bool = True,
 ) -> Await:
     """Store the steps that a handler returned as ``workflow``, and return the outcome of its task.
 
-    This raises the same errors as ``app.start``, and is safe to repeat.
+    If ``inherits`` is true, the steps get the task's options. This raises the same errors as ``app.start``, and is safe
+    to repeat.
     """
     workflows = workflows_in(store)
     plan = Plan(value, annotation=annotation)
-    plan.heritage = Heritage.of(store, delivery, envelope)
+    if inherits:
+        plan.heritage = Heritage.of(store, delivery, envelope)
     _reject_own_partition(plan, delivery)
     reject_old_workers(store)
     guards = envelope.guards if delivery.deadline_at is None else (*envelope.guards, delivery.id)

@@ -1,0 +1,39 @@
+"""What each value of the setting ``defaults`` changes.
+
+Where two releases give the same program different meanings, the setting chooses one of them. Other modules read the
+fields of ``Defaults``, and never compare version numbers.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Defaults(NamedTuple):
+    """The meanings that differ between releases. The default of each field is the meaning of 1.1.
+
+    * ``steps_inherit``: The steps of a workflow inherit the partition, priority, tags and headers of their origin.
+    * ``failed_tasks_take_messages``: A FAILED task accepts messages, which it reads if it is retried.
+    * ``pipes_show_waits``: In a pipe, listings have the state names and the column order of 1.1.
+    * ``celery_serves_routed_queues``: A Celery worker without ``--queues`` also serves the queues of ``task_routes``.
+    """
+
+    steps_inherit: bool = True
+    failed_tasks_take_messages: bool = True
+    pipes_show_waits: bool = True
+    celery_serves_routed_queues: bool = False
+
+
+BY_VERSION = {
+    "1.0": Defaults(
+        steps_inherit=False,
+        failed_tasks_take_messages=False,
+        pipes_show_waits=False,
+        celery_serves_routed_queues=True,
+    ),
+    "1.1": Defaults(),
+    "1.2": Defaults(),
+}
+DEFAULT_VERSION = "1.1"
+"""The value of an app that does not have the setting. It never changes."""
+STANDARD = BY_VERSION[DEFAULT_VERSION]
