@@ -16,7 +16,7 @@ from time import perf_counter
 from bench.common import Median, alternate, duration, report, seconds
 from bench.stores import NAMES, each_store, new_url
 from taskmq import App, current
-from taskmq._handlers.checkpoint_values import EVENTS
+from taskmq._long_tasks.entries import EVENTS
 from taskmq.transport.checkpoints import stored_values
 
 ROUNDS, LATENCIES = 3, 30

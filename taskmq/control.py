@@ -16,8 +16,8 @@ from taskmq._actions import retries
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
+from taskmq._actions.replays import replay
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
-from taskmq._handlers.replay import replay
 from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.redaction import HIDE

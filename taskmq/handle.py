@@ -13,16 +13,17 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from taskmq._actions.endings import cancel_tasks
+from taskmq._actions.replays import replay
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
 from taskmq._celery_terms import celery_attribute
 from taskmq._defaults import STANDARD, Defaults
 from taskmq._diagnostics.explain import why
-from taskmq._handlers import early_start, messages, stored_log, streams
-from taskmq._handlers.checkpoint_listing import list_checkpoints, status_of
+from taskmq._handlers import stored_log
 from taskmq._handlers.encryption import NO_KEYS, Keyring
-from taskmq._handlers.messages import Outgoing
-from taskmq._handlers.replay import replay
 from taskmq._handlers.running import about_to_block, about_to_wait
+from taskmq._long_tasks import early_start, messages, streams
+from taskmq._long_tasks.listing import list_checkpoints, status_of
+from taskmq._long_tasks.messages import Outgoing
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import Key, check_id, check_int
 from taskmq._workflows.runtime import steps_of, with_progress, with_step_results

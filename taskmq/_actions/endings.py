@@ -12,7 +12,7 @@ from typing import TypeVar, cast
 
 from msgspec.structs import replace
 
-from taskmq._handlers.child_outcomes import ChildOutcome, children_of, post_of
+from taskmq._long_tasks.child_outcomes import ChildOutcome, children_of, post_of
 from taskmq._utils import envelope
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq._workflows.runtime import ID_LENGTH, PAGE, with_step_results, workflows_in

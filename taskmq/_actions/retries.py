@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import msgspec
 
 from taskmq._actions.endings import cancel_own_task, react_to
-from taskmq._handlers.checkpoint_values import Entry
+from taskmq._long_tasks.entries import Entry
 from taskmq._utils.ids import is_step, number_of, workflow_of
 from taskmq._workflows.runtime import STEPS, stopped_steps
 from taskmq.message import Delivery

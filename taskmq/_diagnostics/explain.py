@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
 from taskmq._diagnostics.state_names import is_deferred
-from taskmq._handlers.checkpoint_listing import list_checkpoints
+from taskmq._long_tasks.listing import list_checkpoints
 from taskmq._utils.ids import number_of
 from taskmq._utils.text import counted
 from taskmq._utils.validation import covers

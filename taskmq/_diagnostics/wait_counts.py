@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from taskmq._handlers.checkpoint_listing import AWAITS_MESSAGE, activities
+from taskmq._long_tasks.listing import AWAITS_MESSAGE, activities
 from taskmq.errors import ConfigError
 from taskmq.state import TaskState
 from taskmq.transport.base import MAX_PAGE_SIZE, LimitInfo, Line, PartitionInfo, QueueStats, Store

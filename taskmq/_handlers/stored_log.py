@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import msgspec
 
-from taskmq._handlers.checkpoint_values import LOG, parse_entry
+from taskmq._long_tasks.entries import LOG, parse_entry
 from taskmq.state import LogLine
 from taskmq.transport.checkpoints import stored_values
 

@@ -17,10 +17,10 @@ from functools import partial
 import msgspec
 
 from taskmq._async import run_in_thread
-from taskmq._handlers.checkpoint_values import LOG, Entry
 from taskmq._handlers.context import IN_CALLER, Context
 from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.stored_log import AttemptLog
+from taskmq._long_tasks.entries import LOG, Entry
 from taskmq._utils.escaping import sanitize
 from taskmq.errors import TaskMQError
 from taskmq.message import Delivery

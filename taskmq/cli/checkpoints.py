@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from taskmq._handlers import stored_log
-from taskmq._handlers.checkpoint_listing import activities, list_checkpoints
+from taskmq._long_tasks.listing import activities, list_checkpoints
 from taskmq._utils.validation import short
 from taskmq._workflows.runtime import with_retention
 from taskmq.cli.formatters import echo_task, task_json

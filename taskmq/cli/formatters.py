@@ -11,12 +11,12 @@ import click
 import msgspec
 
 from taskmq._actions.deletions import delete_tasks
+from taskmq._actions.replays import replay
 from taskmq._diagnostics.explain import describe_limit
 from taskmq._diagnostics.state_names import describe_state, is_deferred
 from taskmq._diagnostics.wait_counts import FullPartition, longest_waits
-from taskmq._handlers import early_start
-from taskmq._handlers.checkpoint_listing import activities
-from taskmq._handlers.replay import replay
+from taskmq._long_tasks import early_start
+from taskmq._long_tasks.listing import activities
 from taskmq._search import check_id_part, full_id
 from taskmq._utils.envelope import CIPHERTEXT_KEY, Place
 from taskmq._utils.redaction import MASK, call_of

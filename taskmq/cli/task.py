@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from taskmq._actions.endings import cancel_tasks
-from taskmq._handlers import messages
+from taskmq._long_tasks import messages
 from taskmq._search import full_id
 from taskmq._utils.durations import TEN_YEARS, seconds
 from taskmq.app import App

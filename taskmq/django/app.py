@@ -14,7 +14,7 @@ from django.db import connections
 
 from taskmq._actions.endings import cancel_tasks
 from taskmq._config.sources import configured_value
-from taskmq._handlers.transactions import ConnectionTransaction, Transaction
+from taskmq._long_tasks.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.ids import new_workflow
 from taskmq._utils.validation import check_id, check_name
 from taskmq._workflows.builder import Plan, decoder
@@ -57,7 +57,7 @@ from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.sql.transport import SqlTransport
 
 if TYPE_CHECKING:
-    from taskmq._handlers.long_task_runtime import Runtime
+    from taskmq._long_tasks.runtime import Runtime
     from taskmq.worker.worker import Worker
 
 R = TypeVar("R")

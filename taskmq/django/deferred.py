@@ -8,9 +8,9 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from taskmq._actions.endings import cancel_tasks
-from taskmq._handlers import early_start
-from taskmq._handlers.messages import Outgoing, check_sendable
-from taskmq._handlers.transactions import Transaction
+from taskmq._long_tasks import early_start
+from taskmq._long_tasks.messages import Outgoing, check_sendable
+from taskmq._long_tasks.transactions import Transaction
 from taskmq._utils.durations import Duration
 from taskmq._workflows.runtime import ROOT
 from taskmq.django.mapping import info_of_message

@@ -19,7 +19,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from taskmq._diagnostics.blockers import WorkflowView
-from taskmq._handlers.child_outcomes import children_of
+from taskmq._long_tasks.child_outcomes import children_of
 from taskmq._utils.ids import is_step, workflow_of
 from taskmq._workflows.runtime import with_step_results
 from taskmq.errors import TaskNotFound

@@ -9,7 +9,7 @@ from typing import Any
 
 from taskmq._handlers.context import Context, _current
 from taskmq._handlers.conversion import encode
-from taskmq._handlers.long_task_runtime import Runtime
+from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.clock import SystemClock
 from taskmq._utils.envelope import Envelope, Tick
 from taskmq._utils.envelope import encode as encode_envelope

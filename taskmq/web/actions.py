@@ -10,7 +10,7 @@ from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.retries import release_partition, retry_tasks, skip_head
 from taskmq._config.queue_settings import SETTINGS, Setting
-from taskmq._handlers import early_start
+from taskmq._long_tasks import early_start
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
 from taskmq._workflows.purge import ResultGuard

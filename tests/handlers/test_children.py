@@ -9,7 +9,7 @@ import pytest
 
 from taskmq import App, Dead, Debounce, InvalidArgument, Partition, Retry, TaskFailed, TaskState, current
 from taskmq._actions import purges
-from taskmq._handlers import children
+from taskmq._long_tasks import children
 from taskmq.testing import Sandbox
 
 

@@ -19,7 +19,7 @@ import psycopg
 import pytest
 
 from taskmq import App, Retry, TaskState, TransportError, current
-from taskmq._handlers import concurrency
+from taskmq._long_tasks import concurrency
 from taskmq.outcome import Dead
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.sql_servers import postgres_server

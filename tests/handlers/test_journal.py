@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from taskmq import App, RequestRejected
-from taskmq._handlers import journal as journal_module
-from taskmq._handlers.checkpoint_values import CURSOR, Entry
-from taskmq._handlers.journal import Journal, Pending
-from taskmq._handlers.long_task_runtime import Runtime
+from taskmq._long_tasks import journal as journal_module
+from taskmq._long_tasks.entries import CURSOR, Entry
+from taskmq._long_tasks.journal import Journal, Pending
+from taskmq._long_tasks.runtime import Runtime
 from taskmq.errors import InvalidArgument
 from taskmq.transport.base import Reserve
 from taskmq.worker.execution.long_tasks import _suspension

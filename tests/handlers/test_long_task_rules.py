@@ -26,7 +26,7 @@ from taskmq import (
     TransportUnavailable,
     current,
 )
-from taskmq._handlers import journal
+from taskmq._long_tasks import journal
 from taskmq.testing import Sandbox
 from taskmq.testing.signals import TIMEOUT
 from taskmq.worker.execution import eager

@@ -27,7 +27,7 @@ from taskmq import (
     TaskState,
     current,
 )
-from taskmq._handlers import journal
+from taskmq._long_tasks import journal
 from taskmq._utils.ids import new_id
 from taskmq.errors import ConfigError, OutcomeUnknown, TransportUnavailable
 from taskmq.testing import Sandbox, running

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from taskmq import App, InvalidArgument, MessageConflict, TaskFinished, TaskNotFound, TaskState, current
-from taskmq._handlers import streams
+from taskmq._long_tasks import streams
 from taskmq._utils.ids import new_id
 from taskmq.testing import Sandbox
 from taskmq.testing.signals import TIMEOUT

@@ -131,7 +131,7 @@ FAULTS = {
         tests("worker/test_superseded.py", "test_"),
     ),
     "worker: the second failure of a retried child is not copied": PlantedFault(
-        "_handlers/children.py",
+        "_long_tasks/children.py",
         "(outcome is None or (outcome.state, outcome.epoch) != (task.state, task.epoch))",
         "outcome is None",
         tests("handlers/test_child_failures.py", "test_"),

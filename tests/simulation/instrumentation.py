@@ -19,7 +19,7 @@ from types import CodeType
 
 from tests.simulation.runtime import World
 
-PREEMPTED_MODULES = ("taskmq.worker.", "taskmq._handlers.journal", "taskmq._handlers.long_task_runtime")
+PREEMPTED_MODULES = ("taskmq.worker.", "taskmq._long_tasks.journal", "taskmq._long_tasks.runtime")
 """The modules in which a thread can lose the CPU before any statement."""
 NEVER_PREEMPTED_MODULES = ("taskmq.worker.pools.processes", "taskmq.worker.lifecycle")
 

@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-from taskmq._handlers import long_task_runtime
+from taskmq._long_tasks import runtime as long_task_runtime
 from taskmq._utils import ids, system
 from taskmq.worker.execution import eager
 from tests.simulation.runtime import EPOCH, EventLoop, Lock, World

@@ -11,7 +11,7 @@ import pytest
 from cryptography.fernet import Fernet
 
 from taskmq import App, Dead, Encrypted, Limit, current
-from taskmq._handlers.checkpoint_listing import timed_checkpoints
+from taskmq._long_tasks.listing import timed_checkpoints
 from taskmq._utils.redaction import HIDE
 from taskmq._workflows.runtime import ROOT
 from taskmq.outcome import Dead as DeadOutcome

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from taskmq._handlers import early_start
-from taskmq._handlers.checkpoint_values import parse_entry, same_value
-from taskmq._handlers.messages import check_recipient
-from taskmq._handlers.replay import discard
+from taskmq._actions.replays import discard
+from taskmq._long_tasks import early_start
+from taskmq._long_tasks.entries import parse_entry, same_value
+from taskmq._long_tasks.messages import check_recipient
 from taskmq._protocol import store_api, strict_json
 from taskmq.errors import ConfigError
 from taskmq.server.authorization import READ, REPLAY, SEND

@@ -19,7 +19,7 @@ from taskmq.worker.execution.long_tasks import shutdown_outcome
 from taskmq.worker.pools.base import STOP_DELAY
 
 if TYPE_CHECKING:
-    from taskmq._handlers.long_task_runtime import Runtime
+    from taskmq._long_tasks.runtime import Runtime
     from taskmq.worker.pools import Pool
 
 log = logging.getLogger("taskmq.worker")

@@ -15,7 +15,7 @@ import msgspec
 
 from taskmq import outcome
 from taskmq._handlers import control_flow
-from taskmq._handlers.long_task_runtime import Runtime
+from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.clock import SECOND
 from taskmq._utils.envelope import Envelope, Misfit
 from taskmq._utils.envelope import encode as encode_envelope

@@ -33,7 +33,7 @@ from taskmq import outcome
 from taskmq._actions.retries import cancel_if_workflow_stopped, may_be_retried_step
 from taskmq._handlers import control_flow
 from taskmq._handlers.context import Context, Host, Report, enter, killed_after
-from taskmq._handlers.long_task_runtime import Runtime
+from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope
 from taskmq._utils.envelope import decode as decode_envelope

@@ -1,8 +1,8 @@
 """The worker's part of long tasks: end an attempt that has used its journal, and enqueue its children.
 
 A *long task* stores values, such as the results of its *steps* (checkpoints), through a *journal*
-(``_handlers/journal.py``). It *suspends* itself to wait in the store without a worker slot, and its handler later runs
-again from the top. Its *children* are the tasks that it has spawned.
+(``_long_tasks/journal.py``). It *suspends* itself to wait in the store without a worker slot, and its handler later
+runs again from the top. Its *children* are the tasks that it has spawned.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq._handlers import control_flow
-from taskmq._handlers.checkpoint_values import LAST_PROGRESS, Entry
-from taskmq._handlers.children import Children
 from taskmq._handlers.control_flow import Stopped, Suspended
 from taskmq._handlers.inheritance import has_own_priority
-from taskmq._handlers.journal import HAND_BACK, Journal, Pending, renewal_in
-from taskmq._handlers.long_task_runtime import Runtime, in_own_thread
+from taskmq._long_tasks.children import Children
+from taskmq._long_tasks.entries import LAST_PROGRESS, Entry
+from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending, renewal_in
+from taskmq._long_tasks.runtime import Runtime, in_own_thread
 from taskmq._utils.clock import monotonic
 from taskmq.errors import LeaseLost, TaskMQError
 from taskmq.handle import Handle, typed_by

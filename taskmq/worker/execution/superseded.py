@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 
 from taskmq._actions.endings import cancel_own_task
-from taskmq._handlers.long_task_runtime import Runtime
+from taskmq._long_tasks.runtime import Runtime
 from taskmq.control import task_query
 from taskmq.errors import TaskMQError
 from taskmq.message import Delivery

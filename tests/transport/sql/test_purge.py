@@ -9,8 +9,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from taskmq._handlers.checkpoint_values import CHILD, HAS_CHILDREN, Entry
-from taskmq._handlers.child_outcomes import Child
+from taskmq._long_tasks.child_outcomes import Child
+from taskmq._long_tasks.entries import CHILD, HAS_CHILDREN, Entry
 from taskmq._utils.durations import Moment
 from taskmq.control import PartitionControl, QueueControl
 from taskmq.outcome import Retry

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from taskmq._handlers import checkpoint_listing, messages
+from taskmq._long_tasks import listing, messages
 from taskmq._protocol.times import format_time
 from taskmq._utils.validation import check_text
 from taskmq.errors import InvalidArgument, PayloadTooLarge, TaskNotFound
@@ -62,7 +62,7 @@ async def list_checkpoints(call: Call) -> Reply:
     info = await find(call, READ)
 
     def work() -> Reply:
-        checkpoints = checkpoint_listing.list_checkpoints(call.node.store_of(call.identity), info)
+        checkpoints = listing.list_checkpoints(call.node.store_of(call.identity), info)
         return Reply({"items": [_serialize(checkpoint) for checkpoint in checkpoints]}).with_encoded_body()
 
     return await call.on_thread(work)

@@ -17,12 +17,12 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._handlers import checkpoint_values as values
-from taskmq._handlers.checkpoint_values import RECEIVE, SLEEP, Entry, name_of, parse_entry
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.conversion import lower_first
 from taskmq._handlers.encryption import HIDDEN_DETAILS, reject_read_annotation
-from taskmq._handlers.journal import HAND_BACK, Journal, Pending
+from taskmq._long_tasks import entries as values
+from taskmq._long_tasks.entries import RECEIVE, SLEEP, Entry, name_of, parse_entry
+from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_text, short

@@ -20,14 +20,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._handlers import checkpoint_values as values
-from taskmq._handlers.checkpoint_values import CHILD, RESULTS, Entry, name_of, parse_entry
-from taskmq._handlers.child_outcomes import Child, ChildOutcome, parse_child, parse_outcome, post_of
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.inheritance import Heritage, inherit
-from taskmq._handlers.journal import Journal, Pending
-from taskmq._handlers.step_failures import failure_key
-from taskmq._handlers.waits import Wait
+from taskmq._long_tasks import entries as values
+from taskmq._long_tasks.child_outcomes import Child, ChildOutcome, parse_child, parse_outcome, post_of
+from taskmq._long_tasks.entries import CHILD, RESULTS, Entry, name_of, parse_entry
+from taskmq._long_tasks.journal import Journal, Pending
+from taskmq._long_tasks.step_failures import failure_key
+from taskmq._long_tasks.waits import Wait
 from taskmq._utils.clock import SECOND
 from taskmq._utils.durations import Duration
 from taskmq._utils.envelope import decode as decode_envelope

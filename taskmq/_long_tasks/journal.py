@@ -4,7 +4,7 @@ A ``Journal`` is created at the attempt's first use of a checkpoint, so other ta
 called from several threads. A value is either *put*, which waits for the store, or *deferred* to the next write.
 
 A long task's handler runs again from the top after each suspension or failure. Each such *run* has a higher ``epoch``,
-and finds the results of earlier calls here, by key (checkpoint_values.py). A *step* is the function of a checkpoint. To
+and finds the results of earlier calls here, by key (entries.py). A *step* is the function of a checkpoint. To
 *hand back* is to return the task to its queue without consuming an attempt.
 """
 
@@ -22,12 +22,12 @@ from typing import Any, NamedTuple, NoReturn, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._handlers.checkpoint_values import CURSOR, OWN_PREFIXES, Entry, name_of, parse_entry
 from taskmq._handlers.control_flow import Stopped, Suspended, permanent
-from taskmq._handlers.long_task_runtime import Runtime
-from taskmq._handlers.step_failures import Failures
-from taskmq._handlers.streams import StreamWriter, mark_of
-from taskmq._handlers.transactions import ConnectionTransaction, Transaction
+from taskmq._long_tasks.entries import CURSOR, OWN_PREFIXES, Entry, name_of, parse_entry
+from taskmq._long_tasks.runtime import Runtime
+from taskmq._long_tasks.step_failures import Failures
+from taskmq._long_tasks.streams import StreamWriter, mark_of
+from taskmq._long_tasks.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq.errors import ConfigError, InvalidArgument, LeaseLost, TaskMQError, TransportError

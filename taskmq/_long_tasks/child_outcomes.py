@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._handlers.checkpoint_values import CHILD, Entry, parse_entry
+from taskmq._long_tasks.entries import CHILD, Entry, parse_entry
 from taskmq.policy.checkpoints import HAS_CHILDREN, MAX_VALUE_BYTES, OUTCOMES, POST, SEPARATOR
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.checkpoints import stored_values

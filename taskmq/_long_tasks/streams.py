@@ -18,7 +18,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._handlers.checkpoint_values import EVENTS, Entry, parse_entry
+from taskmq._long_tasks.entries import EVENTS, Entry, parse_entry
 from taskmq._utils.envelope import decode_value
 from taskmq.errors import InvalidArgument
 from taskmq.policy.checkpoints import MAX_TOTAL_BYTES

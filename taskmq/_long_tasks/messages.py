@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from taskmq._defaults import STANDARD, Defaults
-from taskmq._handlers import checkpoint_values as values
-from taskmq._handlers.checkpoint_values import RECEIVE, Entry, parse_entry
 from taskmq._handlers.encryption import NO_KEYS, Keyring
+from taskmq._long_tasks import entries as values
+from taskmq._long_tasks.entries import RECEIVE, Entry, parse_entry
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import Key, as_text, check_key, short
 from taskmq.errors import InvalidArgument, MessageConflict, TaskFinished, TaskNotFound

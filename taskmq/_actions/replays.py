@@ -14,8 +14,8 @@ from contextlib import suppress
 from typing import Any, cast
 
 from taskmq._actions.retries import retry_tasks
-from taskmq._handlers.checkpoint_values import OWN_PREFIXES, RECEIVE, Entry, name_of, parse_entry
-from taskmq._handlers.streams import unseal
+from taskmq._long_tasks.entries import OWN_PREFIXES, RECEIVE, Entry, name_of, parse_entry
+from taskmq._long_tasks.streams import unseal
 from taskmq._utils.validation import check_text
 from taskmq._workflows.runtime import steps_of
 from taskmq.errors import InvalidArgument, TaskNotFound

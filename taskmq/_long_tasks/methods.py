@@ -15,17 +15,17 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
 
 from taskmq._async import run_in_thread
-from taskmq._handlers import checkpoint_values as values
-from taskmq._handlers.checkpoint_listing import last_progress
-from taskmq._handlers.checkpoint_values import CURSOR
-from taskmq._handlers.children import Children, ResultsWait
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.encryption import reject_read_annotation
-from taskmq._handlers.journal import Journal
-from taskmq._handlers.long_task_runtime import Runtime
-from taskmq._handlers.steps import Step
-from taskmq._handlers.streams import MAX_EVENT_BYTES
-from taskmq._handlers.waits import Receive, Sleep, TopicReceive
+from taskmq._long_tasks import entries as values
+from taskmq._long_tasks.children import Children, ResultsWait
+from taskmq._long_tasks.entries import CURSOR
+from taskmq._long_tasks.journal import Journal
+from taskmq._long_tasks.listing import last_progress
+from taskmq._long_tasks.runtime import Runtime
+from taskmq._long_tasks.steps import Step
+from taskmq._long_tasks.streams import MAX_EVENT_BYTES
+from taskmq._long_tasks.waits import Receive, Sleep, TopicReceive
 from taskmq._utils.durations import Duration
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument, TaskMQError
@@ -37,7 +37,7 @@ from taskmq.state import Progress
 if TYPE_CHECKING:
     import asyncio
 
-    from taskmq._handlers.concurrency import Coordinator
+    from taskmq._long_tasks.concurrency import Coordinator
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -105,7 +105,7 @@ class LongTaskMethods:
         """Return the coordinator for the running event loop."""
         import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
 
-        from taskmq._handlers.concurrency import Coordinator
+        from taskmq._long_tasks.concurrency import Coordinator
 
         journal = self._open_journal()
         if self._coordinator is None or self._coordinator.loop is not asyncio.get_running_loop():
@@ -462,7 +462,7 @@ class StepOptions:
     async def acheckpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def acheckpoint(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Call ``Context.acheckpoint`` with these options. The connection may be an async one."""
-        from taskmq._handlers.async_steps import AsyncStep  # imported lazily, because it imports asyncio
+        from taskmq._long_tasks.async_steps import AsyncStep  # imported lazily, because it imports asyncio
 
         step = Step(self._context._open_journal(), name, function, self._retry)
         call = partial(function, *args, **kwargs)

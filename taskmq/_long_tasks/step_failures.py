@@ -17,8 +17,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._handlers.checkpoint_values import FAILURE, Entry
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater, Signal, is_permanent
+from taskmq._long_tasks.entries import FAILURE, Entry
 from taskmq.errors import LeaseLost, StepFailed
 from taskmq.outcome import storable
 from taskmq.policy.checkpoints import SEPARATOR

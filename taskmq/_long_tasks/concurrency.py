@@ -25,11 +25,11 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from taskmq._handlers.asyncio_timeouts import is_inside_timeout
 from taskmq._handlers.control_flow import Suspended
-from taskmq._handlers.journal import HAND_BACK, Journal, Pending, enclosing_steps, log
-from taskmq._handlers.long_task_runtime import in_own_thread
-from taskmq._handlers.waits import POLL_AGAIN, Wait
+from taskmq._long_tasks.asyncio_timeouts import is_inside_timeout
+from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending, enclosing_steps, log
+from taskmq._long_tasks.runtime import in_own_thread
+from taskmq._long_tasks.waits import POLL_AGAIN, Wait
 from taskmq.policy.checkpoints import MAX_CHECKPOINTS
 
 T = TypeVar("T")

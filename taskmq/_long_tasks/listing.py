@@ -1,7 +1,7 @@
 """Show the stored values of a task, and what it waits for.
 
 The values are a map from keys to JSON entries. The prefix of a key says what kind of call wrote it
-(checkpoint_values.py). This module turns that map into the ``Checkpoint`` records that users see, and leaves out the
+(entries.py). This module turns that map into the ``Checkpoint`` records that users see, and leaves out the
 entries that are only bookkeeping. A task's ``epoch`` is 0 until its first claim.
 """
 
@@ -15,7 +15,8 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq._diagnostics.state_names import AWAITS_LIMIT
-from taskmq._handlers.checkpoint_values import (
+from taskmq._long_tasks.child_outcomes import parse_child, parse_outcome
+from taskmq._long_tasks.entries import (
     BACKOFF,
     CHILD,
     FAILURE,
@@ -30,8 +31,7 @@ from taskmq._handlers.checkpoint_values import (
     parse_awaited,
     parse_entry,
 )
-from taskmq._handlers.child_outcomes import parse_child, parse_outcome
-from taskmq._handlers.step_failures import parse_failures
+from taskmq._long_tasks.step_failures import parse_failures
 from taskmq._utils.envelope import decode_value
 from taskmq.policy.checkpoints import MESSAGE, OUTCOMES, SEPARATOR, SUSPENDED, awaited_keys, suspended_on, topic_of
 from taskmq.state import Checkpoint, Progress, TaskInfo, TaskState, TaskStatus

@@ -22,7 +22,7 @@ from taskmq.message import Message
 from taskmq.transport.traits import traits_of
 
 if TYPE_CHECKING:
-    from taskmq._handlers.transactions import Transaction
+    from taskmq._long_tasks.transactions import Transaction
     from taskmq.handle import Handle
     from taskmq.transport.base import Store
 

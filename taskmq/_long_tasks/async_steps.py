@@ -17,11 +17,11 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
 from taskmq._async import run_in_thread, under_async_to_sync
-from taskmq._handlers.concurrency import UNRANKED, Coordinator
-from taskmq._handlers.journal import enclosing_steps
-from taskmq._handlers.long_task_runtime import in_own_thread
-from taskmq._handlers.step_failures import is_failure
-from taskmq._handlers.steps import NO_RESULT, Step
+from taskmq._long_tasks.concurrency import UNRANKED, Coordinator
+from taskmq._long_tasks.journal import enclosing_steps
+from taskmq._long_tasks.runtime import in_own_thread
+from taskmq._long_tasks.step_failures import is_failure
+from taskmq._long_tasks.steps import NO_RESULT, Step
 
 
 class AsyncStep:

@@ -14,14 +14,14 @@ from typing import Any
 
 import msgspec
 
-from taskmq._handlers import checkpoint_values as values
-from taskmq._handlers.checkpoint_values import BACKOFF, STEP, Entry
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.conversion import lower_first
 from taskmq._handlers.encryption import HIDDEN_DETAILS
-from taskmq._handlers.journal import Journal, enclosing_steps
-from taskmq._handlers.step_failures import is_failure
-from taskmq._handlers.waits import Sleep
+from taskmq._long_tasks import entries as values
+from taskmq._long_tasks.entries import BACKOFF, STEP, Entry
+from taskmq._long_tasks.journal import Journal, enclosing_steps
+from taskmq._long_tasks.step_failures import is_failure
+from taskmq._long_tasks.waits import Sleep
 from taskmq._utils.clock import SECOND
 from taskmq._utils.envelope import decode_value
 from taskmq._utils.field_types import has_encrypted_part
