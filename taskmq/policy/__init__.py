@@ -7,6 +7,7 @@
 * ``lease``: What happens to a task when its lease expires.
 * ``retry``: What happens to a task when an attempt fails.
 * ``transitions``: Where a task goes when its delivery ends.
-* ``limits``, ``key_rate``, ``budget``, ``queue_rate``, ``window``, ``quota``: How many tasks may start, and when.
+* ``key_usage``: Whether a limit key has room for a task.
+* ``key_line``: Which waiting task gets that room.
 * ``schedule``, ``cron``, ``workflow``, ``checkpoints``: The rules of schedules, workflows and long tasks.
 """

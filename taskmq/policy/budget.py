@@ -1,8 +1,7 @@
-"""The budget of a limit key (model.md §8): a sliding window of costs, and reservations for tasks that do not fit yet.
+"""The budget of a limit key (model.md §8): a sliding window of costs.
 
-A budget allows tasks with a certain total cost to start in any period. A task that does not fit is *parked*: it moves
-from its queue's ready list to a *parked list* of the key (limits.py). The list later *returns* the task to the ready
-list, where a claim can take it. ``Spending`` holds the state of one key. Times are in microseconds.
+A budget allows tasks with a certain total cost to start in any period. ``Spending`` holds the state of one key, and
+key_line.py decides which waiting task gets the room. Times are in microseconds.
 
 Spending
     A claim charges the task's cost. Charges are summed in slots of a hundredth of the period, and a slot counts until
@@ -10,17 +9,10 @@ Spending
     attempt ends, ``correct`` moves the charge to the time at which the handler started, with the reported cost.
 
 Reservations
-    Small tasks would always fit before a large one. So each parked list (limits.py) *reserves* the cost of its next
-    task, and a task fits only if it leaves room for the reservations ahead of it: those of a higher priority, and
-    earlier ones of the same priority. After a start, the list's reservation moves to the end, so lists take turns.
+    Only ``limits.LimitedKey``, the rule of version 1.1, uses these. Each parked list reserves the cost of its next
+    task, and a task fits only if it leaves room for the reservations ahead of it. taskmq's own stores discard them.
 
-    A list returns tasks while their costs fit together. These are *granted*, and only they can use the reservation. The
-    list returns no more until they have started or are parked again.
-
-    Claims renew a reservation once in each period. It expires after two, so a queue without workers does not keep it.
-    When the list of a paused queue opens, it ends its reservation and returns all its tasks, whatever their costs.
-
-The Redis scripts have the same functions in ``lua/include/budget.lua``.
+The Redis scripts have the functions for spending in ``lua/include/budget.lua``.
 """
 
 from __future__ import annotations
@@ -115,7 +107,7 @@ class Spending(msgspec.Struct, array_like=True):
                 return charge.at + charge_lifetime(min(budget.period_us, self.period))
         return IN_THE_PAST
 
-    def _charge(self, budget: Budget, amount: int, at: int) -> None:
+    def charge(self, budget: Budget, amount: int, at: int) -> None:
         """Add an amount to the charge of the time slot that contains ``at``, keeping the charges in time order."""
         if not amount:
             return
@@ -140,8 +132,8 @@ class Spending(msgspec.Struct, array_like=True):
                         del self.charges[index]
                     break
         if started_at + charge_lifetime(budget.period_us) > now:
-            self._charge(budget, min(estimate, cost), started_at)
-        self._charge(budget, max(0, cost - estimate), now)
+            self.charge(budget, min(estimate, cost), started_at)
+        self.charge(budget, max(0, cost - estimate), now)
 
     # ── reservations ──
 
@@ -173,7 +165,7 @@ class Spending(msgspec.Struct, array_like=True):
 
     def start(self, demand: Demand, now: int) -> None:
         """Charge a claimed task."""
-        self._charge(demand.budget, demand.cost, now)
+        self.charge(demand.budget, demand.cost, now)
         reservation = self.reservation(demand.owner)
         if reservation is not None and reservation.granted:
             if _may_use_reservation(demand, reservation):

@@ -70,13 +70,16 @@ def room_at(rate: Rate, booked_until: int, count: int) -> int:
     return booked_until - (burst(rate) - count) * _token_interval(rate)
 
 
+def tokens_at(rate: Rate, booked_until: int, count: int, windows: Sequence[Window] = ()) -> int:
+    """Return when both the bucket and the sliding window allow ``count`` starts, which must not exceed ``burst``."""
+    bucket_ready_at = room_at(rate, booked_until, count)
+    return max(bucket_ready_at, _window(rate, windows).room_at(count)) if rate.is_window else bucket_ready_at
+
+
 def next_token_at(rate: Rate, booked_until: int, counted_at: int, windows: Sequence[Window] = ()) -> int | None:
     """Return when the first token comes that was not there at ``counted_at``, or None if none was missing."""
     token_count = max(0, tokens(rate, booked_until, counted_at, windows)) + 1
-    if token_count > burst(rate):
-        return None
-    bucket_ready_at = room_at(rate, booked_until, token_count)
-    return max(bucket_ready_at, _window(rate, windows).room_at(token_count)) if rate.is_window else bucket_ready_at
+    return None if token_count > burst(rate) else tokens_at(rate, booked_until, token_count, windows)
 
 
 def opens_at(rate: Rate, booked_until: int, now: int, windows: Sequence[Window] = ()) -> int | None:

@@ -1,42 +1,13 @@
-"""Concurrency limits by key, and the parking of tasks whose key is full (model.md §8).
+"""The bounds on parking that all stores share, and the rule for limit keys that versions up to 1.1 followed.
 
-A task's ``Limit`` has a key, and any of: ``n``, the number of the key's tasks that may be running (its *slots*), a
-rate (``Limit.pace``), and a budget. A parked task *returns* when it moves back to its queue's ready list.
+taskmq's own stores follow key_line.py. ``LimitedKey`` and ``ParkedCounters`` remain for third-party stores that were
+written for an earlier version, and that do not declare the capability ``fairness``. Under that rule:
 
-A claim cannot simply skip a task whose key is full, or every claim might scan a million such tasks. The task is
-*parked* instead: it moves from its ready list to a list that belongs to its key. There is one such list per (handler,
-limit), because tasks with the same key may have different limits, and a claim may be unable to run some handlers.
-
-When a slot is freed, one *return is due* in each parked list. The next claim on its queue moves that task
-back to its original position, and the claim rule then applies as usual. For each handler, the ready lists thus hold at
-least as many of a key's best tasks as the key has free slots, which is all that a claim needs.
-
-* A task does not return immediately, because only a claim on its queue holds the locks for that
-  queue's ready lists, and a queue without workers should not refill them. The number of returns due never exceeds n or
-  the number of free slots.
-* A limit with a rate is also full when it has no token, and a new token frees a slot (key_rate.py). No process is
-  involved at that instant, so the list records when the token is due. The first later claim on its queue counts the
-  tokens that arrived since ``tokens_counted_at``. While n is reached, no time is recorded; it is set again when a slot
-  is freed.
-* A returned task may be unable to start after all: it was cancelled, its partition is paused, blocked or full, or a
-  more urgent task entered its ordered partition. Another return is then due, or the slot would stay idle.
-* A task whose key is already full is parked as soon as it would enter a ready list, so it costs claims nothing. In an
-  ordered partition it waits behind the head instead.
-* An ordered partition waits with its parked head, unless a more urgent task enters it. In a parallel partition, the
-  next task can proceed.
-* A limit with a budget is also full for a task whose cost does not fit (budget.py). Tasks that differ only in their
-  cost share a list. Such a list does not count freed slots and tokens: when it opens, it returns all tasks that fit.
-* A paused key is full. The first claim after the end of the pause makes returns due in all of the key's lists.
-
-Order of return
-    Partitions that share a key take turns at its slots, as they do for workers (partition_fairness.py). Otherwise the
-    tenant that enqueued first would occupy every slot until it was done. Each task gets a *fairness tag* when it is
-    parked: its partition's last tag plus one turn, or the list's join counter if the partition has no task in the list.
-    The highest priority returns first, then the smallest tag, so tags never change while tasks wait. A tag represents a
-    turn of the partition, and the task that returns is that partition's first. An aging queue is already fair and uses
-    no tags.
-
-Stores keep the parked tasks, in the order of their lists. This module contains only the arithmetic.
+* A task whose key is full is *parked* in a list for its handler and limit. It gets a fixed *fairness tag*: its
+  partition's last tag plus one turn, or the list's join counter.
+* Each freed slot and each new token makes one *return* due in each list. The next claim on the list's queue moves that
+  many tasks back to their ready lists, where they compete with all other tasks.
+* A list with a budget reserves the cost of its next task (budget.py), and returns all tasks that fit.
 """
 
 from __future__ import annotations

@@ -170,7 +170,7 @@ class Settlement(msgspec.Struct, frozen=True, gc=False):
     reports_death: bool = False
 
     def correction(self) -> tuple[int | None, int, int | None]:
-        """Return the arguments of ``LimitedKey.correct``. A task that was handed back has cost nothing."""
+        """Return the arguments of ``KeyUsage.correct_cost``. A task that was handed back has cost nothing."""
         claimed_at = self.claimed_at or self.delivery.lease_until - self.delivery.lease
         return 0 if isinstance(self.outcome, Yield) else self.cost, claimed_at, self.started_ago
 

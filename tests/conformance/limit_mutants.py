@@ -9,12 +9,15 @@ from sortedcontainers import SortedList
 
 from taskmq.message import Message
 from taskmq.policy import claim, key_rate
-from taskmq.policy.limits import LimitedKey, ParkedCounters, Parking
+from taskmq.policy.key_line import KeyLine, Waiter, WaitingTask
+from taskmq.policy.key_usage import NOW, KeyUsage
+from taskmq.policy.limits import Parking
 from taskmq.policy.order import Key
 from taskmq.queue import Limit, Rate
 from taskmq.transport.memory import MemoryTransport
-from taskmq.transport.memory.limits import Limits, ParkedList, ParkedTasks
+from taskmq.transport.memory.limits import Limits, ParkedTasks
 from taskmq.transport.memory.records import PartitionRecord, QueueRecord, TaskRecord
+from taskmq.transport.memory.unparking import Fronts
 from tests.conformance.mutants import mutant, wrap
 
 
@@ -33,7 +36,7 @@ class Forgetful(SortedList[Any]):
 
 @mutant("limits")
 def limits_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Limits, "free", lambda limits, limit: limit.n)
+    patch.setattr(KeyUsage, "room_at", lambda *_: NOW)
 
 
 @mutant("limits")
@@ -41,12 +44,12 @@ def limit_n_of_the_task_ignored(patch: pytest.MonkeyPatch) -> None:
     """The largest n that the key has seen goes for all."""
     most: dict[tuple[int, str], int] = {}
 
-    def free(original: Any, limits: Limits, limit: Limit) -> int:
-        at = (id(limits), limit.key)
+    def room_at(original: Any, usage: KeyUsage, limit: Limit, *demand: int) -> int:
+        at = (id(usage), limit.key)
         most[at] = max(most.get(at, 0), limit.n)
-        return int(original(limits, Limit(limit.key, most[at])))
+        return int(original(usage, Limit(limit.key, most[at]), *demand))
 
-    wrap(patch, Limits, "free", free)
+    wrap(patch, KeyUsage, "room_at", room_at)
 
 
 @mutant("limits")
@@ -111,7 +114,8 @@ def limit_of_a_follower_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("limits")
 def limits_of_ended_keys_stay(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(LimitedKey, "is_unused", lambda key: False)
+    patch.setattr(Limits, "_is_in_use", lambda *_: True)
+    patch.setattr(KeyLine, "kept_until", 2**60)
 
 
 # ── parking ──
@@ -137,79 +141,67 @@ def parked_return_at_the_end_of_the_line(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("parking")
 def parked_return_last_in_first_out(patch: pytest.MonkeyPatch) -> None:
-    def first(original: Any, waiting: ParkedTasks) -> Key:
-        *_, seq, _ = waiting._order[-1]
-        return waiting._tags[seq][0]
+    def last_of_lane(waiting: ParkedTasks, lane: str) -> WaitingTask | None:
+        return waiting.get(waiting._keys_by_lane[lane][-1][-1]) if lane in waiting._keys_by_lane else None
 
-    wrap(patch, ParkedTasks, "first", first)
+    patch.setattr(ParkedTasks, "first_of_lane", last_of_lane)
 
 
 @mutant("parking")
 def parked_return_first_in_first_out(patch: pytest.MonkeyPatch) -> None:
     """Return parked tasks in parking order, regardless of their partition."""
-    patch.setattr(ParkedCounters, "next_fairness_tag", lambda parked_list, last, weight: 0)
+    patch.setattr(KeyLine, "_stamp", lambda *_: 1)
 
 
-@mutant("parking")
+@mutant("parking", "key_turns")
 def parked_return_without_weights(patch: pytest.MonkeyPatch) -> None:
-    wrap(
-        patch,
-        ParkedCounters,
-        "next_fairness_tag",
-        lambda original, parked_list, last, weight: original(parked_list, last, 1),
-    )
-
-
-@mutant("parking")
-def parked_partitions_join_at_zero(patch: pytest.MonkeyPatch) -> None:
-    """A partition that comes late to a full key has its whole past to catch up."""
-    wrap(
-        patch,
-        ParkedCounters,
-        "next_fairness_tag",
-        lambda original, parked_list, last, weight: 0 if last is None else original(parked_list, last, weight),
-    )
-
-
-@mutant("parking")
-def parked_return_by_tag_within_a_partition(patch: pytest.MonkeyPatch) -> None:
-    """The turn belongs to the task that was parked first, not to its partition's first task."""
-
-    def first(original: Any, waiting: ParkedTasks) -> Key:
-        *_, seq, _ = waiting._order[0]
-        return waiting._tags[seq][0]
-
-    wrap(patch, ParkedTasks, "first", first)
+    wrap(patch, KeyLine, "_stamp", lambda original, line, list_id, task, _: original(line, list_id, task, 1))
 
 
 @mutant("parking")
 def parked_never_return(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(QueueRecord, "return_parked", lambda queue, limit: 0)
+    patch.setattr(KeyLine, "serve", lambda *_: 0)
 
 
 @mutant("parking")
 def parked_tasks_all_return_together(patch: pytest.MonkeyPatch) -> None:
-    def release(original: Any, key: Any) -> None:
-        original(key)
-        for parked_list in key.parked_lists.values():
-            parked_list.returns_due = parked_list.parked
-
-    def count_returns_due(key: Any, queue: str, n: int) -> int:
-        parked_list = key.parked_lists.get((queue, n))
-        return min(parked_list.returns_due, parked_list.parked) if parked_list is not None else 0
-
-    wrap(patch, LimitedKey, "release", release)
-    patch.setattr(LimitedKey, "count_returns_due", count_returns_due)
+    patch.setattr(KeyLine, "_defer", lambda *_: False)
 
 
 @mutant("parking")
 def parked_return_to_one_queue_only(patch: pytest.MonkeyPatch) -> None:
-    def release(key: Any) -> None:
-        key.running -= 1
-        for queue, n in list(key.parked_lists)[:1]:
-            key.replace_missed_return(queue, n)
+    def release(original: Any, line: KeyLine) -> None:
+        original(line)
+        for parked_list in list(line.lists.values())[1:]:
+            parked_list.is_due = False
 
-    patch.setattr(LimitedKey, "release", release)
+    wrap(patch, KeyLine, "release", release)
+    patch.setattr(KeyLine, "open_lists", lambda *_: None)
+
+
+@mutant("key_turns")
+def turns_at_a_key_ignore_costs(patch: pytest.MonkeyPatch) -> None:
+    wrap(patch, KeyLine, "_turn_length", lambda original, line, limit, _, weight: original(line, limit, 1, weight))
+
+
+@mutant("key_turns")
+def cancelled_task_takes_its_turn_with_it(patch: pytest.MonkeyPatch) -> None:
+    wrap(patch, KeyLine, "advance_lane", lambda original, *arguments: original(*arguments[:-1], ()))
+
+
+@mutant("key_turns")
+def budget_is_saved_for_a_stopped_partition(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(KeyLine, "recheck_fronts", lambda *_: None)
+
+
+@mutant("key_turns")
+def no_room_is_left_for_other_queues(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Waiter, "demand_at", lambda *_: 0)
+
+
+@mutant("key_turns")
+def room_is_left_forever(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Waiter, "demand_at", lambda *_: 1)
 
 
 @mutant("parking")
@@ -253,21 +245,14 @@ def parking_stops_silently(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("parking")
 def full_keys_fill_the_line(patch: pytest.MonkeyPatch) -> None:
-    def enter(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
-        free, queue.limits.free = queue.limits.free, lambda limit: limit.n  # type: ignore[method-assign]
-        try:
-            original(queue, task)
-        finally:
-            queue.limits.free = free  # type: ignore[method-assign]
-
-    wrap(patch, QueueRecord, "enter", enter)
+    patch.setattr(Limits, "admits", lambda *_: True)
 
 
 @mutant("parking")
 def full_keys_park_behind_ordered_heads(patch: pytest.MonkeyPatch) -> None:
     def enter(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
         partition = queue.partition_for(task.code)
-        if task.limit is not None and partition.ordered and queue.limits.free(task.limit) <= 0:
+        if task.limit is not None and partition.ordered and not queue.limits.admits(*task.in_line()):
             task.partition = partition
             queue.park(task)
         else:
@@ -326,11 +311,11 @@ def key_rate_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("key_rates")
 def key_rate_token_returned_at_the_end(patch: pytest.MonkeyPatch) -> None:
-    def release(original: Any, key: LimitedKey[Any]) -> None:
-        key.booked_until = key.now
-        original(key)
+    def release(original: Any, line: KeyLine) -> None:
+        line.usage.booked_until = line.usage.now
+        original(line)
 
-    wrap(patch, LimitedKey, "release", release)
+    wrap(patch, KeyLine, "release", release)
 
 
 @mutant("key_rates")
@@ -349,22 +334,22 @@ def key_rate_of_each_rate_its_own(patch: pytest.MonkeyPatch) -> None:
     """Tasks with different rates share no bucket."""
     booked: dict[tuple[int, Rate], int] = {}
 
-    def start(original: Any, key: LimitedKey[Any], limit: Limit, *args: Any) -> None:
+    def start(original: Any, key: KeyUsage, limit: Limit, *args: Any) -> None:
         original(key, limit, *args)
         if limit.pace is not None:
             at = (id(key), limit.pace)
             booked[at] = key_rate.book(limit.pace, booked.get(at, 0), key.now)
 
-    def free(original: Any, key: LimitedKey[Any], limit: Limit) -> int:
+    def tokens_at(original: Any, key: KeyUsage, limit: Limit, task_count: int) -> int:
         whole = key.booked_until
         key.booked_until = booked.get((id(key), limit.pace), 0) if limit.pace is not None else 0
         try:
-            return int(original(key, limit))
+            return int(original(key, limit, task_count))
         finally:
             key.booked_until = whole
 
-    wrap(patch, LimitedKey, "start", start)
-    wrap(patch, LimitedKey, "free", free)
+    wrap(patch, KeyUsage, "start", start)
+    wrap(patch, KeyUsage, "tokens_at", tokens_at)
 
 
 @mutant("key_rates")
@@ -382,7 +367,7 @@ def key_rate_next_token_untold(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("missed")
 def missed_slot_is_not_passed_on(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Limits, "missed", lambda limits, parked_list: None)
+    patch.setattr(KeyLine, "revoke", lambda *_: None)
 
 
 @mutant("missed")
@@ -398,11 +383,11 @@ def slot_of_an_ended_task_is_not_passed_on(patch: pytest.MonkeyPatch) -> None:
 @mutant("missed")
 def slot_of_an_overtaken_head_is_not_passed_on(patch: pytest.MonkeyPatch) -> None:
     def enter(original: Any, queue: QueueRecord, task: TaskRecord) -> None:
-        missed, queue.limits.missed = queue.limits.missed, lambda *limit: None  # type: ignore[method-assign]
+        revoke, queue.limits.revoke = queue.limits.revoke, lambda *limit: None  # type: ignore[method-assign]
         try:
             original(queue, task)
         finally:
-            queue.limits.missed = missed  # type: ignore[method-assign]
+            queue.limits.revoke = revoke  # type: ignore[method-assign]
 
     wrap(patch, QueueRecord, "enter", enter)
 
@@ -410,15 +395,7 @@ def slot_of_an_overtaken_head_is_not_passed_on(patch: pytest.MonkeyPatch) -> Non
 @mutant("missed")
 def return_to_a_stopped_partition_counts(patch: pytest.MonkeyPatch) -> None:
     """A task that returns to a partition which cannot give it counts as the return that was owed."""
-
-    def next_to_return(original: Any, limits: Limits, parked_list: ParkedList) -> Key | None:
-        key: Key | None = original(limits, parked_list)
-        if key is not None:
-            limits._keys[parked_list.key].record_return(parked_list.queue_handler, parked_list.limit)
-        return key
-
-    wrap(patch, Limits, "next_to_return", next_to_return)
-    patch.setattr(Limits, "returned", lambda *_: None)
+    wrap(patch, Fronts, "front", lambda original, *arguments: original(*arguments)._replace(can_start=True))
 
 
 # ── partition limits ──

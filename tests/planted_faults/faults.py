@@ -220,8 +220,8 @@ FAULTS = {
     ),
     "sqlite: a paused queue is claimed from": PlantedFault(
         "transport/sql/operations/reserve.py",
-        "limit > 0 and not queue_state.row.paused",
-        "limit > 0",
+        "if not queue_state.row.paused:",
+        "if True:",
         seeds("nothing_paused_is_claimed", "calm", "PausedQueue", store="sqlite"),
     ),
     "sqlite: a renewal does not report a cancel request": PlantedFault(
@@ -267,10 +267,10 @@ FAULTS = {
         "if task.attempts > (task.numbers.max_attempts or 3) then",
         seeds("attempts_are_bounded", "crashes", "SingleAttempt", store="redis"),
     ),
-    "redis: later reservations of a budget count as earlier ones": PlantedFault(
-        "transport/redis/lua/include/budget.lua",
-        "lowest_priority = priority + 1\n",
-        "lowest_priority = priority\n",
+    "redis: a key leaves no room for a waiting task of the same priority": PlantedFault(
+        "transport/redis/lua/include/key_line.lua",
+        "waiter ~= front and waiter.priority >= priority",
+        "waiter ~= front and waiter.priority > priority",
         tests("conformance/test_redis.py", "budget"),
     ),
     "redis-cluster: renewals are answered in the wrong order": PlantedFault(

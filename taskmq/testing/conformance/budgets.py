@@ -56,16 +56,17 @@ def budget_is_used_in_order_and_never_exceeded(kit: Kit) -> None:
 
 @needs("budgets")
 def budget_makes_small_tasks_wait_behind_a_large_one(kit: Kit) -> None:
-    """Smaller tasks of the key wait although they would fit, also those of another handler (§8)."""
-    kit.publish("first", limit=_cost(50))
+    """Smaller tasks wait behind a large task of their partition although they would fit (§8)."""
+    kit.publish("first", limit=_cost(40))
     assert kit.work_off() == ["first"]
-    kit.publish("large", limit=_cost(90))
+    kit.publish("large", limit=_cost(61))
     kit.publish("small", limit=_cost(5))
-    kit.publish("other", handler="another", limit=_cost(5))
+    kit.publish("other", handler="another", limit=_cost(60))
     kit.publish("unlimited")
-    assert kit.work_off(n=9) == ["unlimited"]
+    # The other handler's tasks have their own turns, and a cheaper task has the earlier one.
+    assert kit.work_off(n=9) == ["other"] * kit.store.capabilities.fairness + ["unlimited"]
     kit.advance(PERIOD)
-    assert kit.work_off(n=9) == ["large", "small", "other"]
+    assert kit.work_off(n=9)[:2] == ["large", "small"]
 
 
 @needs("budgets")
@@ -78,7 +79,7 @@ def budget_lets_customers_of_different_handlers_take_turns(kit: Kit) -> None:
     kit.publish(*names("S", 40), handler="a", partition="small", limit=_cost(10))
     kit.publish("L1", "L2", handler="b", partition="large", limit=_cost(80))
     started: list[str] = []
-    for _ in range(30):
+    for _ in range(60):
         kit.advance(6)
         started += kit.work_off(n=3)
     assert {"L1", "L2"} < set(started)

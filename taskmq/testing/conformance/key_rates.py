@@ -22,7 +22,7 @@ def key_rate_counts_over_all_queues(kit: Kit) -> None:
         kit.publish(*names(queue, 3), queue=queue, limit=THREE)
     assert kit.claim(9, "a", "b", lease=3600) == ["a1", "b1", "a2"]
     kit.advance(20)
-    assert kit.claim(9, "b") == ["b2"]
+    assert kit.claim_after_hold(9, "b") == ["b2"]
     assert kit.claim(9, "a", "b") == []
     kit.advance(20)
     assert kit.claim(9, "a") == ["a3"]
@@ -90,6 +90,11 @@ def key_rate_is_each_task_s_own(kit: Kit) -> None:
     kit.publish(*names("fast", 9), limit=Limit("k", rate=Rate(count=12, per=24.0)))
     assert kit.claim(9) == ["slow1", *names("fast", 7)]  # 10 s + 7 * 2 s booked fills the 24 s burst
     kit.advance(2)
+    if kit.store.capabilities.fairness:  # the slow task is ahead in the key's line, and needs 22 s more
+        assert kit.claim(9) == []
+        kit.advance(22)
+        assert kit.claim(9) == ["slow2", "fast8", "fast9"]
+        return
     assert kit.claim(9) == ["fast8"]
     kit.advance(24)
     assert kit.claim(9) == ["slow2", "fast9"]
@@ -179,7 +184,7 @@ def key_rate_lets_tasks_return_after_a_rest(kit: Kit) -> None:
     """Parked tasks start long after the bucket has refilled, even after maintenance or a cancellation (§8)."""
     kit.publish("A", "B", "C", "D", limit=ONE_TOKEN)
     kit.publish("alone", limit=Limit("k", 1))
-    for expected in ("A", "B", "D", "alone"):
+    for expected in ("A", "B", *(("alone", "D") if kit.store.capabilities.fairness else ("D", "alone"))):
         assert kit.claim(9) == [expected]
         kit.ack(expected)
         kit.advance(3600)

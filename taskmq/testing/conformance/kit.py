@@ -137,6 +137,13 @@ class Kit(Places):
                 return [self.name(delivery.id) for delivery in reserved.deliveries]
         raise AssertionError("reserve keeps setting more=True but returns no tasks")
 
+    def claim_after_hold(self, n: int, *queues: str) -> list[str]:
+        """Claim from queues that must first leave a key's room to another queue, whose worker does not come."""
+        if self.store.capabilities.fairness:
+            assert self.claim(n, *queues) == []
+            self.advance(1)
+        return self.claim(n, *queues)
+
     def claim_one_by_one(self, n: int, *queues: str, **options: Any) -> list[str]:
         """Make ``n`` claims of one task each and return the names of the claimed tasks."""
         return [name for _ in range(n) for name in self.claim(1, *queues, **options)]

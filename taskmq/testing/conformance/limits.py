@@ -35,7 +35,7 @@ def limit_counts_over_all_queues(kit: Kit) -> None:
         kit.publish(*names(queue, 2), queue=queue, limit=TWO)
     assert kit.claim(9, "a", "b", "c") == ["a1", "b1"]
     kit.ack("b1")
-    assert kit.claim(9, "c") == ["c1"]
+    assert kit.claim_after_hold(9, "c") == ["c1"]
     assert kit.claim(9, "a", "b") == []
     kit.ack("a1", "c1")
     assert sorted(kit.claim(9, "a", "b", "c")) == ["a2", "b2"]

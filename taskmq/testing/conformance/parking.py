@@ -179,12 +179,12 @@ def parked_tasks_return_as_many_as_there_are_slots(kit: Kit) -> None:
 
 
 def parked_tasks_of_several_queues_share_a_free_slot(kit: Kit) -> None:
-    """A free slot goes to the queue that is claimed from; a queue without workers does not reserve it (§8)."""
+    """A queue without workers keeps a free slot from other queues for at most a second (§8)."""
     occupy(kit, ONE_SLOT)
     kit.publish("A", queue="a", limit=ONE_SLOT)
     kit.publish("B", queue="b", limit=ONE_SLOT)
     kit.ack("running")
-    assert kit.claim(9, "b") == ["B"]
+    assert kit.claim_after_hold(9, "b") == ["B"]
     assert kit.claim(9, "a") == []
     kit.ack("B")
     assert kit.claim(9, "a") == ["A"]
@@ -381,7 +381,8 @@ def parked_tasks_return_by_weight(kit: Kit) -> None:
     kit.publish(*names("a", 6), partition="a", weight=2, limit=ONE_SLOT)
     kit.publish(*names("b", 3), partition="b", limit=ONE_SLOT)
     kit.ack("running")
-    assert kit.work_off(n=1) == ["a1", "b1", "a2", "a3", "b2", "a4", "a5", "b3", "a6"]
+    expected = "aabaabaab" if kit.store.capabilities.fairness else "abaabaaba"
+    assert "".join(name[0] for name in kit.work_off(n=1)) == expected
 
 
 def parked_late_comer_gets_its_turn_and_no_more(kit: Kit) -> None:
@@ -395,7 +396,8 @@ def parked_late_comer_gets_its_turn_and_no_more(kit: Kit) -> None:
     kit.publish(*names("b", 3), partition="b", limit=ONE_SLOT)
     kit.publish(*names("c", 1), partition="c", limit=ONE_SLOT)
     kit.ack("a3")
-    assert kit.work_off(n=1) == ["b1", "c1", "a4", "b2", "b3"]
+    first_round = ["a4", "b1", "c1"] if kit.store.capabilities.fairness else ["b1", "c1", "a4"]
+    assert kit.work_off(n=1) == [*first_round, "b2", "b3"]
 
 
 def parked_partition_returns_in_its_order(kit: Kit) -> None:

@@ -47,6 +47,7 @@ FAMILIES = (
         "rates",
         "limits",
         "key_rates",
+        "key_turns",
         "budgets",
         "limit_control",
         "parking",

@@ -7,17 +7,33 @@ it has a limit (``keyed``).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from taskmq.policy.key_line import IsOwn
 from taskmq.policy.limits import Parking
-from taskmq.policy.order import SEQ, Key, band_of
+from taskmq.policy.order import SEQ, Key
 from taskmq.transport.base import Reserve
 from taskmq.transport.memory.ready_lists import Spec
 from taskmq.transport.memory.records import QueueRecord
 
 
+def own_lists(claim: Reserve, queues: Sequence[QueueRecord]) -> IsOwn:
+    """Return the function that tells limit keys which of their parked lists this claim can run."""
+    names = {queue.name for queue in queues if not queue.paused}
+
+    def is_own(queue: str, handler: str) -> bool:
+        name, _, version = handler.partition("\t")
+        is_accepted = claim.handlers is None or (name, version) in claim.handlers
+        return queue in names and claim.keys and is_accepted and (name, version) not in claim.without
+
+    return is_own
+
+
 class MemoryGate:
     """The eligibility checks for one queue in one claim."""
 
-    def __init__(self, queue: QueueRecord, claim: Reserve, parking: Parking) -> None:
+    def __init__(self, queue: QueueRecord, claim: Reserve, parking: Parking, is_own: IsOwn) -> None:
+        self._is_own = is_own
         self._queue = queue
         self._pairs = None if claim.handlers is None else set(claim.handlers)
         self._without = set(claim.without)
@@ -37,15 +53,12 @@ class MemoryGate:
         return not self.runs(self._queue.tasks[key[SEQ]].spec)
 
     def full(self, key: Key) -> bool:
-        """Return whether the task's limit has no free slot. If so, record with the limit that the task is blocked."""
-        task, limits = self._queue.tasks[key[SEQ]], self._queue.limits
-        if task.limit is None or limits.admits(task.handler, task.limit, key):
-            return False
-        limits.block(task.handler, task.limit, key)
-        return True
+        """Return whether the task's limit has no room for it."""
+        task = self._queue.tasks[key[SEQ]]
+        return task.limit is not None and not self._queue.limits.may_start(*task.in_line(), self._is_own)
 
     def start(self, key: Key) -> None:
         """Take a slot of the task's limit."""
         task = self._queue.tasks[key[SEQ]]
         if task.limit is not None:
-            self._queue.limits.start(task.limit, task.handler, band_of(key))
+            self._queue.limits.start(*task.in_line())

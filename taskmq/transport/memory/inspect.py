@@ -488,6 +488,7 @@ class MemoryInspect(MemoryWorkflows):
             self._promote(record, self._now())
             partition = record.partition_for(code)
             partition.paused = paused
+            record.recheck_fronts(partition)
             record.update_eligibility(partition)
             record.release_missed_slots()
             self._work.notify_all()

@@ -65,7 +65,8 @@ class MemoryLimitControl(MemoryInspect):
             self._promote(record, now)
             partition = record.partitions.get(code)
             is_changed = partition is not None and change(partition)
-            if partition is not None:
+            if partition is not None and is_changed:
+                record.recheck_fronts(partition)
                 record.update_eligibility(partition)
             record.release_missed_slots()
             self._work.notify_all()

@@ -1,108 +1,86 @@
-"""Limit keys and their parked tasks in the memory store. The rules are in ``policy/limits.py``.
+"""Limit keys and their parked tasks in the memory store. The rules and the terms are in ``policy/key_line.py``.
 
-A task whose limit is full is *parked*: it moves from its ready list to a parked list of its limit key. When a slot is
-freed, the *return* of a task is due, which the next claim on its queue carries out. A list that waits for a
-rate token *opens* when that token is due. Partitions take turns within a list, ordered by their fairness *tags*. A
-``key`` is a limit key if it is a string, and a task's sort key (``policy/order.py``) if it is a ``Key``.
+A ``key`` is a limit key if it is a string, and a task's sort key (``policy/order.py``) if it is a ``Key``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from functools import lru_cache
 from itertools import islice, takewhile
-from typing import NamedTuple
 
-from sortedcontainers import SortedDict, SortedList
+from sortedcontainers import SortedDict, SortedList, SortedSet
 
-from taskmq.policy.limits import LimitedKey, list_limit
-from taskmq.policy.order import SEQ, Key, band_of
+from taskmq.policy.key_line import IsOwn, KeyLine, ListId, WaitingTask
+from taskmq.policy.key_usage import KeyUsage
+from taskmq.policy.limits import MAX_PARKED, list_limit
+from taskmq.policy.order import SEQ, Key
 from taskmq.queue import Limit
 from taskmq.transport.base import LimitInfo
 from taskmq.transport.limit_encoding import terms
 from taskmq.transport.memory.ready_lists import Spec
 
-QueueHandler = tuple[str, Spec]
-"""A handler of a queue."""
+
+def handler_name(spec: Spec) -> str:
+    """Return the name of a handler and version in a ``ListId``."""
+    return f"{spec.handler}\t{spec.version}"
 
 
-class ParkedList(NamedTuple):
-    """Identifies a list of parked tasks. ``order`` is unique and sets the order in which lists return their tasks."""
-
-    order: tuple[str, str, int, str, Spec]
-    """(encoded rate and budget, limit key, n, queue, spec)."""
-    limit: Limit
-
-    @classmethod
-    def of(cls, limit: Limit, queue: str, spec: Spec) -> ParkedList:
-        """Return the list for this limit, queue and handler."""
-        return cls((terms(limit), limit.key, limit.n or 0, queue, spec), list_limit(limit))
-
-    @property
-    def key(self) -> str:
-        """The limit's key."""
-        return self.limit.key
-
-    @property
-    def queue(self) -> str:
-        """The handler's queue."""
-        return self.order[3]
-
-    @property
-    def queue_handler(self) -> QueueHandler:
-        """The handler's queue and spec."""
-        return self.order[3:]
+@lru_cache(1024)
+def list_id_of(queue: str, spec: Spec, limit: Limit) -> ListId:
+    """Return the parked list for the tasks with this queue, handler and limit."""
+    handler = handler_name(spec)
+    return ListId(f"{queue}\t{handler}\t{limit.n}\t{terms(limit)}", queue, handler, list_limit(limit))
 
 
 class ParkedTasks:
-    """The parked tasks of one list, each with its fairness tag."""
+    """The parked tasks of one list, each with its tag."""
 
     def __init__(self) -> None:
-        self._order: SortedList[tuple[int, int, int, int, str]] = SortedList()
-        """(first and second part of the sort key, tag, seq, partition)."""
-        self._tags: dict[int, tuple[Key, int, str]] = {}
-        """seq → sort key, tag, partition."""
-        self._keys_by_partition: dict[str, SortedList[Key]] = {}
-        self._tags_by_partition: dict[str, SortedList[int]] = {}
+        self._order: SortedList[tuple[int, int, int, int]] = SortedList()
+        """(first and second part of the sort key, tag, seq)."""
+        self._tasks: dict[int, tuple[Key, WaitingTask]] = {}
+        self._keys_by_lane: dict[str, SortedList[Key]] = {}
 
     def __bool__(self) -> bool:
-        return bool(self._tags)
+        return bool(self._tasks)
 
-    def last(self, code: str) -> int | None:
-        """Return the largest tag of a partition, or None if it has no parked tasks."""
-        return self._tags_by_partition[code][-1] if code in self._tags_by_partition else None
-
-    def add(self, key: Key, tag: int, code: str) -> None:
+    def add(self, key: Key, task: WaitingTask) -> None:
         """Add a parked task."""
-        self._tags[key[SEQ]] = (key, tag, code)
-        self._order.add((key[0], key[1], tag, key[SEQ], code))
-        self._keys_by_partition.setdefault(code, SortedList()).add(key)
-        self._tags_by_partition.setdefault(code, SortedList()).add(tag)
+        self._tasks[task.seq] = key, task
+        self._order.add((key[0], key[1], task.tag, task.seq))
+        self._keys_by_lane.setdefault(task.lane, SortedList()).add(key)
 
-    def remove(self, seq: int) -> int:
-        """Remove a parked task and return its tag."""
-        key, tag, code = self._tags.pop(seq)
-        self._order.remove((key[0], key[1], tag, seq, code))
-        self._keys_by_partition[code].remove(key)
-        self._tags_by_partition[code].remove(tag)
-        if not self._keys_by_partition[code]:
-            del self._keys_by_partition[code], self._tags_by_partition[code]
-        return tag
+    def remove(self, seq: int) -> tuple[Key, WaitingTask]:
+        """Remove a parked task and return it."""
+        key, task = self._tasks.pop(seq)
+        self._order.remove((key[0], key[1], task.tag, seq))
+        self._keys_by_lane[task.lane].remove(key)
+        if not self._keys_by_lane[task.lane]:
+            del self._keys_by_lane[task.lane]
+        return key, task
+
+    def set_tag(self, seq: int, tag: int) -> None:
+        """Change the tag of a parked task."""
+        key, task = self.remove(seq)
+        self.add(key, task._replace(tag=tag))
+
+    def first_of_lane(self, lane: str) -> WaitingTask | None:
+        """Return the first task of a lane, or None if the lane is empty."""
+        return self._tasks[self._keys_by_lane[lane][0][SEQ]][1] if lane in self._keys_by_lane else None
+
+    def get(self, seq: int) -> WaitingTask:
+        """Return a parked task."""
+        return self._tasks[seq][1]
+
+    def first_entry(self) -> WaitingTask:
+        """Return the task whose tag has the next turn."""
+        return self._tasks[self._order[0][-1]][1]
 
     def next_seqs(self, count: int) -> list[int]:
-        """Return the seqs of the tasks that have the next turns."""
-        return [entry[3] for entry in islice(self._order, count)]
-
-    def first(self) -> Key:
-        """Return the next task to unpark: the first task of the partition with the next turn, which gets that tag."""
-        *_, seq, code = self._order[0]
-        key, tag, _ = self._tags[seq]
-        first_key: Key = self._keys_by_partition[code][0]
-        if first_key != key:  # swap the tags of the two tasks
-            other_tag = self.remove(first_key[2])
-            self.remove(seq)
-            self.add(first_key, tag, code)
-            self.add(key, other_tag, code)
-        return first_key
+        """Return the seqs of the first entries."""
+        return [entry[-1] for entry in islice(self._order, count)]
 
 
 class Limits:
@@ -110,203 +88,198 @@ class Limits:
 
     def __init__(self) -> None:
         self.now = 0
-        self._keys: SortedDict[str, LimitedKey[QueueHandler]] = SortedDict()
-        self._parked_tasks: dict[ParkedList, ParkedTasks] = {}
-        self._with_returns_due: dict[str, SortedDict[ParkedList, None]] = {}
-        """For each queue, the lists in which a return is due."""
-        self._token_timers: dict[str, SortedList[tuple[int, ParkedList]]] = {}
-        """For each queue, the lists that await a rate token, ordered by the time when it becomes available."""
-        self._next_token_at: dict[ParkedList, int] = {}
-        """Each list's timestamp in ``_token_timers``."""
+        self._keys: SortedDict[str, KeyLine] = SortedDict()
+        self.parked_tasks: dict[ListId, ParkedTasks] = {}
+        self._due_keys: dict[str, SortedSet[str]] = {}
+        """For each queue, the keys at which it has a list that is due."""
+        self._timers: dict[str, SortedList[tuple[int, str, str]]] = {}
+        """For each queue, (time, key, name) of the lists that become due at some time."""
+        self._indexed: dict[str, list[tuple[ListId, int | None]]] = {}
+        """For each key, its lists and their times as they are in the two indexes."""
         self._idle_keys: SortedDict[tuple[int, str], None] = SortedDict()
-        """(booked until, key) for keys that may be kept only for their rate state."""
+        """(kept until, key) for keys that may be kept only for their past starts."""
+        self._claimed_keys: set[str] = set()
+        """The keys that the current claim has examined."""
 
-    def _key(self, key: str) -> LimitedKey[QueueHandler]:
-        key_state: LimitedKey[QueueHandler] | None = self._keys.get(key)
-        if key_state is None:
-            key_state = self._keys[key] = LimitedKey()
-        key_state.now = self.now
-        return key_state
+    def _line(self, key: str) -> KeyLine:
+        """Return a key's state at the current time. For an unknown key, the state is not stored."""
+        line: KeyLine = self._keys.get(key) or KeyLine(KeyUsage())
+        line.usage.now = self.now
+        line.prune()
+        return line
 
-    def free(self, limit: Limit) -> int:
-        """Return how many tasks with this limit may start."""
-        return (self._key(limit.key) if limit.key in self._keys else LimitedKey[QueueHandler]()).free(limit)
+    @contextmanager
+    def change(self, key: str) -> Iterator[KeyLine]:
+        """Return a key's state, and update the indexes afterwards."""
+        line = self._keys[key] = self._line(key)
+        yield line
+        self._reindex(key, line)
 
-    def admits(self, queue_handler: QueueHandler, limit: Limit, key: Key) -> bool:
-        """Return whether the task with this sort key may start."""
-        if self.free(limit) <= 0:
-            return False
-        return (
-            limit.budget is None
-            or limit.key not in self._keys
-            or self._key(limit.key).admits(queue_handler, limit, band_of(key))
-        )
+    @contextmanager
+    def change_in_claim(self, key: str) -> Iterator[KeyLine]:
+        """Like ``change``, for a key whose state ``finish_claim`` must complete."""
+        self._claimed_keys.add(key)
+        with self.change(key) as line:
+            yield line
 
-    def block(self, queue_handler: QueueHandler, limit: Limit, key: Key) -> None:
-        """Record that a claim has found a ready task that may not start."""
-        self._key(limit.key).block(queue_handler, limit, band_of(key))
-        self._reindex(limit.key)
+    def admits(self, list_id: ListId, task: WaitingTask) -> bool:
+        """Return whether a task that has become due may enter its ready list."""
+        return self._line(list_id.limit.key).admits(list_id, task)
 
-    def start(self, limit: Limit, queue_handler: QueueHandler | None = None, priority: int = 0) -> None:
-        """Take a slot."""
-        self._key(limit.key).start(limit, queue_handler, priority)
-        self._reindex(limit.key)
+    def may_start(self, list_id: ListId, task: WaitingTask, is_own: IsOwn) -> bool:
+        """Return whether the current claim may start a ready task."""
+        key = list_id.limit.key
+        line = self._keys[key] = self._line(key)
+        self._claimed_keys.add(key)
+        return line.may_start(list_id, task, is_own)
+
+    def start(self, list_id: ListId, task: WaitingTask) -> None:
+        """Count the start of a task."""
+        with self.change(list_id.limit.key) as line:
+            line.start(list_id, task)
+
+    def finish_claim(self, is_own: IsOwn, task_count: int, free: int) -> None:
+        """Tell the keys that the claim has examined how many slots its worker has."""
+        while self._claimed_keys:
+            with self.change(self._claimed_keys.pop()) as line:
+                line.finish_claim(is_own, task_count, free)
 
     def correct(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
         """Replace the charge of a finished attempt, before its slot is released."""
-        self._key(limit.key).correct_cost(limit, cost, claimed_at, started_ago)
+        self._line(limit.key).usage.correct_cost(limit, cost, claimed_at, started_ago)
 
     def pause(self, key: str, until: int) -> None:
         """Pause a key."""
-        self._key(key).pause(until)
-        self._reindex(key)
+        with self.change(key) as line:
+            line.pause(until)
 
     def resume(self, key: str) -> None:
         """End the pause of a key."""
-        self._key(key).resume()
-        self._reindex(key)
+        with self.change(key) as line:
+            line.resume()
 
     def release(self, limit: Limit) -> None:
         """Release a slot."""
-        self._key(limit.key).release()
-        self._reindex(limit.key)
+        with self.change(limit.key) as line:
+            line.release()
 
-    def missed(self, parked_list: ParkedList) -> None:
-        """Record that a ready task cannot use the free slot that it was counted for."""
-        if parked_list.key in self._keys:
-            self._key(parked_list.key).replace_missed_return(parked_list.queue_handler, parked_list.limit)
-            self._reindex(parked_list.key)
+    def revoke(self, list_id: ListId, task: WaitingTask) -> None:
+        """Give up the grant that a ready task cannot use, if it has one."""
+        with self.change(list_id.limit.key) as line:
+            line.revoke(list_id, task)
 
-    def park(self, parked_list: ParkedList, key: Key, code: str, weight: int, *, turns: bool, limit: Limit) -> None:
-        """Park a task with this limit until it may start. With ``turns``, partitions take turns at the slots."""
-        counters = self._key(parked_list.key).park(parked_list.queue_handler, limit, band_of(key))
-        waiting = self._parked_tasks.setdefault(parked_list, ParkedTasks())
-        waiting.add(key, counters.next_fairness_tag(waiting.last(code), weight) if turns else 0, code)
-        self._reindex(parked_list.key)
+    def park(self, list_id: ListId, queue_weight: float, key: Key, task: WaitingTask, weight: int | None) -> None:
+        """Park a task. ``weight`` is its partition's, or None in an aging queue."""
+        waiting = self.parked_tasks.setdefault(list_id, ParkedTasks())
+        with self.change(list_id.limit.key) as line:
+            tag = line.park(list_id, queue_weight, task._replace(tag=key[0]), weight, waiting.first_of_lane(task.lane))
+        waiting.add(key, task._replace(tag=tag))
 
-    def unpark(self, parked_list: ParkedList, seq: int) -> None:
+    def unpark(self, list_id: ListId, seq: int) -> None:
         """Remove a parked task that returns to its ready list or has finished."""
-        waiting = self._parked_tasks[parked_list]
-        tag = waiting.remove(seq)
-        self._key(parked_list.key).unpark(parked_list.queue_handler, parked_list.limit, tag)
-        if not waiting:
-            del self._parked_tasks[parked_list]
-            self._clear_returns_due(parked_list)
-            self._set_token_timer(parked_list, None)
-        self._reindex(parked_list.key)
+        self.parked_tasks[list_id].remove(seq)
+        if not self.parked_tasks[list_id]:
+            del self.parked_tasks[list_id]
+        with self.change(list_id.limit.key) as line:
+            line.unpark(list_id)
 
-    def reorder(self, parked_list: ParkedList, key: Key, code: str) -> None:
+    def first_of_lane(self, list_id: ListId, lane: str) -> WaitingTask | None:
+        """Return the first parked task of a lane, or None if the lane is empty."""
+        return self.parked_tasks[list_id].first_of_lane(lane) if list_id in self.parked_tasks else None
+
+    def advance_lane(self, list_id: ListId, lane: str, weight: int, removed: list[WaitingTask]) -> None:
+        """Give a lane's first task a tag in the current round, after another task of the lane has been removed."""
+        if (first := self.first_of_lane(list_id, lane)) is not None:
+            with self.change(list_id.limit.key) as line:
+                self.parked_tasks[list_id].set_tag(first.seq, line.advance_lane(list_id, first, weight, removed))
+
+    def reorder(self, list_id: ListId, key: Key, task: WaitingTask) -> None:
         """Give a parked task its new key, and reset its turn."""
-        self._parked_tasks[parked_list].remove(key[SEQ])
-        self._parked_tasks[parked_list].add(key, 0, code)
+        self.parked_tasks[list_id].remove(task.seq)
+        self.parked_tasks[list_id].add(key, task)
 
     def open(self, queue: str, maximum: int) -> int:
-        """Credit newly available tokens to at most ``maximum`` lists of this queue, and return the number of lists."""
-        timers = self._token_timers.get(queue, ())
-        parked_lists = [
-            parked_list for _, parked_list in takewhile(lambda entry: entry[0] <= self.now, islice(timers, maximum))
-        ]
-        for parked_list in parked_lists:
-            self._key(parked_list.key).update_returns_due(parked_list.queue_handler, parked_list.limit)
-            self._reindex(parked_list.key)
-        return len(parked_lists)
+        """Make up to ``maximum`` lists of this queue due whose time has come, and return their number."""
+        timers = list(takewhile(lambda timer: timer[0] <= self.now, islice(self._timers.get(queue, ()), maximum)))
+        for _, key, _ in timers:
+            with self.change(key) as line:
+                line.open_lists(queue)
+        return len(timers)
+
+    def recheck_fronts(self, queue: str) -> None:
+        """Let the next claim check whether the queue's lists save for tasks that cannot start."""
+        for _, key, _ in list(islice(self._timers.get(queue, ()), MAX_PARKED)):
+            with self.change(key) as line:
+                line.recheck_fronts(queue)
 
     def opens_at(self, queue: str) -> int | None:
-        """Return when the next token becomes available for a parked task of this queue."""
-        return self._token_timers[queue][0][0] if self._token_timers.get(queue) else None
+        """Return when the next list of this queue becomes due."""
+        return self._timers[queue][0][0] if self._timers.get(queue) else None
 
-    def lists_with_returns_due(self, queue: str) -> list[ParkedList]:
-        """Return the lists in which a return is due, ordered by terms, key, n and handler."""
-        return list(self._with_returns_due.get(queue, ()))
+    def due_keys(self, queue: str) -> list[str]:
+        """Return the keys at which this queue has a list that is due, in order."""
+        return list(self._due_keys.get(queue, ()))
 
-    def next_to_return(self, parked_list: ParkedList) -> Key | None:
-        """Return the next task to unpark from this list, or None if no return is due."""
-        if parked_list.key not in self._keys or not self._key(parked_list.key).count_returns_due(
-            parked_list.queue_handler, parked_list.limit
-        ):
-            self._clear_returns_due(parked_list)
-            return None
-        return self._parked_tasks[parked_list].first()
-
-    def grant(self, parked_list: ParkedList, limit: Limit, key: Key) -> bool:
-        """Return whether the cost of a list's next task, which has this limit and sort key, fits the budget."""
-        if self._key(limit.key).grant(parked_list.queue_handler, limit, band_of(key)):
-            return True
-        self._clear_returns_due(parked_list)
-        self._reindex(limit.key)
-        return False
-
-    def returned(self, parked_list: ParkedList, limit: Limit, can_start: bool) -> None:
-        """Record that an unparked task with this limit is back in its ready list."""
-        if parked_list.key in self._keys:
-            self._key(parked_list.key).record_return(parked_list.queue_handler, limit, can_start)
-            if limit.budget is not None:
-                self._reindex(limit.key)
-
-    def _clear_returns_due(self, parked_list: ParkedList) -> None:
-        if parked_list.queue in self._with_returns_due:
-            self._with_returns_due[parked_list.queue].pop(parked_list, None)
-
-    def _set_token_timer(self, parked_list: ParkedList, at: int | None) -> None:
-        """Set or clear the time of this list's next token."""
-        previous_time = self._next_token_at.pop(parked_list, None)
-        if previous_time is not None:
-            self._token_timers[parked_list.queue].remove((previous_time, parked_list))
-        if at is not None:
-            self._next_token_at[parked_list] = at
-            self._token_timers.setdefault(parked_list.queue, SortedList()).add((at, parked_list))
-
-    def _reindex(self, key: str) -> None:
+    def _reindex(self, key: str, line: KeyLine) -> None:
         """Update the indexes after a change to a key, and delete the key if it is unused."""
-        key_state = self._key(key)
-        for ((queue, spec), limit), counters in key_state.parked_lists.items():
-            parked_list = ParkedList.of(limit, queue, spec)
-            if counters.returns_due:
-                self._with_returns_due.setdefault(queue, SortedDict())[parked_list] = None
-            self._set_token_timer(parked_list, key_state.opens_at((queue, spec), limit))
-        if key_state.kept_until > self.now and not (key_state.running or key_state.parked_lists):
-            self._idle_keys[key_state.kept_until, key] = None
-        if key_state.is_unused():
-            del self._keys[key]
+        for list_id, opens_at in self._indexed.pop(key, ()):
+            self._due_keys.get(list_id.queue, set()).discard(key)
+            if opens_at is not None:
+                self._timers[list_id.queue].remove((opens_at, key, list_id.name))
+        for parked_list in line.lists.values():
+            list_id, opens_at = parked_list.id, line.opens_at(parked_list)
+            self._indexed.setdefault(key, []).append((list_id, opens_at))
+            if parked_list.is_due:
+                self._due_keys.setdefault(list_id.queue, SortedSet()).add(key)
+            if opens_at is not None:
+                self._timers.setdefault(list_id.queue, SortedList()).add((opens_at, key, list_id.name))
+        if line.usage.running or line.lists or line.state.waiters or key in self._claimed_keys:
+            return
+        if line.kept_until > self.now:
+            self._idle_keys[line.kept_until, key] = None
+        else:
+            self._keys.pop(key, None)
 
     def forget(self) -> None:
-        """Delete the keys that were kept only for their rate state and whose tokens are all replenished."""
+        """Delete the keys that were kept only for their past starts, once those no longer matter."""
         while self._idle_keys and (first := self._idle_keys.peekitem(0)[0])[0] <= self.now:
             del self._idle_keys[first]
-            if first[1] in self._keys:
-                self._reindex(first[1])
+            self._reindex(first[1], self._line(first[1]))
 
     def infos(self, keys: Iterable[str]) -> list[LimitInfo]:
         """Return information about these keys, or all keys, in order."""
         self.forget()
-        return [info_of(key, self._key(key)) for key in sorted(set(keys) or self._keys) if key in self._keys]
+        lines = [(key, self._line(key)) for key in sorted(set(keys) or self._keys)]
+        return [info_of(key, line) for key, line in lines if self._is_in_use(line)]
+
+    def _is_in_use(self, line: KeyLine) -> bool:
+        return bool(line.usage.running or line.lists or line.kept_until > self.now)
 
     def busy_keys(self, after: str) -> Iterator[str]:
         """Yield the keys behind ``after`` that have running or parked tasks or a pause, in order."""
         for key in self._keys.irange(after, inclusive=(False, False)):
-            key_state = self._keys[key]
-            if key_state.running or key_state.parked_lists or key_state.paused_until > self.now:
+            line = self._keys[key]
+            if line.usage.running or line.lists or line.paused_until > self.now:
                 yield key
 
     def backlogs(self, key: str, count: int) -> Iterator[tuple[str, int, list[int], bool]]:
         """Yield each parked list's queue and length, the seqs of its next tasks, and whether it may return one."""
-        key_state = self._key(key)
-        for (queue_handler, limit), counters in key_state.parked_lists.items():
-            parked_list = ParkedList.of(limit, *queue_handler)
-            is_due = counters.returns_due > 0 or self._next_token_at.get(parked_list, self.now + 1) <= self.now
-            is_open = is_due and key_state.paused_until <= self.now
-            yield parked_list.queue, counters.parked, self._parked_tasks[parked_list].next_seqs(count), is_open
+        line = self._line(key)
+        for parked_list in line.lists.values():
+            is_due = parked_list.is_due or (line.opens_at(parked_list) or self.now + 1) <= self.now
+            seqs = self.parked_tasks[parked_list.id].next_seqs(count)
+            yield parked_list.id.queue, parked_list.parked, seqs, is_due and line.paused_until <= self.now
 
 
-def info_of(key: str, key_state: LimitedKey[QueueHandler]) -> LimitInfo:
+def info_of(key: str, line: KeyLine) -> LimitInfo:
     """Return the information about one key."""
-    now = key_state.now
+    usage, now = line.usage, line.usage.now
     return LimitInfo(
         key=key,
-        running=key_state.running,
-        parked=sum(parked_list.parked for parked_list in key_state.parked_lists.values()),
-        booked_until=key_state.booked_until if key_state.booked_until > now else None,
-        windows=tuple(sorted(window for window in key_state.windows if window.end > now)),
-        paused_until=key_state.paused_until if key_state.paused_until > now else None,
-        spent=key_state.spending.spent(key_state.spending.period, now),
+        running=usage.running,
+        parked=sum(parked_list.parked for parked_list in line.lists.values()),
+        booked_until=usage.booked_until if usage.booked_until > now else None,
+        windows=tuple(sorted(window for window in usage.windows if window.end > now)),
+        paused_until=line.paused_until if line.paused_until > now else None,
+        spent=usage.spending.spent(usage.spending.period, now),
     )

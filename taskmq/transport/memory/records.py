@@ -19,12 +19,13 @@ from sortedcontainers import SortedList
 
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, HERE, Message, available_at
 from taskmq.policy import claim, partition_settings, queue_rate
+from taskmq.policy.key_line import ListId, WaitingTask
 from taskmq.policy.limits import MAX_SCANNED
 from taskmq.policy.order import SEQ, Key, band_of, sort_key
 from taskmq.policy.partition_fairness import Clocks
 from taskmq.queue import QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskState, state_in_wait
-from taskmq.transport.memory.limits import Limits, ParkedList, QueueHandler
+from taskmq.transport.memory.limits import Limits, list_id_of
 from taskmq.transport.memory.ready_lists import ReadyLists, Runs, Spec
 from taskmq.transport.queue_config import StoredConfig
 
@@ -134,10 +135,11 @@ class TaskRecord:
         """The task's partition code, or an empty string if it has no partition."""
         return self.message.partition.code if self.message.partition else claim.UNPARTITIONED
 
-    @property
-    def handler(self) -> QueueHandler:
-        """The task's queue and spec, which with its limit identify its parked list."""
-        return self.queue.name, self.spec
+    def in_line(self) -> tuple[ListId, WaitingTask]:
+        """Return the list in which a task with a limit is or would be parked, and the task as that list sees it."""
+        assert self.limit is not None
+        task = WaitingTask(self.code, self.seq, band_of(self.key()), self.limit.cost or 0)
+        return list_id_of(self.queue.name, self.spec, self.limit), task
 
     def key(self) -> tuple[int, int, int]:
         """Return the task's sort key in its ready list."""
@@ -241,6 +243,12 @@ class PartitionRecord:
             return self.started_task.key()
         return min((key for key in (self.head(), *self.parked[:1]) if key is not None), default=None)
 
+    def could_start(self, key: Key) -> bool:
+        """Return whether only its limit keeps this parked task from starting."""
+        if self.stopped() or self.room() == 0:
+            return False
+        return not self.ordered or (not self.running and self.first_waiting() == key)
+
     def room(self) -> int | None:
         """Return how many more tasks may run, or None if there is no limit."""
         return None if self.max_running is None else max(0, self.max_running - len(self.running))
@@ -319,7 +327,8 @@ class QueueRecord:
             self.update_eligibility(partition)
         for task in self.tasks.values():
             if task.location == task.PARKED:
-                self.limits.reorder(self._parked_list_of(task), task.key(), task.code)
+                list_id, waiting_task = task.in_line()
+                self.limits.reorder(list_id, task.key(), waiting_task)
         for partition, previous_head in heads:
             if self.head(partition) is not previous_head:
                 self._release_missed_slot(previous_head)
@@ -460,13 +469,9 @@ class QueueRecord:
                     self._release_missed_slot(self.tasks[key[SEQ]])
 
     def _release_missed_slot(self, task: TaskRecord) -> None:
-        """Record that a ready task cannot use the limit slot that it was counted for."""
+        """Give up the grant that a ready task cannot use, if it has one."""
         if task.limit is not None:
-            self.limits.missed(self._parked_list_of(task))
-
-    def _parked_list_of(self, task: TaskRecord) -> ParkedList:
-        assert task.limit is not None
-        return ParkedList.of(task.limit, self.name, task.spec)
+            self.limits.revoke(*task.in_line())
 
     # ── ready lists ──
 
@@ -477,11 +482,7 @@ class QueueRecord:
         if options is not None:
             partition_settings.declare(partition, options.weight, options.max_running)
         self.limited |= task.limit is not None
-        if (
-            task.limit is not None
-            and not partition.ordered
-            and not self.limits.admits(task.handler, task.limit, task.key())
-        ):
+        if task.limit is not None and not partition.ordered and not self.limits.admits(*task.in_line()):
             self.park(task)
         else:
             can_displace_head = partition.ordered and partition.live and partition.started_task is None
@@ -519,13 +520,9 @@ class QueueRecord:
             partition.parked.add(task.key())
         if task.keeps_partition:
             partition.started_task = task
+        list_id, waiting_task = task.in_line()
         self.limits.park(
-            self._parked_list_of(task),
-            task.key(),
-            partition.code,
-            partition.weight,
-            turns=not self.aging_us,
-            limit=task.limit,
+            list_id, self.config.weight, task.key(), waiting_task, None if self.aging_us else partition.weight
         )
         self._watch_expiry(task)
 
@@ -536,28 +533,12 @@ class QueueRecord:
         partition.retrying_or_parked -= 1
         if partition.ordered:
             partition.parked.remove(task.key())
-        self.limits.unpark(self._parked_list_of(task), task.seq)
+        self.limits.unpark(task.in_line()[0], task.seq)
 
-    def return_parked(self, limit: int) -> int:
-        """Move parked tasks whose return is due back to their ready lists, in key order, and return the count."""
-        moved_count, credited_list_count = 0, self.limits.open(self.name, limit)
-        for parked_list in self.limits.lists_with_returns_due(self.name):
-            while moved_count < limit and (key := self.limits.next_to_return(parked_list)) is not None:
-                task = self.tasks[key[SEQ]]
-                partition = task.partition
-                assert partition is not None
-                assert task.limit is not None
-                frees_budget = self.paused and task.limit.budget is not None  # see policy/budget.py
-                if not frees_budget and not self.limits.grant(parked_list, task.limit, key):
-                    break
-                self.leave(task)
-                self.make_ready(task, partition)
-                self.update_eligibility(partition)
-                moved_count += 1
-                # If this task cannot use the slot, the next one is unparked as well.
-                can_start = partition.live and not (partition.ordered and partition.head() != key)
-                self.limits.returned(parked_list, task.limit, can_start and not frees_budget)
-        return max(moved_count, credited_list_count)
+    def recheck_fronts(self, partition: PartitionRecord) -> None:
+        """After a partition may have stopped, make sure that no budget is saved for its parked tasks."""
+        if self.limited and partition.retrying_or_parked:
+            self.limits.recheck_fronts(self.name)
 
     def block(self, partition: PartitionRecord, until: int, seq: int) -> None:
         """Block a partition until the given time, unless it is already blocked for longer."""
@@ -566,6 +547,7 @@ class QueueRecord:
         self.unblock(partition)
         partition.blocked_until, partition.blocked_seq = until, seq
         self.due.add((until, seq, partition.code))
+        self.recheck_fronts(partition)
 
     def unblock(self, partition: PartitionRecord) -> None:
         """Unblock a partition early."""
@@ -591,10 +573,13 @@ class QueueRecord:
 
     def drop(self, task: TaskRecord) -> None:
         """Permanently remove a waiting task that is cancelled, expired or skipped."""
-        was_ready, partition = task.location == task.WAITING, task.partition
+        location, partition = task.location, task.partition
+        removed = [self.limits.parked_tasks[task.in_line()[0]].get(task.seq)] if location == task.PARKED else []
         self.leave(task)
-        if was_ready:
+        if location == task.WAITING:
             self._release_missed_slot(task)
+        if task.limit is not None and partition is not None and location != task.DUE and not self.aging_us:
+            self.limits.advance_lane(task.in_line()[0], task.code, partition.weight, removed)
         if (
             partition is not None
             and partition.ordered

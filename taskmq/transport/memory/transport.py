@@ -47,12 +47,13 @@ from taskmq.transport.base import (
 from taskmq.transport.capabilities import with_all_features
 from taskmq.transport.debouncing import Collapsed, Holder, claim_releases, key_expiry
 from taskmq.transport.idempotency import refusal
-from taskmq.transport.memory.eligibility import MemoryGate
+from taskmq.transport.memory.eligibility import MemoryGate, own_lists
 from taskmq.transport.memory.endings import MemoryEndings
 from taskmq.transport.memory.limit_control import MemoryLimitControl
 from taskmq.transport.memory.ready_lists import Runs, Spec
 from taskmq.transport.memory.records import BATCH, PartitionRecord, QueueRecord, TaskRecord
 from taskmq.transport.memory.transfer import MemoryTransfer
+from taskmq.transport.memory.unparking import return_parked
 from taskmq.transport.queue_config import Difference, check_room, config_drift, follow
 from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 
@@ -248,11 +249,14 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
             # More tasks may have expired than one batch covers, and none of them may be claimed.
             if backlogged:
                 return Reserved(deliveries=[], more=True)
+            is_own = own_lists(params, queues)
             for queue in queues:
-                has_more |= queue.return_parked(MAX_PARKED) >= MAX_PARKED
+                has_more |= queue.limited and return_parked(queue, is_own, MAX_PARKED) >= MAX_PARKED
             parking = Parking()
             candidates = [
-                self._claim_view(queue, MemoryGate(queue, params, parking), now) for queue in queues if not queue.paused
+                self._claim_view(queue, MemoryGate(queue, params, parking, is_own), now)
+                for queue in queues
+                if not queue.paused
             ]
             picks = claim.choose(candidates, params.limit, runs=params.runs)
             if params.batches:
@@ -261,6 +265,7 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
             for candidate in candidates:
                 self._write_back(candidate, now)
                 candidate.ref.release_missed_slots()
+            self._limits.finish_claim(is_own, len(picks), max(0, params.limit - len(picks)))
             has_more |= parking.is_over_limit
             next_due = self._next_due(queues, now) if len(deliveries) < params.limit else None
             return Reserved(deliveries=deliveries, more=has_more, next_due=next_due)
@@ -458,9 +463,7 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
             has_due_timer = any(timers and timers[0][0] <= now for timers in (queue.due, queue.leases))
             has_due_timer |= opens_at is not None and opens_at <= now
             ready_iterators = queue.unpartitioned.ready.walk(can_run), queue.turns.walk(can_run)
-            has_ready_tasks = any(
-                next(ready, None) for ready in ready_iterators
-            ) or self._limits.lists_with_returns_due(queue.name)
+            has_ready_tasks = any(next(ready, None) for ready in ready_iterators) or self._limits.due_keys(queue.name)
             if has_due_timer or (has_ready_tasks and not queue.paused and queue.room(now) != 0):
                 return True
         return False

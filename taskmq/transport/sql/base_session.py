@@ -1,13 +1,12 @@
 """The default implementations of ``Session`` methods, which an engine may override.
 
 ``session.py`` documents the methods. The statements are in portable SQL (statements/dialect.py), and most of them
-concern *parked lists*: the tasks of one handler that wait for a slot or a rate token of one limit (policy/limits.py).
+concern *parked lists*: the tasks of one handler that wait for one limit (policy/key_line.py).
 ``rtag`` orders the *turns* of partitions in such a list, and a *lane* is the ready list to which a task returns.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
@@ -16,7 +15,9 @@ from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join, with_terms
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.rows import (
+    FirstOfLane,
     InsertTarget,
+    LimitRow,
     ParkedFront,
     ParkedLane,
     ParkedList,
@@ -44,12 +45,14 @@ DELETE_LIMITS = tuple(
     f"DELETE FROM taskmq_{table} WHERE namespace=:namespace AND limit_key=:key" for table in ("limits", "parked")
 )
 """Delete one key at a time. With a list and statistics that show few keys, PostgreSQL scans the whole namespace."""
-INSERT_LIMIT = "INSERT INTO taskmq_limits(namespace, limit_key, running) VALUES (:namespace, :key, :running)"
+INSERT_LIMIT = """
+INSERT INTO taskmq_limits(namespace, limit_key, running, line) VALUES (:namespace, :key, :running, :line)
+"""
 INSERT_PARKED = """
 INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j)
 VALUES (:namespace, :limit_key, :handler_id, :n, :parked, :owed, :v, :j)
 """
-# The queue's parked lists from which a task may return because a slot has been freed.
+# The queue's parked lists that are due.
 OWING = """
 SELECT h.handler_id, limit_key, n FROM taskmq_handlers h JOIN taskmq_parked p ON p.handler_id=h.handler_id AND owed>0
 WHERE h.queue_id=:queue ORDER BY h.name, h.version
@@ -61,7 +64,9 @@ FIRST_TURNS = (
 FIRST_OF_LANE = (
     f"SELECT {TASK_ROW} FROM taskmq_tasks t WHERE lane=:lane AND {_OF_LIST} ORDER BY s1, s2, seq LIMIT :limit"
 )
-LAST_TURN = f"SELECT max(rtag) FROM taskmq_tasks WHERE lane=:lane AND {_OF_LIST}"
+FIRST_TURN_OF_LANE = f"""
+SELECT s1, seq, rtag, batch FROM taskmq_tasks WHERE lane=:lane AND {_OF_LIST} ORDER BY s1, s2, seq LIMIT 1
+"""
 
 LOAD_RATES = """
 SELECT limit_key, n, moment, handler_id, terms, opens_at FROM taskmq_rates
@@ -101,7 +106,7 @@ class BaseSession:
         raise NotImplementedError
 
     def query_later(self, statement: str, /, **parameters: Any) -> Callable[[], Sequence[Sequence[Any]]]:
-        """Run a query whose rows are needed only after ``send`` or the commit, so that it shares their round trip."""
+        """Run a query whose rows are needed only later, so that it can share the round trip of another statement."""
         rows = self.query(statement, **parameters)
         return lambda: rows
 
@@ -149,16 +154,16 @@ class BaseSession:
     def guard_names(self, names: Sequence[str]) -> None:
         """Do nothing. By default, enqueueing always takes the queue lock."""
 
-    # ── limits, rates and parked tasks, which PostgreSQL reads ahead (policy/limits.py) ──
+    # ── limits, rates and parked tasks, which PostgreSQL reads ahead (policy/key_line.py) ──
 
-    def write_limits(self, running: Mapping[str, int], rows: Sequence[ParkedRow]) -> None:
-        for key in running:
+    def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
+        for key in limits:
             for statement in DELETE_LIMITS:
                 self.execute(statement, key=key)
         waiting = {row.limit_key for row in rows}
-        for key, count in running.items():
-            if count or key in waiting:
-                self.execute(INSERT_LIMIT, key=key, running=count)
+        for key, (running, line) in limits.items():
+            if running or line or key in waiting:
+                self.execute(INSERT_LIMIT, key=key, running=running, line=line)
         for row in rows:
             self.execute(INSERT_PARKED, **row._asdict())
 
@@ -178,30 +183,28 @@ class BaseSession:
         rows = self.query(OPENING, queue=queue_id, now=now, limit=limit)
         return [(handler_id, with_terms(key, text)) for handler_id, key, text in rows]
 
-    def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
-        # Read the first turns of each list, and then as many tasks of each partition as it has turns.
+    def parked_fronts(
+        self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]
+    ) -> dict[ParkedList, ParkedFront]:
+        # Read the first turns of each list, and then the first tasks of their partitions.
         results = [self.query_later(FIRST_TURNS, **_list_values(*at), limit=count) for at, count in counts.items()]
-        if results:
-            self.send()
         fronts = {
-            at: ParkedFront([ParkedTurn(*row) for row in rows()], []) for at, rows in zip(counts, results, strict=True)
+            at: ParkedFront(counts[at], [ParkedTurn(*row) for row in rows()], [])
+            for at, rows in zip(counts, results, strict=True)
         }
         tasks = [
             (front, self.query_later(FIRST_OF_LANE, **_list_values(*at), lane=lane, limit=count))
             for at, front in fronts.items()
-            for lane, count in Counter(turn.lane for turn in front.turns).items()
+            for lane, count in front.lane_depths().items()
         ]
-        if tasks:
-            self.send()
+        load_lanes(sorted({turn.lane for front in fronts.values() for turn in front.turns}))
         for front, rows in tasks:
             front.tasks.extend(TaskRow(*row) for row in rows())
         return fronts
 
-    def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
+    def firsts_of_lanes(self, lanes: Sequence[ParkedLane]) -> Callable[[], list[FirstOfLane | None]]:
         results = [
-            self.query_later(LAST_TURN, lane=lane, **_list_values(handler_id, limit))
+            self.query_later(FIRST_TURN_OF_LANE, lane=lane, **_list_values(handler_id, limit))
             for lane, handler_id, limit in lanes
         ]
-        if results:
-            self.send()
-        return [rows()[0][0] for rows in results]
+        return lambda: [FirstOfLane(*rows()[0]) if rows() else None for rows in results]

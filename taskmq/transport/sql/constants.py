@@ -27,6 +27,7 @@ ADDED_COLUMNS = (
     "taskmq_flows.started_seq",
     "taskmq_flows.declared_weight",
     "taskmq_flows.declared_max_running",
+    "taskmq_limits.line",
 )
 """Nullable columns that an older database lacks. This version needs them, and earlier versions ignore them."""
 ADDED_INDEXES = (

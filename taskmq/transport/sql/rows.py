@@ -11,13 +11,14 @@ Terms that all SQL modules use:
 * The *serving order* ranks the partitions from which a task may be claimed. Among equal priorities, the smallest
   ``tag`` has the next *turn* (policy/partition_fairness.py). An *aging* queue (``aging_us`` > 0) uses no tags.
 * To *promote* a task is to move it to its ready list when it becomes due. A task whose limit is full is *parked*: it
-  waits in a *parked list* until that list is *owed* a free slot (policy/limits.py).
+  waits in a *parked list* until its key has room for it (policy/key_line.py).
 * A *run* is several tasks of an ordered partition that one claim takes. A task's ``epoch`` counts its claims.
 * A *plain* task has no partition and no limit. A *simple* queue has no partitions, limits or rate.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -153,6 +154,13 @@ class PartitionRow(msgspec.Struct, array_like=True):
         """Return the key of the ready or parked task of an ordered partition that starts next, if any."""
         keys = [key for key in (self.head, self.parked) if key is not None]
         return min(keys, key=lambda key: (not self.is_started(key), key), default=None)
+
+    def could_start(self, seq: int) -> bool:
+        """Return whether only its limit keeps this parked task from starting."""
+        if self.stopped() or self.room() == 0:
+            return False
+        first_key = self.first_waiting()
+        return not self.ordered or (not self.n_run and first_key is not None and first_key[SEQ] == seq)
 
     def stopped(self) -> bool:
         """Return whether a pause, a dead head or a delay prevents all claims from the partition."""
@@ -343,8 +351,8 @@ class RateRow(NamedTuple):
     * 0 or 1: the key's own row. ``moment`` is the time until which the key is booked. If the key has sliding windows,
       ``moment`` covers those too, and ``opens_at`` is the time until which it is booked.
     * 2 or more: a sliding window. ``moment`` is its end and ``opens_at`` holds its packed starts.
-    * Negative: a list of parked tasks. Tokens up to ``moment`` have been credited to the list, and ``opens_at`` is the
-      time of its next token.
+    * Negative: a list of parked tasks. ``opens_at`` is when it becomes due. Versions up to 1.1 then return a task
+      for each token that has come since ``moment``.
     """
 
     limit_key: str
@@ -371,8 +379,23 @@ class RateRow(NamedTuple):
         return self.moment if self.opens_at is None else self.opens_at
 
 
+class LimitRow(NamedTuple):
+    """A limit key's number of running tasks, and its ``key_line.LineState`` as JSON if tasks wait for it."""
+
+    running: int = 0
+    line: str | None = None
+
+
+PAUSE_HANDLER = 0
+"""The ``handler_id`` of the row in ``taskmq_parked`` that holds a key's pause."""
+
+
 class ParkedRow(NamedTuple):
-    """A list of parked tasks (policy/limits.py). ``n`` is negative if a RateRow holds the limit's rate."""
+    """A list of parked tasks (policy/key_line.py), or the pause of its key.
+
+    ``n`` is negative if a RateRow holds the limit's terms. ``owed`` is 0 unless the list is due. Versions up to 1.1
+    return that many tasks, and give new partitions tags after ``v`` and ``j``.
+    """
 
     limit_key: str
     handler_id: int
@@ -381,6 +404,25 @@ class ParkedRow(NamedTuple):
     owed: int
     v: int
     j: int
+
+    @classmethod
+    def for_pause(cls, key: str, *, until: int) -> ParkedRow:
+        """Return the row of a key's pause. It is read with the key at no cost, and ``owed`` lets an index find it."""
+        return cls(key, PAUSE_HANDLER, n=1, parked=0, owed=1, v=until, j=0)
+
+    @property
+    def paused_until(self) -> int | None:
+        """The end of the pause, or None if the row is a list."""
+        return self.v if self.handler_id == PAUSE_HANDLER else None
+
+
+class FirstOfLane(NamedTuple):
+    """The first task of a partition in a parked list."""
+
+    s1: int
+    seq: int
+    rtag: int | None
+    batch: int | None
 
 
 class ParkedTurn(NamedTuple):
@@ -396,11 +438,18 @@ class ParkedTurn(NamedTuple):
 class ParkedFront(NamedTuple):
     """The start of a parked list.
 
-    ``turns`` are the list's first entries. A partition with n of these turns has its first n parked tasks in ``tasks``.
+    ``turns`` are the list's first entries, of which ``requested`` were asked for. ``tasks`` has the first tasks of
+    their partitions, up to ``lane_depths`` of each.
     """
 
+    requested: int
     turns: list[ParkedTurn]
     tasks: list[TaskRow]
+
+    def lane_depths(self) -> dict[int, int]:
+        """Return how many tasks of each lane are read: one for each turn, and a share of as many more."""
+        turn_counts = Counter(turn.lane for turn in self.turns)
+        return {lane: count + self.requested // len(turn_counts) for lane, count in turn_counts.items()}
 
 
 ParkedList = tuple[int, Limit]

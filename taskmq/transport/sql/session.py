@@ -29,8 +29,10 @@ from taskmq.transport.sql.rows import (
     DueTask,
     Ending,
     Entry,
+    FirstOfLane,
     InsertTarget,
     KeyRow,
+    LimitRow,
     NewTask,
     ParkedFront,
     ParkedLane,
@@ -315,16 +317,16 @@ class Session(Protocol):
         """Return the limits of those of these tasks that have one."""
         ...
 
-    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
-        """Lock these keys, and return their running counts and lists of parked tasks."""
+    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
+        """Lock these keys, and return their rows and lists of parked tasks."""
         ...
 
-    def write_limits(self, running: Mapping[str, int], lines: Sequence[ParkedRow]) -> None:
-        """Replace the state of these keys. Delete a key that has no running or parked tasks."""
+    def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
+        """Replace the state of these keys. Delete a key that has no running tasks, no line and no ``rows``."""
         ...
 
     def parked_lists_with_returns_due(self, queue_id: int) -> list[tuple[int, str, int]]:
-        """Return handler, key and n of the queue's parked lists that are owed an unparking.
+        """Return handler, key and n of the queue's parked lists that are due.
 
         Like ``parked_lists_with_tokens``, this may ignore the changes of this transaction.
         """
@@ -339,15 +341,20 @@ class Session(Protocol):
         ...
 
     def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
-        """Return handler and limit of the queue's parked lists that have a token available, earliest first."""
+        """Return handler and limit of the queue's parked lists that become due by ``now``, earliest first."""
         ...
 
-    def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
-        """Return the fronts of these parked lists. ``counts`` has the numbers of turns that will probably be needed."""
+    def parked_fronts(
+        self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]
+    ) -> dict[ParkedList, ParkedFront]:
+        """Return the fronts of these parked lists. ``counts`` has the numbers of turns that will probably be needed.
+
+        ``load_lanes`` is called with the lanes of the turns, so that its query shares a round trip with their tasks.
+        """
         ...
 
-    def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
-        """Return the largest tag of each partition's tasks in a parked list."""
+    def firsts_of_lanes(self, lanes: Sequence[ParkedLane]) -> Promise[list[FirstOfLane | None]]:
+        """Return the first of each partition's tasks in a parked list."""
         ...
 
     def move(self, seqs: Sequence[int], state: int) -> None:

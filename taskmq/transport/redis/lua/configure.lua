@@ -47,7 +47,7 @@ local function reorder_partition(queue, partition)
   local head = partition.ordered and partition.live and zfirst(partition.line)
   rescore(queue, partition.line)
   local displaced = head and head ~= zfirst(partition.line) and load_task(id_in(head))
-  if displaced then limits.missed(queue, displaced) end
+  if displaced then limits.revoke(queue, displaced) end
   if partition.parked then
     local heads = zset(object_key('heads', queue.name, partition.code))
     rescore(queue, heads)

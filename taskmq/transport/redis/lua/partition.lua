@@ -11,17 +11,24 @@ local partition = get_partition(queue, ARGV[5])
 if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
   partition = partition_or_new(queue, ARGV[5])
   partition.paused = ARGV[3] == 'pause'
+  limits.recheck_fronts(queue, partition)
   touch(queue, partition)
   update_eligibility(queue, partition)
 elseif ARGV[3] == 'change' then
   if partition.exists then
     partition_settings.override(queue, partition, tonumber(ARGV[6]), tonumber(ARGV[7]))
+    limits.recheck_fronts(queue, partition)
     update_eligibility(queue, partition)
   else
     done = 0
   end
 elseif ARGV[3] == 'reset' then
-  if partition_settings.reset(queue, partition) then update_eligibility(queue, partition) else done = 0 end
+  if partition_settings.reset(queue, partition) then
+    limits.recheck_fronts(queue, partition)
+    update_eligibility(queue, partition)
+  else
+    done = 0
+  end
 elseif ARGV[3] == 'release' then
   if partition.exists and partition.held_by then
     local task = load_task(partition.held_by)

@@ -110,6 +110,9 @@ load_queues(names, true)
 for i = 1, #names do -- a claim does not create queues
   local queue = queues[names[i]]
   if queue.number then queue.number, queue.dirty = nil, nil end
+  if not queue.paused then
+    queue.is_claimed, queue.runs = true, specs_to_run(queue, handlers, ARGV, 12, ARGV[7] == '1')
+  end
 end
 
 local has_more, skip_claim = process_timers(names, tonumber(ARGV[11]))
@@ -124,7 +127,7 @@ for i = 1, #names do
   local queue = queues[names[i]]
   sync(queue)
   if not queue.paused then
-    local candidate = queue_candidate(queue, specs_to_run(queue, handlers, ARGV, 12, ARGV[7] == '1'), page)
+    local candidate = queue_candidate(queue, queue.runs, page)
     candidates[#candidates + 1], candidates.gated = candidate, candidates.gated or candidate.gated
   end
 end
@@ -139,6 +142,7 @@ for i = 1, #candidates do
   write_back(candidates[i])
   release_missed_slots(candidates[i].q)
 end
+limits.finish_claim(#claimed_tasks, max(0, n - #claimed_tasks))
 local next_due = #claimed_tasks == 0 and next_due_text(names, next_due_at) or ''
 if ARGV[9] ~= '0' then many_queues.retire(names) end
 

@@ -44,6 +44,7 @@ from taskmq.transport.sql.rows import (
     Ending,
     Entry,
     KeyRow,
+    LimitRow,
     NewTask,
     ParkedRow,
     PartitionRow,
@@ -404,7 +405,7 @@ class MysqlSession(NetworkedSession):
         rows = self._rows(statements.LIMITS_OF.format(numbers(seqs))) if seqs else ()
         return {seq: part(key, n) for seq, key, n in rows}
 
-    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
+    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
         if not self._limits_locked:
             self._limits_locked = True
             self._defer(statements.NEW_GUARD, (self.namespace, LIMITS_GUARD))
@@ -414,7 +415,7 @@ class MysqlSession(NetworkedSession):
             self._defer(statements.LIMITS_RUNNING, parameters),
             self._send_now(statements.LIMITS_PARKED, parameters),
         )
-        return {row[0]: row[1] for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
+        return {row[0]: LimitRow(*row[1:]) for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         if rows:

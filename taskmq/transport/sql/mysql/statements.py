@@ -220,7 +220,7 @@ DELETE_TASKS = "DELETE t FROM {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMA
 # ── concurrency limits ──
 
 LIMITS_OF = "SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq IN {} AND limit_key IS NOT NULL"
-LIMITS_RUNNING = "SELECT limit_key, running FROM taskmq_limits WHERE namespace=%s AND limit_key IN %s"
+LIMITS_RUNNING = "SELECT limit_key, running, line FROM taskmq_limits WHERE namespace=%s AND limit_key IN %s"
 LIMITS_PARKED = """
 SELECT limit_key, handler_id, n, parked, owed, v, j FROM taskmq_parked WHERE namespace=%s AND limit_key IN %s
 """

@@ -87,7 +87,13 @@ class NetworkedSession(ServerTime, BaseSession):
 
     def query_later(self, statement: str, /, **parameters: Any) -> Promise[Sequence[Sequence[Any]]]:
         sent = self._defer(*self._bind(statement, parameters))
-        return lambda: sent.rows
+
+        def rows() -> Sequence[Sequence[Any]]:
+            if not hasattr(sent, "rows"):
+                self.send()
+            return sent.rows
+
+        return rows
 
     def lock_later(self, names: Sequence[str]) -> None:
         self._defer(self.statements.LOCK, {"namespace": self.namespace, "names": list(names)})

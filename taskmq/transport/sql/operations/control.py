@@ -197,6 +197,7 @@ def pause_partition(session: Session, queue: str, code: str, paused: bool) -> No
             partition = queue_state.partition_for(code, session.spare_flow_id())
         if partition is not None:
             partition.paused, partition.dirty = int(paused), True
+            queue_state.recheck_fronts(partition)
             queue_state.update_eligibility(partition)
 
 
@@ -207,6 +208,7 @@ def change_partition(session: Session, queue: str, code: str, weight: int | None
         if partition is not None:
             partition_settings.override(partition, weight, max_running)
             partition.dirty = True
+            queue_states[queue].recheck_fronts(partition)
             queue_states[queue].update_eligibility(partition)
     return partition is not None
 
@@ -218,6 +220,7 @@ def reset_partition(session: Session, queue: str, code: str) -> bool:
         is_reset = partition is not None and partition_settings.reset(partition)
         if partition is not None and is_reset:
             partition.dirty = True
+            queue_states[queue].recheck_fronts(partition)
             queue_states[queue].update_eligibility(partition)
     return is_reset
 

@@ -7,12 +7,25 @@ one whose tasks have a limit. A *lane* is a ready list's id, which for unpartiti
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
+
+from taskmq.policy.key_line import IsOwn, ListId, WaitingTask
 from taskmq.policy.limits import Parking
-from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
+from taskmq.policy.order import HANDLER_ID, SEQ, Key
 from taskmq.queue import Limit
 from taskmq.transport.base import Reserve
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.ready_lists import ReadyLists
+
+
+def own_lists(gates: Mapping[str, SqlGate]) -> IsOwn:
+    """Return the function that tells limit keys which lists a claim can run. ``gates`` has its unpaused queues."""
+
+    def is_own(queue: str, handler: str) -> bool:
+        gate = gates.get(queue)
+        return gate is not None and (gate.handlers is None or int(handler) in gate.handlers)
+
+    return is_own
 
 
 class SqlGate:
@@ -23,10 +36,12 @@ class SqlGate:
     * ``ready_lists``: the reader of the partitions' keys.
     """
 
-    def __init__(self, queue_state: QueueState, claim: Reserve, parking: Parking) -> None:
+    def __init__(self, queue_state: QueueState, claim: Reserve, parking: Parking, is_own: IsOwn) -> None:
+        self._is_own = is_own
         self._queue_state = queue_state
         self._keyed = queue_state.limited_handler_ids() if queue_state.row.limited else frozenset()
         self._limits: dict[int, Limit] = {}
+        self._flow_ids: dict[int, int] = {}
         self.pages: list[list[Key]] = []
         self.ready_lists = ReadyLists(queue_state.session, self.pages)
         self.may_park = parking.may_park
@@ -50,27 +65,29 @@ class SqlGate:
         """Return the ready lists of unpartitioned tasks that the claim can run."""
         return self._queue_state.lanes() if self.handlers is None else [-number for number in sorted(self.handlers)]
 
+    def note_partition(self, flow_id: int, keys: Iterable[Key]) -> None:
+        """Record the partition of these tasks, whose grants they may use."""
+        if self._keyed:
+            self._flow_ids.update((key[SEQ], flow_id) for key in keys)
+
     def hides(self, key: Key) -> bool:
         """Return whether the claim cannot run the task."""
         return self.handlers is not None and key[HANDLER_ID] not in self.handlers
 
     def full(self, key: Key) -> bool:
-        """Return whether the task's limit has no free slot."""
-        if key[HANDLER_ID] not in self._keyed:
-            return False
-        limit = self._limit(key[SEQ])
-        limits = self._queue_state.limits
-        if limits.peek(limit).admits(key[HANDLER_ID], limit, band_of(key)):
-            return False
-        if limit.budget is not None:
-            limits.change(limit).block(key[HANDLER_ID], limit, band_of(key))
-        return True
+        """Return whether the task's limit has no room for it."""
+        return key[HANDLER_ID] in self._keyed and not self._queue_state.limits.may_start(
+            *self._in_line(key), self._is_own
+        )
 
     def start(self, key: Key) -> None:
         """Take a slot of the task's limit."""
         if key[HANDLER_ID] in self._keyed:
-            limit = self._limit(key[SEQ])
-            self._queue_state.limits.change(limit).start(limit, key[HANDLER_ID], band_of(key))
+            list_id, task = self._in_line(key)
+            self._queue_state.limits.change(list_id.limit).start(list_id, task)
+
+    def _in_line(self, key: Key) -> tuple[ListId, WaitingTask]:
+        return self._queue_state.in_line(self._flow_ids.get(key[SEQ], 0), key, self._limit(key[SEQ]))
 
     def limit(self, key: Key) -> Limit:
         """Return the limit of a task for which ``full`` returned True."""

@@ -3,8 +3,8 @@
 Apart from its budget (budgets.py), the state of a key is in three tables, which limit_state.py writes:
 
 * ``taskmq_limits`` counts its running tasks.
-* ``taskmq_parked`` has a row for each list of tasks that wait for the key. ``owed`` of these tasks may return to their
-  ready lists. The row with ``PAUSE_HANDLER`` is the key's pause instead, which ends at the time in ``v``.
+* ``taskmq_parked`` has a row for each list of tasks that wait for the key. ``owed`` is set if it is due.
+  The row with ``PAUSE_HANDLER`` is the key's pause instead, which ends at the time in ``v``.
 * ``taskmq_rates`` has the key's *booking* (``n`` is 0 or 1), which is the time until which its rate tokens are used,
   its sliding windows (``n`` > 1), and the timers of its parked lists (``n`` < 0). ``RateRow`` explains the columns.
 """
@@ -29,8 +29,9 @@ from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.operations.budgets import AMONG_KEYS, Query, key_parameters
-from taskmq.transport.sql.operations.limit_state import PAUSE_HANDLER, TIMER_TERMS, LimitState
-from taskmq.transport.sql.rows import RateRow
+from taskmq.transport.sql.operations.limit_rows import TIMER_TERMS
+from taskmq.transport.sql.operations.limit_state import LimitState
+from taskmq.transport.sql.rows import PAUSE_HANDLER, RateRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import Queries
 

@@ -1,31 +1,40 @@
-"""The state of limit keys in one transaction, loaded on demand and written once. Rules: policy/limits.py.
+"""The limit keys of one transaction, which are loaded on demand and written once.
 
-A key's row in ``taskmq_limits`` is its lock, which serializes claims from different queues that share the key. Rate
-state is in ``taskmq_rates``, which is accessed only for keys that have a rate, a budget or a pause. Those rows also
-hold the timers of parked lists, and the time at which maintenance deletes an idle key. A pause is a row in
-``taskmq_parked`` that belongs to no handler, so that it is read with every key at no cost.
+policy/key_line.py has the rules and defines the terms, and limit_rows.py describes the rows. Loading a key takes the
+lock that serializes the claims of all queues that share it. A key's rates and its spending are loaded only if it has a
+rate, a budget, a pause or a timer.
 
-A *parked list* has the tasks of one handler that wait for one limit. In its row, ``n`` is the concurrency limit, or a
-negative number that refers to the row in ``taskmq_rates`` with the limit's *terms* (its encoded rate and budget). A
-parked task's *tag* orders the turns of partitions in its list, and its *lane* is the ready list to which it returns.
+A parked task's row has its *tag* in ``rtag``. Its ``lane`` is the ready list to which it returns.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
 
-from taskmq.policy.limits import LimitedKey, ParkedCounters, list_limit
-from taskmq.policy.order import Key, band_of
-from taskmq.queue import Limit, Rate
-from taskmq.transport.limit_encoding import short_terms, terms, with_terms
-from taskmq.transport.sql.operations import budgets
-from taskmq.transport.sql.rows import ParkedLane, ParkedList, ParkedRow, RateRow, TaskRow
+from taskmq.policy.key_line import IsOwn, KeyLine, ListId, WaitingTask
+from taskmq.policy.key_usage import NEVER
+from taskmq.policy.limits import MAX_PARKED, list_limit
+from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
+from taskmq.queue import Limit
+from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.operations import budgets, limit_rows
+from taskmq.transport.sql.rows import (
+    FirstOfLane,
+    LimitRow,
+    ParkedLane,
+    ParkedList,
+    ParkedRow,
+    QueueRow,
+    RateRow,
+    TaskRow,
+)
 from taskmq.transport.sql.session import Session
 
-PAUSE_HANDLER = 0
-"""The ``handler_id`` of a key's pause, whose end is in ``v``. It has ``owed`` set, so that an index finds it."""
-TIMER_TERMS = terms(Limit("timer", rate=Rate(count=1, per=0.001, burst=1)))
-"""The terms in the timer row of a list whose limit has none. Older workers parse them but find no such list."""
+
+def waiting_task(lane: int, key: Key, limit: Limit, tag: int = 0) -> WaitingTask:
+    """Return a task as its limit key sees it."""
+    return WaitingTask(str(lane), key[SEQ], band_of(key), limit.cost or 0, tag)
 
 
 class LimitState:
@@ -33,245 +42,266 @@ class LimitState:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._keys: dict[str, LimitedKey[int]] = {}
-        self._limits_by_number: dict[str, dict[int, Limit]] = {}
-        """For each key with a rate, the limits of its parked lists by their negative list numbers."""
-        self._changed_keys: set[str] = set()
-        self._last_tags: dict[ParkedLane, int | None] = {}
-        """The largest tag of each partition in a parked list."""
-        self._stored_lists: set[ParkedList] = set()
-        """The parked lists whose last tags may be missing from ``_last_tags``."""
-        self._unparked_lanes: set[int] = set()
-        self._opens_at: dict[str, dict[ParkedList, int | None]] = {}
-        """For each key, when its parked lists get their next tokens, as stored."""
-        self._unwritten_tags: list[tuple[int, int]] = []
-        """The (seq, tag) of newly parked tasks that are not written yet."""
+        self._lines: dict[str, KeyLine] = {}
+        self._keys_with_rates: set[str] = set()
         self._keys_with_spending: set[str] = set()
-        """The keys whose spending is loaded."""
+        self._changed_keys: set[str] = set()
+        self._claimed_keys: set[str] = set()
+        """The keys that the current claim has examined."""
+        self._stored_lists: set[ParkedList] = set()
+        """The lists that had tasks when their keys were loaded."""
+        self._firsts: dict[ParkedLane, WaitingTask | None] = {}
+        self._requested_firsts: list[tuple[Sequence[ParkedLane], Promise[list[FirstOfLane | None]]]] = []
+        self._unwritten_tags: dict[int, int] = {}
+        """The new tags of parked tasks, by seq."""
         self._visible_costs: set[int] = set()
         """The newly parked tasks whose costs are still in ``limit_n`` (budgets.py)."""
+
+    # ── loading ──
 
     def load(self, limits: Iterable[Limit | None]) -> None:
         """Load the keys of these limits, unless they are already loaded."""
         present_limits = [limit for limit in limits if limit is not None]
         self._load(
             {limit.key for limit in present_limits},
-            {limit.key for limit in present_limits if limit._has_timers},
-            {limit.key for limit in present_limits if limit.budget is not None},
+            with_rates={limit.key for limit in present_limits if limit._has_timers},
+            with_spending={limit.key for limit in present_limits if limit.budget is not None},
         )
 
-    def _load(self, limit_keys: set[str], rated: set[str], budgeted: Iterable[str] = ()) -> None:
-        """Load the ``limit_keys`` keys. ``rated`` are known to have a rate or a budget, and ``budgeted`` a budget."""
-        budgeted = set(budgeted)
-        keys = sorted(limit_keys - self._keys.keys())
-        running, parked_lists = self._session.load_limits(keys) if keys else ({}, [])
-        for key in keys:
-            self._keys[key] = LimitedKey(running.get(key, 0), now=self._session.now())
-        with_timers = {row.limit_key for row in parked_lists if row.n < 0 or row.handler_id == PAUSE_HANDLER}
-        rated = (rated | with_timers) - self._limits_by_number.keys()
-        rates = self._load_rates(sorted(rated)) if rated else {}
-        for row in parked_lists:
-            if row.handler_id == PAUSE_HANDLER:
-                self._keys[row.limit_key].paused_until = row.v
-        for row in [row for row in parked_lists if row.handler_id != PAUSE_HANDLER]:
-            rate = rates.get((row.limit_key, row.n))
-            limit = Limit(row.limit_key, row.n) if rate is None else self._limits_by_number[row.limit_key][row.n]
-            parked_list = ParkedCounters(row.parked, row.owed, row.v, row.j, 0 if rate is None else rate.moment)
-            self._keys[row.limit_key].parked_lists[row.handler_id, limit] = parked_list
-            self._stored_lists.add((row.handler_id, limit))
-            if rate is not None:
-                self._opens_at.setdefault(row.limit_key, {})[row.handler_id, limit] = rate.opens_at
-            elif paused_until := self._keys[row.limit_key].paused_until:
-                self._opens_at.setdefault(row.limit_key, {})[row.handler_id, limit] = paused_until
-            if limit.budget is not None:
-                budgeted.add(row.limit_key)
-        if missing := sorted(budgeted - self._keys_with_spending):
-            self._keys_with_spending.update(missing)
-            for key, spending in budgets.load(self._session, missing).items():
-                self._keys[key].spending = spending
-
-    def _load_rates(self, keys: list[str]) -> dict[tuple[str, int], RateRow]:
-        self._limits_by_number.update({key: {} for key in keys})
-        rows = self._session.load_rates(keys)
+    def _load(self, keys: set[str], *, with_rates: Collection[str] = (), with_spending: Collection[str] = ()) -> None:
+        """Load these keys. Also load the rates and the spending that the caller names, or that their lists need."""
+        new_keys = sorted(keys - self._lines.keys())
+        stored_limits, rows = self._session.load_limits(new_keys) if new_keys else ({}, [])
+        parked_rows: defaultdict[str, list[ParkedRow]] = defaultdict(list)
         for row in rows:
-            if row.terms is None:
-                self._keys[row.limit_key].booked_until = row.booked
-            elif row.n > 0:
-                self._keys[row.limit_key].windows.append(row.window())
-            else:
-                self._limits_by_number[row.limit_key][row.n] = with_terms(row.limit_key, row.terms)
-        return {(row.limit_key, row.n): row for row in rows if row.n < 0}
+            parked_rows[row.limit_key].append(row)
+        for key in new_keys:
+            self._lines[key] = limit_rows.new_line(stored_limits.get(key, LimitRow()), self._session.now())
+        with_timers = [key for key in new_keys if limit_rows.has_rate_rows(self._lines[key], parked_rows[key])]
+        rate_rows = self._load_rates({*with_rates, *with_timers})
+        with_spending = set(with_spending)
+        for key in new_keys:
+            limit_rows.add_lists(self._lines[key], parked_rows[key], rate_rows[key])
+            for parked_list in self._lines[key].lists.values():
+                self._stored_lists.add((int(parked_list.id.handler), parked_list.id.limit))
+                if parked_list.id.limit.budget is not None:
+                    with_spending.add(key)
+        self._load_spending(with_spending)
 
-    def peek(self, limit: Limit) -> LimitedKey[int]:
+    def _load_rates(self, keys: set[str]) -> defaultdict[str, list[RateRow]]:
+        """Load the bookings and windows of these keys unless they are loaded, and return the rows that were read."""
+        rate_rows: defaultdict[str, list[RateRow]] = defaultdict(list)
+        if missing_keys := sorted(keys - self._keys_with_rates):
+            self._keys_with_rates.update(missing_keys)
+            for row in self._session.load_rates(missing_keys):
+                rate_rows[row.limit_key].append(row)
+            for key in missing_keys:
+                limit_rows.add_rates(self._lines[key].usage, rate_rows[key])
+        return rate_rows
+
+    def _load_spending(self, keys: set[str]) -> None:
+        if missing_keys := sorted(keys - self._keys_with_spending):
+            self._keys_with_spending.update(missing_keys)
+            for key, spending in budgets.load(self._session, missing_keys).items():
+                spending.reservations = []  # only versions up to 1.1 use them
+                self._lines[key].usage.spending = spending
+
+    def peek(self, limit: Limit) -> KeyLine:
         """Return the state of a limit's key for reading."""
-        # A key may be loaded without the spending or the rate state that this limit needs.
+        # A key may be loaded without the spending or the rates that this limit needs.
         if limit.budget:
-            is_loaded = limit.key in self._keys_with_spending
+            is_loaded = limit.key in self._keys_with_spending and limit.key in self._keys_with_rates
         else:
-            is_loaded = limit.key in (self._keys if limit.rate is None else self._limits_by_number)
+            is_loaded = limit.key in (self._lines if limit.rate is None else self._keys_with_rates)
         if not is_loaded:
             self.load([limit])
-        return self._keys[limit.key]
+        return self._lines[limit.key]
 
-    def change(self, limit: Limit) -> LimitedKey[int]:
+    def change(self, limit: Limit) -> KeyLine:
         """Return the state of a limit's key and mark it as changed."""
         self._changed_keys.add(limit.key)
         return self.peek(limit)
 
+    # ── pauses ──
+
     def pause(self, key: str, until: int) -> None:
         """Pause a key."""
-        self._load({key}, {key})
+        self._load({key}, with_rates=[key])
         self._changed_keys.add(key)
-        self._keys[key].pause(until)
+        self._lines[key].pause(until)
 
     def drop_past_pauses(self, keys: Sequence[str]) -> None:
         """End the pauses of those of these keys that have no parked tasks, if the pauses are over."""
-        self._load(set(keys), set())
+        self._load(set(keys))
         for key in keys:
-            key_state = self._keys[key]
-            if 0 < key_state.paused_until <= key_state.now and not key_state.parked_lists:
+            line = self._lines[key]
+            if 0 < line.paused_until <= line.usage.now and not line.lists:
                 self._changed_keys.add(key)
-                key_state.resume()
+                line.resume()
 
-    def open(self, queue_id: int, handlers: Mapping[int, tuple[str, str]], maximum: int) -> int:
-        """Credit newly available tokens to at most ``maximum`` parked lists of this queue. Return the list count.
+    # ── claims ──
 
-        ``handlers`` has the names and versions of the queue's handlers, by id.
-        """
-        self.flush()
-        now = self._session.now()
-        self.load(limit for _, limit in self._session.parked_lists_with_tokens(queue_id, now, maximum))
-        due = {
-            (handler_id, limit): (opens_at, terms(limit), limit.key, handlers[handler_id])
-            for lists in self._opens_at.values()
-            for (handler_id, limit), opens_at in lists.items()
-            if handler_id in handlers and opens_at is not None and opens_at <= now
-        }
-        opening = sorted(due, key=due.__getitem__)[:maximum]
-        for handler_id, limit in opening:
-            self.change(limit).update_returns_due(handler_id, limit)
-        return len(opening)
+    def _load_timers(self, queue: QueueRow, until: int, maximum: int) -> int:
+        """Load the keys of the queue's first lists that become due by this time, and return the number of lists."""
+        limits = [limit for _, limit in self._session.parked_lists_with_tokens(queue.queue_id, until, maximum)]
+        keys = {limit.key for limit in limits}
+        self._load(keys, with_rates=keys)
+        self._changed_keys.update(keys)
+        return len(limits)
 
-    def returns_due_by_list(self, queue_id: int, handlers: Mapping[int, tuple[str, str]]) -> dict[ParkedList, int]:
-        """Return the maximum number of returns due in each list of the queue, by terms, key, n and handler."""
-        rows = self._session.parked_lists_with_returns_due(queue_id)
-        self._load({key for _, key, _ in rows}, {key for _, key, n in rows if n < 0})
-        returns_due = [
-            ((handler_id, limit), min(counters.returns_due, counters.parked))
-            for key in self._keys.values()
-            for (handler_id, limit), counters in key.parked_lists.items()
-            if counters.returns_due > 0 and handler_id in handlers
-        ]
+    def _lines_of(self, queue: QueueRow, handler_ids: Collection[int]) -> dict[str, KeyLine]:
+        """Return the loaded keys at which the queue, which has these handlers, has parked lists."""
+        lines = {}
+        for key, line in self._lines.items():
+            for name, parked_list in line.lists.items():
+                if parked_list.id.queue == limit_rows.UNKNOWN_QUEUE and int(parked_list.id.handler) in handler_ids:
+                    line.assign(name, queue.name)
+                if parked_list.id.queue == queue.name:
+                    lines[key] = line
+        return lines
 
-        def order(entry: tuple[ParkedList, int]) -> tuple[str, str, int, tuple[str, str]]:
-            (handler_id, limit), _ = entry
-            return terms(limit), limit.key, limit.n or 0, handlers[handler_id]
+    def due_lines(
+        self, queue: QueueRow, handler_ids: Collection[int], maximum: int, *, has_timers: bool
+    ) -> tuple[list[KeyLine], int]:
+        """Return the keys at which the queue has a due list, in order, and how many timers have ended."""
+        timer_count = self._load_timers(queue, self._session.now(), maximum) if has_timers else 0
+        rows = self._session.parked_lists_with_returns_due(queue.queue_id)
+        self._load({key for _, key, _ in rows}, with_rates={key for _, key, n in rows if n < 0})
+        due_lines = []
+        for key, line in sorted(self._lines_of(queue, handler_ids).items()):
+            line.open_lists(queue.name)
+            if any(parked_list.is_due and parked_list.id.queue == queue.name for parked_list in line.lists.values()):
+                due_lines.append(line)
+                self._changed_keys.add(key)
+                self._claimed_keys.add(key)
+        return due_lines, timer_count
 
-        return dict(sorted(returns_due, key=order))
+    def recheck_fronts(self, queue: QueueRow, handler_ids: Collection[int]) -> None:
+        """Let the next claim check whether the queue's lists save for tasks that cannot start."""
+        self._load_timers(queue, NEVER, MAX_PARKED)
+        for key, line in self._lines_of(queue, handler_ids).items():
+            if any(parked.id.queue == queue.name and line.opens_at(parked) for parked in line.lists.values()):
+                self._changed_keys.add(key)
+                line.recheck_fronts(queue.name)
 
-    def load_turns(self, lanes: Iterable[ParkedLane]) -> None:
-        """Load the last tags of these partitions in one round trip, before their tasks are parked."""
-        lanes = [(lane, handler_id, list_limit(limit)) for lane, handler_id, limit in lanes]
-        # ``parked_lane[1:]`` is the parked list: (handler_id, limit).
-        missing = list(
-            {
-                parked_lane: None
-                for parked_lane in lanes
-                if parked_lane not in self._last_tags and parked_lane[1:] in self._stored_lists
-            }
-        )
-        if missing:
-            self._last_tags.update(zip(missing, self._session.last_turns(missing), strict=True))
+    def may_start(self, list_id: ListId, task: WaitingTask, is_own: IsOwn) -> bool:
+        """Return whether the current claim may start a ready task."""
+        self._claimed_keys.add(list_id.limit.key)
+        return self.peek(list_id.limit).may_start(list_id, task, is_own)
 
-    def park(self, limit: Limit, key: Key, lane: int, weight: int | None, *, new_lane: bool = False) -> None:
-        """Park a task. ``weight`` is its partition's weight, or None in an aging queue, which has no turns."""
-        _, _, seq, handler_id = key
-        parked_list = self.change(limit).park(handler_id, limit, band_of(key))
+    def finish_claim(self, is_own: IsOwn, task_count: int, free: int) -> set[str]:
+        """Tell the examined keys how many slots the claim's worker has. Return the queues whose lists have timers."""
+        queues = set()
+        for key in self._claimed_keys:
+            line = self._lines[key]
+            line.finish_claim(is_own, task_count, free)
+            if line.state.waiters:
+                self._changed_keys.add(key)
+            queues |= {parked.id.queue for parked in line.lists.values() if limit_rows.needs_timer_row(line, parked)}
+        self._claimed_keys = set()
+        return queues
+
+    # ── parking ──
+
+    @property
+    def firsts(self) -> dict[ParkedLane, WaitingTask | None]:
+        """The first parked task of each lane that has been requested or changed."""
+        while self._requested_firsts:
+            lanes, rows = self._requested_firsts.pop(0)
+            for lane, row in zip(lanes, rows(), strict=True):
+                self._firsts[lane] = None if row is None else _first_task(lane, row)
+        return self._firsts
+
+    def load_firsts(self, lanes: Iterable[ParkedLane]) -> None:
+        """Request the first tasks of these lanes together, before more tasks are parked in them."""
+        lanes = {(lane, handler_id, list_limit(limit)): None for lane, handler_id, limit in lanes}
+        self._read_firsts([lane for lane in lanes if lane not in self.firsts and lane[1:] in self._stored_lists])
+
+    def _read_firsts(self, lanes: Sequence[ParkedLane]) -> None:
+        if lanes:
+            self._requested_firsts.append((lanes, self._session.firsts_of_lanes(lanes)))
+
+    def park(self, queue: QueueRow, limit: Limit, key: Key, lane: int, weight: int, *, is_new_lane: bool) -> None:
+        """Park a task whose partition has this lane and weight."""
+        list_id = limit_rows.list_id_of(queue.name, key[HANDLER_ID], limit)
+        line, task = self.change(limit), waiting_task(lane, key, limit, key[0])
         if limit.cost:
-            self._visible_costs.add(seq)
-        tag = 0
-        if weight is not None:
-            parked_lane = (lane, handler_id, list_limit(limit))
-            if not new_lane or lane in self._unparked_lanes:
-                self.load_turns([parked_lane])
-            tag = self._last_tags[parked_lane] = parked_list.next_fairness_tag(self._last_tags.get(parked_lane), weight)
-        self._unwritten_tags.append((seq, tag))
+            self._visible_costs.add(task.seq)
+        if queue.aging_us:
+            self._unwritten_tags[task.seq] = line.park(list_id, queue.weight, task, None, None)
+            return
+        parked_lane = (lane, key[HANDLER_ID], list_id.limit)
+        if not is_new_lane:
+            self.load_firsts([parked_lane])
+        first = self.firsts.get(parked_lane)
+        tag = self._unwritten_tags[task.seq] = line.park(list_id, queue.weight, task, weight, first)
+        if first is None or task.goes_before(first):
+            self.firsts[parked_lane] = task._replace(tag=tag)
 
-    def unpark(self, limit: Limit, task: TaskRow) -> None:
-        """Remove a task from the parked tasks."""
+    def unpark(self, queue: QueueRow, limit: Limit, task: TaskRow) -> None:
+        """Remove a task from the parked tasks. The caller must then update ``firsts``, as ``advance_lanes`` does."""
         if limit.cost:
             self._visible_costs.discard(task.seq)
             budgets.restore_cost(self._session, task.seq, limit.cost)
-            limit = list_limit(limit)
-        self._last_tags.pop((task.lane, task.handler_id, limit), None)
-        self._stored_lists.add((task.handler_id, limit))
-        self._unparked_lanes.add(task.lane)
-        self.change(limit).unpark(task.handler_id, limit, task.rtag or 0)
+        self._unwritten_tags.pop(task.seq, None)
+        self.change(limit).unpark(limit_rows.list_id_of(queue.name, task.handler_id, limit))
 
-    def flush_turns(self) -> None:
-        """Write the tags of newly parked tasks."""
-        self._session.write_turns(self._unwritten_tags)
-        self._unwritten_tags = []
+    def advance_lanes(self, queue: QueueRow, weights: dict[ParkedLane, int], parked: Iterable[TaskRow]) -> None:
+        """Give the first tasks of these lanes new tags, after tasks have been removed, including the ``parked``."""
+        removed: defaultdict[ParkedLane, list[WaitingTask]] = defaultdict(list)
+        for task in parked:
+            assert task.limit is not None
+            entry = waiting_task(task.lane, task.key, task.limit, task.rtag or 0)
+            removed[task.lane, task.handler_id, list_limit(task.limit)].append(entry)
+        list_ids = {lane: limit_rows.list_id_of(queue.name, *lane[1:]) for lane in weights}
+        self.firsts.update(dict.fromkeys(weights))
+        self.flush_tags()
+        self._read_firsts([lane for lane, at in list_ids.items() if at.name in self.peek(at.limit).lists])
+        for lane, list_id in list_ids.items():
+            if (first := self.firsts[lane]) is not None:
+                tag = self.change(list_id.limit).advance_lane(list_id, first, weights[lane], removed[lane])
+                if tag != first.tag:
+                    self.set_tag(lane, first.seq, tag)
+        self.flush_tags()
+
+    def set_tag(self, lane: ParkedLane, seq: int, tag: int) -> None:
+        """Change the tag of a parked task."""
+        self._unwritten_tags[seq] = tag
+        if (first := self.firsts.get(lane)) is not None and first.seq == seq:
+            self.firsts[lane] = first._replace(tag=tag)
+
+    # ── writing ──
+
+    def flush_tags(self) -> None:
+        """Write the tags and the costs of parked tasks, whose rows must exist by now."""
+        self._session.write_turns(list(self._unwritten_tags.items()))
+        self._unwritten_tags = {}
         if self._visible_costs:
             budgets.hide_costs(self._session, sorted(self._visible_costs))
             self._visible_costs.clear()
 
     def flush(self) -> None:
         """Write the changes."""
-        self.flush_turns()
+        self.flush_tags()
         if not self._changed_keys:
             return
-        running = {key: self._keys[key].running for key in sorted(self._changed_keys)}
-        parked_lists, rates = [], []
-        for key in running:
-            key_state = self._keys[key]
+        lines = {key: self._lines[key] for key in sorted(self._changed_keys)}
+        # A key's rows in taskmq_rates are replaced together, so a new timer needs the others.
+        self._load_rates({key for key, line in lines.items() if limit_rows.has_rate_rows(line, ())})
+        for key, line in lines.items():
             if key in self._keys_with_spending:
-                key_state.spending.prune(key_state.now)
-                budgets.write(self._session, key, key_state.spending)
-            if key_state.paused_until:
-                # n=1, parked=0, owed=1, and the end of the pause in ``v``
-                parked_lists.append(ParkedRow(key, PAUSE_HANDLER, 1, 0, 1, key_state.paused_until, 0))
-            numbers = self._number_lists(key)
-            self._opens_at[key] = {list_id: key_state.opens_at(*list_id) for list_id in numbers}
-            # parked lists need these rows to count their tokens
-            if (
-                numbers
-                or key_state.paused_until
-                or (key in self._limits_by_number and key_state.kept_until > key_state.now)
-            ):
-                booked = key_state.booked_until if key_state.kept_until > key_state.booked_until else None
-                # Maintenance looks for idle keys among the rows with n=0, so a key with numbered lists gets n=1.
-                rates.append(RateRow(key, 1 if numbers else 0, key_state.kept_until, opens_at=booked))
-                rates += [RateRow.of_window(key, index, window) for index, window in enumerate(key_state.windows)]
-            for (handler_id, limit), parked_list in key_state.parked_lists.items():
-                if number := numbers.get((handler_id, limit)):
-                    text, opens_at = short_terms(limit) or TIMER_TERMS, self._opens_at[key][handler_id, limit]
-                    rates.append(RateRow(key, number, parked_list.tokens_counted_at, handler_id, text, opens_at))
-                n = number if number and limit._has_timers else limit.n or 0
-                parked_lists.append(
-                    ParkedRow(
-                        key,
-                        handler_id,
-                        n,
-                        parked_list.parked,
-                        parked_list.returns_due,
-                        parked_list.virtual_time,
-                        parked_list.join_counter,
-                    )
-                )
-        self._session.write_limits(running, parked_lists)
-        if rated := [key for key in running if key in self._limits_by_number]:
-            self._session.write_rates(rated, rates)
+                line.usage.spending.prune(line.usage.now)
+                budgets.write(self._session, key, line.usage.spending)
+        rows = {key: limit_rows.rows_of(key, line) for key, line in lines.items()}
+        parked_rows = [row for key_rows in rows.values() for row in key_rows.parked]
+        self._session.write_limits({key: key_rows.limit for key, key_rows in rows.items()}, parked_rows)
+        if keys := [key for key in rows if key in self._keys_with_rates]:
+            self._session.write_rates(keys, [row for key in keys for row in rows[key].rates])
         self._changed_keys.clear()
 
-    def _number_lists(self, key: str) -> dict[tuple[int, Limit], int]:
-        """Number each parked list that needs a row in taskmq_rates for its terms or its timer."""
-        key_state = self._keys[key]
-        parked_lists = [
-            (handler_id, limit)
-            for handler_id, limit in key_state.parked_lists
-            if limit._has_timers or key_state.paused_until
-        ]
-        if parked_lists:
-            self._limits_by_number[key] = {-number: limit for number, (_, limit) in enumerate(parked_lists, 1)}
-        return {parked_list: -number for number, parked_list in enumerate(parked_lists, 1)}
+
+def _first_task(lane: ParkedLane, row: FirstOfLane) -> WaitingTask:
+    """Return a lane's first task. Under a budget, ``batch`` is its negated cost (budgets.py)."""
+    lane_id, _, limit = lane
+    cost = max(0, -(row.batch or 0)) if limit.budget is not None else 0
+    return WaitingTask(str(lane_id), row.seq, band_of((row.s1,)), cost, row.rtag or 0)

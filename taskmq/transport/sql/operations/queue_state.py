@@ -26,6 +26,7 @@ import msgspec
 
 from taskmq.policy import partition_settings
 from taskmq.policy.claim import UNPARTITIONED
+from taskmq.policy.key_line import ListId, WaitingTask
 from taskmq.policy.limits import MAX_SCANNED
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
 from taskmq.policy.partition_fairness import Clocks
@@ -41,7 +42,8 @@ from taskmq.transport.sql.constants import (
     RATED,
     READY,
 )
-from taskmq.transport.sql.operations.limit_state import LimitState
+from taskmq.transport.sql.operations.limit_rows import list_id_of
+from taskmq.transport.sql.operations.limit_state import LimitState, waiting_task
 from taskmq.transport.sql.operations.reordering import partition_ids, rekey, unfinished_seqs
 from taskmq.transport.sql.rows import CountRow, DueTask, Entry, PartitionRow, QueueRow, TaskRow, stored_clocks
 from taskmq.transport.sql.session import Session
@@ -134,7 +136,7 @@ class QueueState:
 
     def load_turns(self, tasks: Iterable[tuple[PartitionRow | None, int | None, Limit]]) -> None:
         """Prepare to park tasks, each given by its partition and handler id, which are None if they are new."""
-        self.limits.load_turns(
+        self.limits.load_firsts(
             (self.lane_of(partition, handler_id), handler_id, limit)
             for partition, handler_id, limit in tasks
             if partition is not None and handler_id is not None and not self.row.aging_us
@@ -252,13 +254,15 @@ class QueueState:
         partition.dirty |= partition_settings.declare(partition, weight, max_running)
         if limit is not None:
             self.see_limit(limit)
-            if not partition.ordered and not self.limits.peek(limit).admits(key[HANDLER_ID], limit, band_of(key)):
+            if not partition.ordered and not self.limits.peek(limit).admits(
+                *self.in_line(partition.flow_id, key, limit)
+            ):
                 self.park(partition, limit, key)
                 self.update_eligibility(partition)
                 return PARKED
         head_may_have_slot = self.row.limited and partition.ordered and partition.live
         if head_may_have_slot and partition.head and key < partition.head and not partition.is_started(partition.head):
-            self._release_displaced(partition.head)
+            self._release_displaced(partition, partition.head)
         self.make_ready(partition, key)
         self.update_eligibility(partition)
         return READY
@@ -269,11 +273,29 @@ class QueueState:
         if self.row.limited < required_level:
             self.row.limited, self.row.dirty = required_level, True
 
-    def _release_displaced(self, head: Key) -> None:
+    def _release_displaced(self, partition: PartitionRow, head: Key) -> None:
         """Give up the limit slot of an ordered partition's head that a more urgent task has displaced."""
         if head[HANDLER_ID] in self.limited_handler_ids():
             for limit in self.session.limits_of([head[SEQ]]).values():
-                self.limits.change(limit).replace_missed_return(head[HANDLER_ID], limit)
+                self.revoke(partition.flow_id, head, limit)
+
+    def in_line(self, flow_id: int, key: Key, limit: Limit) -> tuple[ListId, WaitingTask]:
+        """Return the list in which a task of this partition is or would be parked, and the task as that list sees it.
+
+        The ``flow_id`` of the unpartitioned tasks is 0.
+        """
+        handler_id = key[HANDLER_ID]
+        return list_id_of(self.row.name, handler_id, limit), waiting_task(flow_id or -handler_id, key, limit)
+
+    def revoke(self, flow_id: int, key: Key, limit: Limit) -> None:
+        """Give up the grant that a ready task cannot use, if it has one."""
+        if self.limits.peek(limit).state.waiters:
+            self.limits.change(limit).revoke(*self.in_line(flow_id, key, limit))
+
+    def recheck_fronts(self, partition: PartitionRow) -> None:
+        """After a partition may have stopped, make sure that no budget is saved for its parked tasks."""
+        if self.row.limited == RATED and partition.n_wait:
+            self.limits.recheck_fronts(self.row, self.limited_handler_ids())
 
     def make_ready(self, partition: PartitionRow, key: Key) -> None:
         """Record a ready task without updating the partition's eligibility."""
@@ -285,8 +307,8 @@ class QueueState:
     def park(self, partition: PartitionRow, limit: Limit, key: Key) -> None:
         """Keep a task out of the ready list until its limit has a slot. This blocks an ordered partition."""
         self.see_limit(limit)
-        weight = None if self.row.aging_us else partition.weight
-        self.limits.park(limit, key, self.lane_of(partition, key[HANDLER_ID]), weight, new_lane=partition.new)
+        lane = self.lane_of(partition, key[HANDLER_ID])
+        self.limits.park(self.row, limit, key, lane, partition.weight, is_new_lane=partition.new)
         if partition is not self.unpartitioned:
             partition.n_wait, partition.dirty = partition.n_wait + 1, True
             if partition.ordered and _goes_before(partition, key, partition.parked):
@@ -294,7 +316,7 @@ class QueueState:
 
     def unpark(self, partition: PartitionRow, limit: Limit, task: TaskRow) -> None:
         """Record that a task is no longer parked. Its row must already be updated."""
-        self.limits.unpark(limit, task)
+        self.limits.unpark(self.row, limit, task)
         if partition is not self.unpartitioned:
             partition.n_wait, partition.dirty = partition.n_wait - 1, True
             if partition.ordered:
@@ -359,16 +381,17 @@ class QueueState:
         if not lanes:
             return
         heads, limited_ids = self.session.heads(sorted(set(lanes)), 0, MAX_SCANNED), self.limited_handler_ids()
-        keys = [key for lane in lanes for key in heads.get(lane, ()) if key[HANDLER_ID] in limited_ids]
-        limits = self.session.limits_of(sorted({key[SEQ] for key in keys}))
+        tasks = [(lane, key) for lane in lanes for key in heads.get(lane, ()) if key[HANDLER_ID] in limited_ids]
+        limits = self.session.limits_of(sorted({key[SEQ] for _, key in tasks}))
         self.limits.load(limits.values())
-        for _, _, seq, handler_id in keys:
-            self.limits.change(limits[seq]).replace_missed_return(handler_id, limits[seq])
+        for lane, key in tasks:
+            self.revoke(lane, key, limits[key[SEQ]])
 
     def block(self, partition: PartitionRow, until: int, seq: int) -> None:
         """Block a partition until the given time, unless it is already blocked for longer."""
         if partition.blocked_until is None or partition.blocked_until < until:
             partition.blocked_until, partition.blocked_seq, partition.dirty = until, seq, True
+            self.recheck_fronts(partition)
 
     def flush_partitions(self) -> None:
         """Write the changed partitions, so that later statements see them."""
@@ -421,7 +444,7 @@ class QueueState:
         if partition.head is not None and partition.is_started(partition.head):
             head = self.session.tasks_by_seq([partition.head[SEQ]])[0].key
         if partition.ordered and partition.live and partition.head and head and partition.head[SEQ] != head[SEQ]:
-            self._release_displaced(partition.head)
+            self._release_displaced(partition, partition.head)
         partition.head = None if partition.ordered and partition.n_run else head
         if partition.parked is not None:
             partition.parked = _first_parked(self.session, partition)

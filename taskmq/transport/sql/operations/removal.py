@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+from taskmq.policy.limits import list_limit
 from taskmq.transport.sql.constants import COUNT_READY, COUNT_RETRYING, COUNT_SCHEDULED, DUE, PARKED, READY
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.rows import PartitionRow, TaskRow
@@ -15,16 +16,21 @@ def remove_from_queue(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iter
     """Update a queue for the removal of these waiting tasks, whose rows the block must delete."""
     queue_state.load_ids(sorted({task.lane for task in tasks}))
     queue_state.limits.load(task.limit for task in tasks)
-    changed_heads = {}
+    changed_heads, lane_weights = {}, {}
+    parked = [task for task in tasks if task.state == PARKED]
     for task in tasks:
         # ``lane`` is the id of the task's ready list, or 0 for a scheduled task that has never been in one.
         if task.lane:
             partition = queue_state.lane(task.lane)
             _remove_waiting(queue_state, partition, task)
             changed_heads[partition.flow_id] = partition
+            if task.limit is not None and task.state != DUE and not queue_state.row.aging_us:
+                lane_weights[task.lane, task.handler_id, list_limit(task.limit)] = partition.weight
         else:
             queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
     yield
+    if lane_weights:
+        queue_state.limits.advance_lanes(queue_state.row, lane_weights, parked)
     # An ordered partition with a running task caches no head (queue_state.py).
     queue_state.reread_heads(
         [partition for partition in changed_heads.values() if not (partition.ordered and partition.n_run)]
@@ -49,4 +55,4 @@ def _remove_waiting(queue_state: QueueState, partition: PartitionRow, task: Task
         queue_state.unpark(partition, limit, task)
     elif limit is not None:
         # The task may have been unparked for a free slot, which must then go to another task.
-        queue_state.limits.change(limit).replace_missed_return(task.handler_id, limit)
+        queue_state.revoke(partition.flow_id, task.key, limit)

@@ -27,6 +27,7 @@ from msgspec.structs import replace
 from taskmq._utils.randomness import system_random
 from taskmq.message import Delivery
 from taskmq.policy import claim, queue_rate
+from taskmq.policy.key_line import IsOwn
 from taskmq.policy.limits import MAX_PARKED, Parking
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, priority_of
 from taskmq.policy.queue_ranking import QueueRank
@@ -35,7 +36,7 @@ from taskmq.transport.limit_encoding import plain_key
 from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, PARKED, RATED, STARTS_TOGETHER, reservation_of
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.operations import leases
-from taskmq.transport.sql.operations.eligibility import SqlGate
+from taskmq.transport.sql.operations.eligibility import SqlGate, own_lists
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.quotas import Quota
 from taskmq.transport.sql.operations.unparking import return_parked
@@ -83,16 +84,16 @@ def reserve(
             return lambda: Reserved(deliveries=[], more=True)
     for queue_state in queue_states:
         queue_state.release_missed_slots()
+    parking, gates = Parking(), dict[str, SqlGate]()
+    is_own = own_lists(gates)
     for queue_state in queue_states:
-        has_more |= return_parked(session, queue_state, MAX_PARKED) >= MAX_PARKED
-    parking = Parking()
+        if not queue_state.row.paused:
+            gates[queue_state.row.name] = SqlGate(queue_state, params, parking, is_own)
+    for queue_state in queue_states:
+        has_more |= return_parked(queue_state, is_own, MAX_PARKED) >= MAX_PARKED
     allowed = params.limit + claim.MAX_BATCH_FOLLOWERS if quota is None else _allowed_by_quota(quota, queue_states, now)
     limit = min(params.limit, allowed)
-    candidates = [
-        _queue_view(session, queue_state, SqlGate(queue_state, params, parking), limit, now)
-        for queue_state in queue_states
-        if limit > 0 and not queue_state.row.paused
-    ]
+    candidates = [_queue_view(session, opened[name], gate, limit, now) for name, gate in gates.items() if limit > 0]
     picks = claim.choose(candidates, limit, runs=params.runs, unopened=unopened)
     if params.batches:
         _fill_batches(picks, dict(params.batches), min(claim.MAX_BATCH_FOLLOWERS, allowed - len(picks)))
@@ -102,6 +103,7 @@ def reserve(
         _park(session, candidate)
         _write_back(session, candidate, now)
         candidate.ref.release_missed_slots()
+    _finish_claim(queue_states, is_own, len(picks), max(0, params.limit - len(picks)))
     has_more |= parking.is_over_limit
     if quota is not None and picks:
         quota.take(len(picks), now)
@@ -122,6 +124,14 @@ def reserve(
         return Reserved(deliveries=deliveries(), more=has_more, next_due=min(times, default=None))
 
     return read_result
+
+
+def _finish_claim(queue_states: Sequence[QueueState], is_own: IsOwn, task_count: int, free: int) -> None:
+    """Complete the state of the examined limit keys, and make later claims look at the timers that this one has set."""
+    queues_with_timers = queue_states[0].limits.finish_claim(is_own, task_count, free)
+    for queue_state in queue_states if queues_with_timers else ():
+        if queue_state.row.name in queues_with_timers and queue_state.row.limited != RATED:
+            queue_state.row.limited, queue_state.row.dirty = RATED, True
 
 
 def _allowed_by_quota(quota: Quota, queue_states: Sequence[QueueState], now: int) -> int:
@@ -245,11 +255,13 @@ def _partition_view(gate: SqlGate, row: PartitionRow) -> claim.Flow:
     assert row.head is not None
     keys: list[Key] = [row.head]
     gate.pages.append(keys)
+    gate.note_partition(row.flow_id, keys)
     gate.ready_lists.add(row)
     parked = row.parked
 
     def read(count: int) -> list[Key]:
         next_keys = gate.ready_lists.read(row, len(keys), count)
+        gate.note_partition(row.flow_id, next_keys)
         # No task behind a parked task of an ordered partition may start.
         return next_keys if parked is None else [key for key in next_keys if key < parked]
 

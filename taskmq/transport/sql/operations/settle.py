@@ -168,7 +168,7 @@ class SettleBatch:
             task.started_at = self.now - started_ago
         if task.limit_key is not None and item is not None and (limit := task.limit):
             limits = self.queue_states[task.queue_id].limits
-            limits.change(limit).correct_cost(limit, *item.correction())
+            limits.change(limit).usage.correct_cost(limit, *item.correction())
             if type(outcome) is DeferLimit:
                 limits.pause(limit.key, self.now + outcome.delay)
         if task.lane < 0 and isinstance(outcome, Ack):  # unpartitioned, so no partition needs an update

@@ -1,106 +1,148 @@
-"""Return parked tasks to their ready lists. The rules are in policy/limits.py.
+"""Return parked tasks to their ready lists. policy/key_line.py has the rules and defines the terms.
 
-The fronts of all parked lists are read together, and the order of return is worked out in memory.
-
-A *parked list* has the tasks of one handler that wait for one limit, and one return is due for each freed slot. Its
-*front* is its first entries. Each entry is a *turn* of a partition, ordered by priority and then by a fairness *tag*.
-The task that returns for a turn is the partition's first, which need not be the task that has that tag.
+The rule asks for one task after another. ``Fronts`` reads the start of each parked list in advance, follows the changes
+in memory, and reads twice as much whenever the rule needs more.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Sequence
 
-from taskmq.policy.order import band_of
+from taskmq.policy.key_line import Front, IsOwn, KeyLine, ListId, WaitingTask
+from taskmq.policy.key_usage import NOW
+from taskmq.policy.limits import MAX_PARKED
 from taskmq.transport.sql.constants import RATED, READY
+from taskmq.transport.sql.operations.limit_state import waiting_task
 from taskmq.transport.sql.operations.queue_state import QueueState
-from taskmq.transport.sql.rows import ParkedFront, ParkedList, TaskRow
-from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.rows import ParkedFront, ParkedTurn, TaskRow
 
 
-def return_parked(session: Session, queue_state: QueueState, maximum: int) -> int:
-    """Move at most ``maximum`` parked tasks whose return is due to their ready lists.
+def return_parked(queue_state: QueueState, is_own: IsOwn, maximum: int) -> int:
+    """Serve the due lists of a queue, in the order of their keys.
 
-    Return the number of moved tasks, or the number of lists that gained rate tokens if that is larger.
+    Return the number of moved tasks, or the number of lists whose time has come if that is larger.
     """
     queue, limits = queue_state.row, queue_state.limits
     if not queue.limited:
         return 0
-    handlers = {handler_id: (name, version) for (name, version, _), handler_id in queue_state.handlers.items()}
-    credited_list_count = limits.open(queue.queue_id, handlers, maximum) if queue.limited == RATED else 0
-    returns_due = {
-        parked_list: min(count, maximum)
-        for parked_list, count in limits.returns_due_by_list(queue.queue_id, handlers).items()
-    }
-    limits.flush_turns()
-    fronts = session.parked_fronts(dict(islice(returns_due.items(), maximum)))
-    queue_state.load_ids(sorted({turn.lane for front in fronts.values() for turn in front.turns}))
-
-    moved_count = 0
-    for parked_list, count in returns_due.items():
-        tasks = _in_return_order(session, parked_list, fronts.get(parked_list), count)
-        moved_count += _return_from_list(session, queue_state, parked_list, tasks, maximum - moved_count)
-    return max(moved_count, credited_list_count)
+    handler_ids = queue_state.limited_handler_ids()
+    lines, timer_count = limits.due_lines(queue, handler_ids, maximum, has_timers=queue.limited == RATED)
+    if queue.paused:
+        for line in lines:
+            line.withdraw_queue(queue.name)
+        return timer_count
+    moved_count, fronts = 0, Fronts(queue_state, lines)
+    for line in lines:
+        moved_count += line.serve(queue.name, queue.weight, is_own, fronts, maximum - moved_count)
+    limits.flush_tags()
+    return max(moved_count, timer_count)
 
 
-def _return_from_list(
-    session: Session, queue_state: QueueState, parked_list: ParkedList, tasks: Iterator[TaskRow], maximum: int
-) -> int:
-    """Move one list's tasks to their ready lists while a return is due and their costs fit. Return the count."""
-    handler_id, list_limit = parked_list
-    key_state = queue_state.limits.change(list_limit)
-    queue_state.see_limit(list_limit)
-    frees_budget = queue_state.row.paused and list_limit.budget is not None  # see policy/budget.py
-    moved_count = 0
-    while moved_count < maximum and key_state.count_returns_due(handler_id, list_limit):
-        task = next(tasks)
-        task_limit = task.limit or list_limit  # only the task's own limit includes its cost
-        if not frees_budget and not key_state.grant(handler_id, task_limit, band_of(task.key)):
-            break
-        session.move([task.seq], READY)
-        queue_state.load_ids([task.lane])
-        partition = queue_state.lane(task.lane)
-        queue_state.unpark(partition, task_limit, task)
+class _ListStart:
+    """The entries and tasks at the start of one list, as far as they have been read."""
+
+    def __init__(self, front: ParkedFront) -> None:
+        self.requested = front.requested
+        self.turns = {turn.seq: turn for turn in front.turns}
+        self._last_turn = max(front.turns) if len(front.turns) == front.requested else None
+        """The entry behind which unread entries may lie, or None if the whole list has been read."""
+        self.tasks: dict[int, TaskRow] = {task.seq: task for task in front.tasks}
+        self.lanes: dict[int, deque[TaskRow]] = {}
+        for task in sorted(front.tasks, key=lambda task: task.key):
+            self.lanes.setdefault(task.lane, deque()).append(task)
+        self._incomplete_lanes = {lane for lane, depth in front.lane_depths().items() if len(self.lanes[lane]) == depth}
+
+    def first_turn(self, task_count: int) -> ParkedTurn | None:
+        """Return the list's first entry, or None unless that and ``task_count`` tasks of its lane are known."""
+        turn = min(self.turns.values(), default=None)
+        if turn is None or (self._last_turn is not None and turn > self._last_turn):
+            return None
+        return None if len(self.lanes[turn.lane]) < task_count and turn.lane in self._incomplete_lanes else turn
+
+
+class Fronts:
+    """The ``key_line.ParkedTasks`` of one queue, for the due lists of these keys."""
+
+    def __init__(self, queue_state: QueueState, lines: Sequence[KeyLine]) -> None:
+        self._queue_state = queue_state
+        self._starts: dict[ListId, _ListStart] = {}
+        self._lane_of_front = 0
+        if queue_state.session.shared:
+            self._read(dict(self._lists_to_read(lines)[:MAX_PARKED]))
+
+    def _lists_to_read(self, lines: Sequence[KeyLine]) -> list[tuple[ListId, int]]:
+        """Return the lists whose fronts will probably be needed, each with its number of turns."""
+        return [
+            (parked_list.id, line.expected_turns(parked_list) + 1)
+            for line in lines
+            for parked_list in line.lists.values()
+            if parked_list.is_due and parked_list.id.queue == self._queue_state.row.name
+            if parked_list.id.limit.budget is not None or line.usage.room_at(parked_list.id.limit, 1, 0) == NOW
+        ]
+
+    def _read(self, counts: dict[ListId, int]) -> None:
+        if not counts:
+            return
+        self._queue_state.limits.flush_tags()
+        list_ids = {(int(list_id.handler), list_id.limit): list_id for list_id in counts}
+        requested = {at: counts[list_id] for at, list_id in list_ids.items()}
+        fronts = self._queue_state.session.parked_fronts(requested, self._queue_state.load_ids)
+        self._starts.update({list_ids[at]: _ListStart(front) for at, front in fronts.items()})
+
+    def _first_turn(self, list_id: ListId, task_count: int) -> tuple[_ListStart, ParkedTurn]:
+        """Return the start of a list and its first entry, with at least ``task_count`` tasks of that entry's lane."""
+        if list_id not in self._starts:
+            line = self._queue_state.limits.peek(list_id.limit)
+            self._read({list_id: line.expected_turns(line.lists[list_id.name])})
+        if (turn := self._starts[list_id].first_turn(task_count)) is None:
+            self._read({list_id: 2 * self._starts[list_id].requested})
+            turn = self._starts[list_id].first_turn(task_count)
+        assert turn is not None, (
+            f"the parked list {list_id.name} of {list_id.limit.key!r} has fewer tasks than its count"
+        )
+        return self._starts[list_id], turn
+
+    def front(self, list_id: ListId) -> Front:
+        """Return the front of a list."""
+        start, turn = self._first_turn(list_id, 1)
+        task, partition = start.lanes[turn.lane][0], self._queue_state.lane(turn.lane)
+        is_aging = bool(self._queue_state.row.aging_us)
+        return Front(
+            tag=turn.s1 if is_aging else turn.tag,
+            seq=turn.seq,
+            task=_waiting_task(task, list_id),
+            weight=None if is_aging else partition.weight,
+            can_start=partition.could_start(task.seq),
+            has_max_running=partition.max_running is not None,
+        )
+
+    def make_front_ready(self, list_id: ListId) -> WaitingTask | None:
+        """Move the front's task to its ready list, and return the next task of its lane."""
+        queue_state = self._queue_state
+        start, turn = self._first_turn(list_id, 2)
+        lane, partition = start.lanes[turn.lane], queue_state.lane(turn.lane)
+        task = lane.popleft()
+        start.turns.pop(task.seq, None)
+        queue_state.session.move([task.seq], READY)
+        queue_state.unpark(partition, task.limit or list_id.limit, task)
         queue_state.make_ready(partition, task.key)
         queue_state.update_eligibility(partition)
-        moved_count += 1
-        # If this task cannot use the slot, the return stays due and the next task is unparked as well.
-        is_behind_head = partition.ordered and partition.head != task.key
-        can_start = partition is queue_state.unpartitioned or bool(partition.live and not is_behind_head)
-        key_state.record_return(handler_id, task_limit, can_start and not frees_budget)
-    return moved_count
+        next_task = _waiting_task(lane[0], list_id) if lane else None
+        queue_state.limits.firsts[turn.lane, task.handler_id, list_id.limit] = next_task
+        self._lane_of_front = turn.lane
+        return next_task
+
+    def set_tag(self, list_id: ListId, seq: int, tag: int) -> None:
+        """Change the tag of a parked task in the lane of the last front."""
+        start = self._starts[list_id]
+        if task := start.tasks.get(seq):
+            task.rtag = tag
+            start.turns[seq] = ParkedTurn(task.s1, task.s2, tag, seq, task.lane)
+        else:
+            start.turns[seq] = start.turns[seq]._replace(tag=tag)
+        self._queue_state.limits.set_tag((self._lane_of_front, int(list_id.handler), list_id.limit), seq, tag)
 
 
-def _in_return_order(
-    session: Session, parked_list: ParkedList, front: ParkedFront | None, count: int
-) -> Iterator[TaskRow]:
-    """Yield a parked list's tasks in their order of return. Each must be unparked before the next is requested."""
-    if front is not None and front.turns:
-        yield from _tasks_of_front(session, front)
-    # If more tasks are needed, read twice as many turns each time.
-    while True:
-        count *= 2
-        front = session.parked_fronts({parked_list: count})[parked_list]
-        if not front.turns:
-            return
-        yield from _tasks_of_front(session, front)
-
-
-def _tasks_of_front(session: Session, front: ParkedFront) -> Iterator[TaskRow]:
-    """Yield the tasks that a front determines: for each turn, the first task of its partition, given that tag."""
-    turns, last_turn = {turn.seq: turn for turn in front.turns}, max(front.turns)
-    by_lane: dict[int, deque[TaskRow]] = {}
-    for task in sorted(front.tasks, key=lambda task: task.key):
-        by_lane.setdefault(task.lane, deque()).append(task)
-    # An exchanged tag may move a turn behind the front, where unread turns could precede it.
-    while turns and (turn := min(turns.values())) <= last_turn and by_lane[turn.lane]:
-        task = by_lane[turn.lane].popleft()
-        own_turn = turns.pop(task.seq, None)
-        if task.seq != turn.seq:  # the two tasks exchange their tags
-            other_tag = (task.rtag or 0) if own_turn is None else own_turn.tag
-            session.write_turns([(task.seq, turn.tag), (turn.seq, other_tag)])
-            turns[turn.seq] = turn._replace(tag=other_tag)
-        task.rtag = turn.tag
-        yield task
+def _waiting_task(task: TaskRow, list_id: ListId) -> WaitingTask:
+    return waiting_task(task.lane, task.key, task.limit or list_id.limit, task.rtag or 0)

@@ -14,6 +14,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
 from taskmq.message import Message
@@ -30,7 +31,16 @@ from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.postgresql.read_ahead import ReadAhead, Row
-from taskmq.transport.sql.rows import DueTask, ParkedFront, ParkedLane, ParkedList, ParkedTurn, QueueRow, TaskRow
+from taskmq.transport.sql.rows import (
+    DueTask,
+    FirstOfLane,
+    ParkedFront,
+    ParkedLane,
+    ParkedList,
+    ParkedTurn,
+    QueueRow,
+    TaskRow,
+)
 from taskmq.transport.sql.session import Expected
 
 TIMER_HORIZON = 2.0
@@ -99,7 +109,7 @@ class Prefetch:
             "max_partitions": self._claim_limit + len(self._settled_by_partition) + SPARE_PARTITIONS,
             "max_lists": MAX_PARKED,
         }
-        self._requested_lists: list[ParkedList] = []
+        self._requested_lists: dict[ParkedList, int] = {}
         self._requested_lanes: list[ParkedLane] = []
 
     def _request(self, statement: str, **parameters: Any) -> None:
@@ -206,7 +216,7 @@ class Prefetch:
         return {limit.key for limit in limits} | {row[2] for row in with_returns_due} | rated, rated
 
     def ask_for_parked(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> None:
-        """Defer the queries for the tasks that may be unparked, and for the tags of those that may be parked."""
+        """Defer the queries for the tasks that may be unparked, and for the lanes of those that may be parked."""
         counts = Counter(
             (task.handler_id, list_limit(task.limit))
             for task in cache.running.values()
@@ -219,15 +229,14 @@ class Prefetch:
         for _, handler_id, key, terms in with_tokens:
             counts[handler_id, with_terms(key, terms)] += max(2, MAX_PARKED // len(with_tokens))
         if counts:
-            self._requested_lists = list(counts)[:MAX_PARKED]
-            lists = _list_parameters(
-                [(min(counts[list_id], MAX_PARKED), *list_id) for list_id in self._requested_lists]
-            )
+            # One more turn is read, which becomes the front of the list.
+            self._requested_lists = {at: min(count, MAX_PARKED) + 1 for at, count in islice(counts.items(), MAX_PARKED)}
+            lists = _list_parameters([(count, *at) for at, count in self._requested_lists.items()])
             self._request(queries.PARKED_TURNS, **lists)
             self._request(queries.PARKED_TASKS, **lists)
         self._requested_lanes = list(self._lanes_to_park(cache, queues))
         if self._requested_lanes:
-            self._request(queries.LAST_TURNS, **_list_parameters(self._requested_lanes))
+            self._request(queries.FIRSTS_OF_LANES, **_list_parameters(self._requested_lanes))
 
     def _lanes_to_park(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> set[ParkedLane]:
         def lane_of(queue_id: int, code: str | None, handler_id: int) -> int:
@@ -249,7 +258,7 @@ class Prefetch:
 
     def fill_parked(self, cache: ReadAhead) -> None:
         """Store the results of ``ask_for_parked``."""
-        fronts = [ParkedFront([], []) for _ in self._requested_lists]
+        fronts = [ParkedFront(count, [], []) for count in self._requested_lists.values()]
         for row in self.rows(queries.PARKED_TURNS) or ():
             fronts[row[0]].turns.append(ParkedTurn(*row[1:]))
         for row in self.rows(queries.PARKED_TASKS) or ():
@@ -259,8 +268,8 @@ class Prefetch:
             cache.limits[task.seq] = (task.limit_key or "", task.limit_n)
             cache.add_partition(row[1 + _TASK_WIDTH :])
         cache.fronts = dict(zip(self._requested_lists, fronts, strict=True))
-        tags = [row[0] for row in self.rows(queries.LAST_TURNS) or ()]
-        cache.last_turns = dict(zip(self._requested_lanes, tags, strict=True))
+        firsts = [None if row[0] is None else FirstOfLane(*row) for row in self.rows(queries.FIRSTS_OF_LANES) or ()]
+        cache.firsts_of_lanes = dict(zip(self._requested_lanes, firsts, strict=True))
 
 
 def _pair_parameters(pairs: Sequence[tuple[str, str]]) -> dict[str, list[str]]:

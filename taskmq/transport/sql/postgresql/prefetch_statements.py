@@ -138,17 +138,19 @@ _FIRST_TURNS = f"""SELECT s1, s2, rtag, seq, lane FROM taskmq_tasks WHERE {_IS_I
 PARKED_TURNS = f"""
 SELECT request.position-1, turn.* FROM {_parked_lists("max_turns")} CROSS JOIN LATERAL ({_FIRST_TURNS}) turn
 """
-# For each partition among a list's first turns, as many of its first tasks as it has turns, and the partition itself.
+# For each partition among a list's first turns, its first tasks (``ParkedFront.lane_depths``), and the partition.
 PARKED_TASKS = f"""
 SELECT request.position-1, t.*, {_partition_with_keys("flow.queue_id", _JOINING_DEPTH)}
 FROM {_parked_lists("max_turns")}
-CROSS JOIN LATERAL (SELECT lane, count(*) AS turn_count FROM ({_FIRST_TURNS}) turn GROUP BY lane) by_lane
+CROSS JOIN LATERAL (SELECT lane, count(*)+request.max_turns/count(*) OVER () AS depth
+  FROM ({_FIRST_TURNS}) turn GROUP BY lane) by_lane
 CROSS JOIN LATERAL (SELECT {TASK_ROW} FROM taskmq_tasks t WHERE t.lane=by_lane.lane AND {_IS_IN_LIST}
-  ORDER BY s1, s2, seq LIMIT by_lane.turn_count) t
+  ORDER BY s1, s2, seq LIMIT by_lane.depth) t
 LEFT JOIN LATERAL (SELECT * FROM taskmq_flows WHERE flow_id=by_lane.lane LIMIT 1) flow ON true
 """
-# The largest fairness tag of one partition in each list.
-LAST_TURNS = f"""
-SELECT (SELECT rtag FROM taskmq_tasks WHERE lane=request.lane_id AND {_IS_IN_LIST} ORDER BY rtag DESC LIMIT 1)
-FROM {_parked_lists("lane_id")}
+# The first task of one partition in each list.
+FIRSTS_OF_LANES = f"""
+SELECT first_task.* FROM {_parked_lists("lane_id")} LEFT JOIN LATERAL (SELECT s1, seq, rtag, batch FROM taskmq_tasks
+  WHERE lane=request.lane_id AND {_IS_IN_LIST} ORDER BY s1, s2, seq LIMIT 1) first_task ON true
+ORDER BY request.position
 """

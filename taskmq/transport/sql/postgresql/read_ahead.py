@@ -16,6 +16,7 @@ from taskmq.policy.order import Key, is_aging
 from taskmq.transport.sql.constants import PARKED, READY
 from taskmq.transport.sql.rows import (
     DueTask,
+    FirstOfLane,
     ParkedFront,
     ParkedLane,
     ParkedList,
@@ -47,7 +48,7 @@ class ReadAhead:
         self.run_mates: list[Row] | None = None
         self.attempt_logs: dict[int, str | None] = {}
         self.fronts: dict[ParkedList, ParkedFront] = {}
-        self.last_turns: dict[ParkedLane, int | None] = {}
+        self.firsts_of_lanes: dict[ParkedLane, FirstOfLane | None] = {}
         self.parked_lanes: dict[int, int] = {}
         """The ready list of each task in ``fronts``, by seq."""
         self.forget_partitions()
@@ -87,7 +88,7 @@ class ReadAhead:
         """Record that a task that was in no ready list has changed to this state."""
         key = key or self.sort_keys.get(seq)
         if state == PARKED:
-            self.fronts, self.last_turns = {}, {}
+            self.fronts, self.firsts_of_lanes = {}, {}
         if state != READY or (prefix := self.prefixes.get(lane)) is None:
             return
         if key is None:

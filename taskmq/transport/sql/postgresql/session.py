@@ -29,7 +29,7 @@ a row is missing. Writing methods update or clear that cache. ../session.py docu
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, ClassVar
 
 import msgspec
@@ -57,7 +57,9 @@ from taskmq.transport.sql.rows import (
     DueTask,
     Ending,
     Entry,
+    FirstOfLane,
     KeyRow,
+    LimitRow,
     NewTask,
     ParkedFront,
     ParkedLane,
@@ -121,7 +123,7 @@ class PgSession(PlainStatements, NetworkedSession):
         self._locked_names: Sequence[str] = ()
         self._enqueue_rows: dict[str, list[Row] | None] = {}
         """The prefetched ids, keys and seqs of an enqueue, by statement. Each result is used once."""
-        self._limit_rows: dict[str, tuple[int, list[ParkedRow]]] = {}
+        self._limit_rows: dict[str, tuple[LimitRow, list[ParkedRow]]] = {}
         self._rate_rows: dict[str, list[RateRow]] = {}
         """The prefetched state of limit keys. Each is used once, before this transaction changes it."""
         self.unlocked_statements: UnlockedStatements | None = self
@@ -453,8 +455,8 @@ class PgSession(PlainStatements, NetworkedSession):
         prefetch.ask_for_parked(cache, queues)
         self.send()
         prefetch.fill_parked(cache)
-        counts = {row[0]: row[1] for row in running.rows}
-        self._limit_rows = {key: (counts.get(key, 0), []) for key in keys}
+        limit_rows = {row[0]: LimitRow(*row[1:]) for row in running.rows}
+        self._limit_rows = {key: (limit_rows.get(key, LimitRow()), []) for key in keys}
         for row in parked.rows:
             self._limit_rows[row[0]][1].append(ParkedRow(*row))
         self._rate_rows = {key: [] for key in rated}
@@ -474,24 +476,23 @@ class PgSession(PlainStatements, NetworkedSession):
             return {seq: part(*cached[seq]) for seq in seqs}
         return {seq: part(key, n) for seq, key, n in self._rows(statements.LIMITS_OF, (integers(seqs),))}
 
-    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
+    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
         if all(key in self._limit_rows for key in keys):
             cached = {key: self._limit_rows[key] for key in keys}
             return {key: rows[0] for key, rows in cached.items()}, [row for rows in cached.values() for row in rows[1]]
         running, parked = self._ask_for_limits(keys)
         self.send()
-        return {row[0]: row[1] for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
+        return {row[0]: LimitRow(*row[1:]) for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
 
-    def write_limits(self, running: Mapping[str, int], rows: Sequence[ParkedRow]) -> None:
-        for key in running:
+    def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
+        for key in limits:
             self._limit_rows.pop(key, None)
         for statement in (statements.DELETE_LIMITS, statements.DELETE_PARKED):
-            self._defer(statement, (list(running), self.namespace))
+            self._defer(statement, (list(limits), self.namespace))
         waiting = {row.limit_key for row in rows}
-        if active_counts := {key: count for key, count in running.items() if count or key in waiting}:
-            self._defer(
-                statements.INSERT_LIMITS, (self.namespace, list(active_counts), integers(active_counts.values()))
-            )
+        if active := {key: row for key, row in limits.items() if row.running or row.line or key in waiting}:
+            counts, lines = integers(row.running for row in active.values()), [row.line for row in active.values()]
+            self._defer(statements.INSERT_LIMITS, (self.namespace, list(active), counts, lines))
         if rows:
             self._defer(statements.INSERT_PARKED, (self.namespace, _json([row._asdict() for row in rows])))
 
@@ -517,17 +518,24 @@ class PgSession(PlainStatements, NetworkedSession):
 
     def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
         rows = self._prefetch.rows(prefetch_statements.LISTS_WITH_TOKENS) if self._prefetch else None
-        if rows is None or len(rows) >= MAX_PARKED:
+        if rows is None or len(rows) >= MAX_PARKED or now > self.now():
             return super().parked_lists_with_tokens(queue_id, now, limit)
         return [(row[1], with_terms(row[2], row[3])) for row in rows if row[0] == queue_id]
 
-    def parked_fronts(self, counts: Mapping[ParkedList, int]) -> dict[ParkedList, ParkedFront]:
+    def parked_fronts(
+        self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]
+    ) -> dict[ParkedList, ParkedFront]:
         cached = {at: self._cache.fronts.pop(at) for at in counts if at in self._cache.fronts}
-        return cached | super().parked_fronts({at: count for at, count in counts.items() if at not in cached})
+        load_lanes(sorted({turn.lane for front in cached.values() for turn in front.turns}))
+        missing = {at: count for at, count in counts.items() if at not in cached}
+        return cached | super().parked_fronts(missing, load_lanes)
 
-    def last_turns(self, lanes: Sequence[ParkedLane]) -> list[int | None]:
-        cached = self._cache.last_turns
-        return [cached[at] for at in lanes] if all(at in cached for at in lanes) else super().last_turns(lanes)
+    def firsts_of_lanes(self, lanes: Sequence[ParkedLane]) -> Callable[[], list[FirstOfLane | None]]:
+        cached = self._cache.firsts_of_lanes
+        if not all(at in cached for at in lanes):
+            return super().firsts_of_lanes(lanes)
+        firsts = [cached[at] for at in lanes]
+        return lambda: firsts
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         if rows:
@@ -538,7 +546,7 @@ class PgSession(PlainStatements, NetworkedSession):
             cache = self._cache
             if state == READY and all(seq in cache.parked_lanes for seq in seqs):
                 lanes = {cache.parked_lanes[seq] for seq in seqs}
-                cache.last_turns = {at: tag for at, tag in cache.last_turns.items() if at[0] not in lanes}
+                cache.firsts_of_lanes = {at: row for at, row in cache.firsts_of_lanes.items() if at[0] not in lanes}
                 for seq in seqs:
                     cache.enter(seq, cache.parked_lanes.pop(seq), READY)
             else:

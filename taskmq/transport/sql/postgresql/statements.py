@@ -312,7 +312,7 @@ SELECT k.* FROM unnest(%s::text[]) r(key) CROSS JOIN LATERAL (
 """
 
 
-LIMITS_RUNNING = _of_limits("limit_key, running", "limits")
+LIMITS_RUNNING = _of_limits("limit_key, running, line", "limits")
 LIMITS_PARKED = _of_limits("limit_key, handler_id, n, parked, owed, v, j", "parked")
 LIMITS_RATES = _of_limits("limit_key, n, moment, handler_id, terms, opens_at", "rates")
 WRITE_TURNS = f"""
@@ -325,7 +325,8 @@ DELETE FROM taskmq_{0} WHERE ctid = ANY(ARRAY(SELECT k.ctid FROM unnest(%s::text
 """
 DELETE_LIMITS, DELETE_PARKED, DELETE_RATES = map(_DELETE_OF_KEYS.format, ("limits", "parked", "rates"))
 INSERT_LIMITS = """
-INSERT INTO taskmq_limits(namespace, limit_key, running) SELECT %s, * FROM unnest(%s::text[], %s::bigint[])
+INSERT INTO taskmq_limits(namespace, limit_key, running, line)
+SELECT %s, * FROM unnest(%s::text[], %s::bigint[], %s::text[])
 """
 INSERT_PARKED = """
 INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j) SELECT %s, * FROM json_to_recordset(

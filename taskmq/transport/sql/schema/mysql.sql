@@ -60,6 +60,7 @@ CREATE TABLE IF NOT EXISTS taskmq_limits (
     namespace VARCHAR(64) NOT NULL,
     limit_key VARCHAR(512) NOT NULL,
     running INTEGER NOT NULL COMMENT 'number of running tasks',
+    line MEDIUMTEXT COMMENT 'fronts, grants and clocks of the parked lists, JSON (policy/key_line.py)',
     PRIMARY KEY (namespace, limit_key)
 ) COMMENT='concurrency limits with tasks running or parked' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 

@@ -99,10 +99,12 @@ CREATE TABLE IF NOT EXISTS taskmq_limits (
     namespace VARCHAR(64) COLLATE "C" NOT NULL,
     limit_key VARCHAR(512) COLLATE "C" NOT NULL,
     running INTEGER NOT NULL,
+    line TEXT,
     PRIMARY KEY (namespace, limit_key)
 );
 COMMENT ON TABLE taskmq_limits IS 'concurrency limits with tasks running or parked';
 COMMENT ON COLUMN taskmq_limits.running IS 'number of running tasks';
+COMMENT ON COLUMN taskmq_limits.line IS 'fronts, grants and clocks of the parked lists, JSON (policy/key_line.py)';
 
 CREATE TABLE IF NOT EXISTS taskmq_parked (
     namespace VARCHAR(64) COLLATE "C" NOT NULL,

@@ -64,6 +64,7 @@ CREATE TABLE IF NOT EXISTS taskmq_limits (
     namespace TEXT NOT NULL,
     limit_key TEXT NOT NULL,
     running INTEGER NOT NULL,  -- number of running tasks
+    line TEXT,  -- fronts, grants and clocks of the parked lists, JSON (policy/key_line.py)
     PRIMARY KEY (namespace, limit_key)
 ) WITHOUT ROWID, STRICT;
 

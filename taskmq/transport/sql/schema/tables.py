@@ -15,7 +15,7 @@ Short column names, here and in rows.py:
 
 * ``s1``, ``s2``, ``seq``: a task's sort key in its ready list (policy/order.py).
 * ``code``: a partition's name. ``tag``: its position in virtual time; the smallest tag is served next.
-* ``rtag``: the tag of a *parked* task, which waits outside its ready list for a slot of its limit (policy/limits.py).
+* ``rtag``: the tag of a *parked* task, which waits outside its ready list for room at its key (policy/key_line.py).
 * ``h1``, ``h2``, ``hseq``, ``hhandler``: the sort key and handler of a partition's first task.
 * ``p1``, ``p2``, ``pseq``: the sort key of an ordered partition's first parked task.
 * ``k2``, ``k3``: the serving order of partitions after ``h1``.
@@ -205,6 +205,7 @@ limits = Table(
     Column("namespace", _bytes(64), primary_key=True),
     Column("limit_key", _bytes(512), primary_key=True),
     Column("running", Integer, nullable=False, comment="number of running tasks"),
+    Column("line", Text, comment="fronts, grants and clocks of the parked lists, JSON (policy/key_line.py)"),
     comment="concurrency limits with tasks running or parked",
     sqlite_strict=True,
     sqlite_with_rowid=False,
@@ -398,7 +399,8 @@ _index(
     tasks.c.handler_id,
     condition="state=1",
 )
-# Parked tasks: the order of a parked list, a partition's first task in it, and that partition's largest tag.
+# Parked tasks: the order of a parked list, a partition's first task in it, and that partition's largest
+# tag, which only versions up to 1.1 read.
 _PARKED_LINE = (tasks.c.handler_id, tasks.c.limit_key, tasks.c.limit_n)
 _KEY = (tasks.c.s1, tasks.c.s2)
 _IS_PARKED = "state=3"

@@ -34,6 +34,7 @@ from taskmq.transport.sql.rows import (
     Entry,
     InsertTarget,
     KeyRow,
+    LimitRow,
     NewTask,
     ParkedRow,
     PartitionRow,
@@ -296,9 +297,9 @@ class SqliteSession(BaseSession):
             else {}
         )
 
-    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, int], list[ParkedRow]]:
+    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
         parameters = (self.namespace, as_json_list(keys))
-        running = {row[0]: row[1] for row in self._read(statements.LIMITS_RUNNING, parameters)}
+        running = {row[0]: LimitRow(*row[1:]) for row in self._read(statements.LIMITS_RUNNING, parameters)}
         return running, [ParkedRow(*row) for row in self._read(statements.LIMITS_PARKED, parameters)]
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:

@@ -238,7 +238,7 @@ LIMITS_OF = _as_json(
     "AND limit_key IS NOT NULL",
 )
 LIMITS_RUNNING = """
-SELECT json_group_array(json_array(limit_key, running)) FROM taskmq_limits
+SELECT json_group_array(json_array(limit_key, running, line)) FROM taskmq_limits
 WHERE namespace=? AND limit_key IN (SELECT value FROM json_each(?))
 """
 LIMITS_PARKED = """

@@ -10,7 +10,9 @@
 -- @include clocks           the clocks that order the turns of partitions
 -- @include queue            a queue: settings, state, rate
 -- @include task             tasks as tables
--- @include limits           concurrency limits by key
+-- @include key_usage        how much of a limit key is in use
+-- @include key_line         which waiting task gets a key's room
+-- @include limits           storing limit keys and their parked tasks
 -- @include partitions       partitions: eligibility and serving order
 -- @include ready_lists      ready lists and timers
 -- @include ending           finishing tasks and reaping leases
@@ -167,7 +169,7 @@ local NONE = {} -- a shared table that must stay empty
 
 -- ── sorted sets ──
 
-local zset, zadd, zrem, zfirst, zlast, zscore, walk, sorted_sets
+local zset, zadd, zrem, zfirst, zscore, walk, sorted_sets
 do
 
 -- The fields of a sorted set:
@@ -273,25 +275,6 @@ function zfirst(sorted_set, page_size)
     return added, added_score
   end
   return member, score
-end
-
--- Return the largest score, or nil if the set is empty.
-function zlast(sorted_set)
-  local greatest
-  for _, score in pairs(sorted_set.added) do
-    if not greatest or score > greatest then greatest = score end
-  end
-  local from, page_size = 1, 1
-  while true do
-    local read = redis.call('ZRANGE', sorted_set.key, -(from + page_size - 1), -from, 'WITHSCORES')
-    for i = #read - 1, 1, -2 do
-      if not sorted_set.added[read[i]] and not sorted_set.removed[read[i]] then
-        return max(greatest or 0, tonumber(read[i + 1]))
-      end
-    end
-    if #read < 2 * page_size then return greatest end
-    from, page_size = from + page_size, 100
-  end
 end
 
 -- Return a member's score, or nil if it is not in the set.

@@ -49,9 +49,7 @@ local function hides(candidate, member) return candidate.runs and not candidate.
 local function full(candidate, member)
   if not has_limit(candidate.q, spec_in(member)) then return false end
   local numbers, texts = numbers_and_texts(id_in(member))
-  if not texts or limits.admits(candidate.q, member, numbers, texts) then return false end
-  limits.block(candidate.q, member, numbers, texts)
-  return true
+  return texts ~= nil and not limits.may_start(candidate.q, member, numbers, texts)
 end
 
 local function take_slot(candidate, member)

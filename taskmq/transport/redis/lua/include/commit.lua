@@ -78,33 +78,8 @@ local function commit_queue(queue)
 end
 
 local function commit_limits()
-  for key, limit_state in pairs(limit_states) do
-    if limit_state.dirty then
-      local text, rated = limits.texts(limit_state)
-      if rated then
-        write('SET', shared_prefix .. 'rated:' .. key, rated)
-      elseif limit_state.rated then
-        write('DEL', shared_prefix .. 'rated:' .. key)
-      end
-      local budget, kept_until = limits.budget.text(limit_state.spending, limit_state.paused_until)
-      if kept_until > 0 then
-        write('SET', shared_prefix .. 'budget:' .. key, budget)
-      elseif limit_state.budgeted then
-        write('DEL', shared_prefix .. 'budget:' .. key)
-      end
-      if kept_until > 0 or limit_state.kept_until > now then
-        write('ZADD', shared_prefix .. 'booked', int_text(max(kept_until, limit_state.kept_until)), key)
-      end
-      if limit_state.running == 0 and not next(limit_state.lines) and limit_state.paused_until == 0 then
-        if limit_state.stored then
-          write('DEL', shared_prefix .. 'limit:' .. key)
-          write('ZREM', shared_prefix .. 'limits', key)
-        end
-      else
-        write('SET', shared_prefix .. 'limit:' .. key, text)
-        if not limit_state.stored then write('ZADD', shared_prefix .. 'limits', '0', key) end
-      end
-    end
+  for _, key in pairs(limit_states) do
+    if key.dirty then limits.save(key, sets) end
   end
 end
 

@@ -327,8 +327,7 @@ end
 -- and is ignored by older versions.
 
 pattern.PARTITION = '^(%d),(%d+),(%d+),(%d*),(%d+),(%d*),([^,]*),(%d),(%d+);([^;]*);([^;]*);(.*)$'
-pattern.RATED_LINE = '\n([^\t]+)\t(%d+)\t([%d,]+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)' -- limits.lua
-pattern.RATED_MEMBER = '^([%d,]+)%z(.*)%z(%d+)$'
+pattern.RATED_MEMBER = '^([%d,]+)%z(.*)%z(%d+)$' -- limits.lua
 pattern.SCORE_AND_MEMBER = '(%S+) (%S+)'
 
 -- A simple partition (see fast_partitions.lua). Captures live, tag, weight, running and run.

@@ -1,618 +1,525 @@
--- Concurrency limits by key. Port of policy/limits.py, which explains them, and transport/memory/limits.py.
+-- Storing limit keys and their parked tasks. key_line.lua has the rule, and policy/key_line.py defines the terms.
 --
--- A task that finds no free slot is parked: it moves from its ready list to a parked list. A queue has one parked list
--- for each key, spec and n.
+-- A queue has one parked list for each key, spec and limit. <terms> is the limit's n, or the string of
+-- limit_encoding.py if it has a rate or a budget. A list with such a string is *rated*.
 --
--- limit:<key>      "running\n", then "queue\tspec\tn\tparked\towed\tv\tj\n" for each of its parked lists
+-- limit:<key>      "running\n", then "queue\tspec\tn\tparked\towed\tv\tj\n" for each list that is not rated, then "+"
+--                  if waiters:<key> is current. Versions up to 1.1 drop the "+" whenever they change the key
+--                    owed  0 unless the list is due. Versions up to 1.1 return that many tasks
+--                    v, j  the largest tag that has had a turn
+-- rated:<key>      the time until which the key is booked, and "\n"; then its rated lists as above, each ending with
+--                  "\t0"; after the last "\n", its sliding windows, each as "size,period,starts,last "
+-- budget:<key>     its spending and its pause (budget.lua)
+-- waiters:<key>    a line for each waiter, grant and clock (WAITER, GRANT and TURNS below)
 -- limits           ZSET of the keys that have running or parked tasks
--- parked:<len>:<q>:<spec>:<n>:<key>
---                  ZSET of a parked list's tasks (ready members) by turn.
+-- booked           ZSET of the keys by the time when their past starts stop counting, for listings and maintain.lua
+--
+-- parked:<len>:<q>:<spec>:<terms>:<key>
+--                  ZSET of a list's tasks (ready members) by turn.
 --                  Strict: the score is (9 - priority) * 2^49 + tag.
 --                  Aging: the score is dispatch_at, and the next two keys do not exist
--- theirs:<len>:<q>:<spec>:<n>:<len of key>:<key>:<code>
---                  ZSET of one partition's tasks in the parked list, with their ready-list scores
--- tags:<…>         with the same suffix: ZSET of those tasks' seqs by tag
--- owing:<q>        ZSET of "key\0n\0spec" for the parked lists that are owed an unparking
+-- theirs:<len>:<q>:<spec>:<terms>:<len of key>:<key>:<code>
+--                  ZSET of one lane's tasks, with their ready-list scores
+-- tags:<…>         with the same suffix: ZSET of those tasks' seqs by tag, which only versions up to 1.1 read
 --
--- A limit with a rate (policy/key_rate.py) has terms (limit_encoding.py) instead of n, and these additional keys:
+-- Each queue has two indexes of its lists, with one pair of sorted sets for each kind of list:
+--                            not rated                      rated
+--   members                  "key\0n\0spec"                 "terms\0key\0spec"
+--   the lists that are due   owing:<q>                      returning:<q>
+--   lists by their due time  resuming:<q>                   opening:<q>
 --
--- rated:<key>      the time until which the key is booked, and "\n"; then its parked lists as above, each ending
---                  with `seen`; after the last "\n", its sliding windows, each as "size,period,starts,last "
--- returning:<q>    ZSET of "terms\0key\0spec" for these lists, like `owing`
--- opening:<q>      the same for lists that await a token, by the time when it becomes available
--- booked           ZSET of the keys by the time when all their tokens are replenished, for listings and maintain.lua
---
--- A limit with a budget has terms too. budget.lua describes `budget:<key>`, which also holds the key's pause.
---
--- resuming:<q>     ZSET like `owing`, of the lists without terms whose key is paused, by the end of the pause
---
--- While a parked list is not empty, its tags grow by TURN_STEP in each round and stay far below 2^53. Once they exceed
--- 2^49, a task that higher priorities have overtaken for that long may precede them once.
---
--- `limit_states` has each key's running count and its parked lists by queue, spec and n.
+-- While a queue waits for a key, its tags grow by at most one turn in each round and stay far below 2^53. Once they
+-- exceed 2^49, a task that higher priorities have overtaken for that long may precede them once.
 
 local wake, wakes, limit_states
 do
 
--- wakes: queue name → the number of waiters to wake
-limits.UNTIL_RESUMED = 2 ^ 52
+local line, usage = limits.line, limits.usage
+local claimed_keys -- the keys that the current claim has examined
+limits.UNTIL_RESUMED = line.UNTIL_RESUMED
 limit_states = {}
 resets[#resets + 1] = function()
   if next(limit_states) then limit_states = {} end
-  wakes = {}
+  wakes, claimed_keys = {}, NONE -- wakes: queue name → the number of waiters to wake
 end
 
 function wake(name, n) wakes[name] = (wakes[name] or 0) + n end
 
--- Parse a limit's terms, given as a number (n alone) or a string. `cost` is the microseconds per token.
-local cached_terms, remember_terms = new_cache(200)
-local function terms(encoded)
-  local cached = cached_terms(encoded)
-  if cached then return cached end
-  if type(encoded) == 'number' then
-    return remember_terms(encoded, {n = encoded, maximum = encoded, label = int_text(encoded)})
-  end
-  local n, count, per, burst, amount, milliseconds = match(encoded, '^(%d+),(%d+),(%d+),(%d+),?(%d*),?(%d*)$')
-  local rate, budget_period = count .. per .. burst, milliseconds ~= '' and milliseconds * 1000
-  n, count, per, burst = tonumber(n), tonumber(count), tonumber(per), tonumber(burst)
-  if n == 0 then n = nil end
-  if count == 0 then
-    return remember_terms(encoded,
-      {n = n, maximum = n or 100, label = encoded, amount = tonumber(amount), budget_period = budget_period})
-  end
-  local period = burst == 0 and per % 1000 == 1 and per - 1 or nil -- marks a sliding window (queue.py)
-  if burst == 0 then burst = count end
-  local dividend = (period or per) + count - 1
-  local cost = (dividend - dividend % count) / count
-  return remember_terms(encoded, {
-    n = n, maximum = n or burst, label = encoded, burst = burst, cost = cost,
-    rate = rate, count = count, per = per, amount = tonumber(amount), budget_period = budget_period,
-    period = period and limits.window.span(count, period),
-    legacy_period = period and limits.window.legacy_span(count, period),
-  })
-end
+-- ── reading and writing a key ──
 
-local function parked_list_name(name, spec, n) return name .. '\t' .. int_text(spec) .. '\t' .. terms(n).label end
+local LIST = '\n([^\t]+)\t(%d+)\t([%d,]+)\t(%d+)\t(%d+)\t(%d+)'
+local WAITER_FIELDS = {
+  'queue_weight', 'priority', 'tag', 'seq', 'cost', 'deferred_until', 'demand', 'hold', 'held_until', 'rest_until'
+}
+local WAITER = '^W(([^\t]+)\t(%d+)\t[%d,]+)\t(%d)(.*)$' -- the list's name, is_stale, and " " before each other field
+local GRANT = '^G(%d) (%d+) (%d+) (.*)$' -- of the waiter above: priority, cost, expires_at and lane
+local TURNS = '^T(%d) (%d+) (%d+) (.*)$' -- priority, clock, service and queue
 
-local function new_parked_list(key, name, spec, n)
-  local list_prefix = int_text(spec) .. ':' .. terms(n).label .. ':'
-  local partition, rated = list_prefix .. #key .. ':' .. key .. ':', type(n) == 'string'
-  local member = rated and n .. '\0' .. key or key .. '\0' .. format('%07.0f', n)
-  return {
-    key = key, q = name, spec = spec, n = n, parked = 0, owed = 0, v = 0, j = 0, seen = now, last = {},
-    set = zset(object_key('parked', name, list_prefix .. key)), theirs = object_key('theirs', name, partition),
-    tags = object_key('tags', name, partition),
-    member = member .. '\0' .. format('%04.0f', spec), rated = rated
-  }
-end
-
-local function limit(key)
-  local limit_state = limit_states[key]
-  if not limit_state then
-    local values = redis.call('MGET', shared_prefix .. 'limit:' .. key, shared_prefix .. 'rated:' .. key,
-      shared_prefix .. 'budget:' .. key)
-    local text, rated = values[1], values[2]
-    limit_state = {
-      key = key, running = 0, booked = 0, windows = {}, lines = {}, stored = text and true, rated = rated and true
+-- Return a key's list for this queue, spec and encoded terms. It is in `key.lists` only while it has parked tasks.
+local function list_of(key, queue_name, spec, encoded_terms)
+  local terms = usage.terms(encoded_terms)
+  local name = queue_name .. '\t' .. int_text(spec) .. '\t' .. terms.label
+  local list = key.known_lists[name]
+  if not list then
+    list = {
+      name = name, key = key.name, queue = queue_name, spec = spec, terms = terms,
+      is_rated = type(encoded_terms) == 'string', parked = 0, is_due = false, last_tag = 0,
+      is_in_due_index = false, may_have_timer = false
     }
-    limit_state.budgeted = values[3] and true
-    limit_state.spending, limit_state.paused_until = limits.budget.parse(values[3])
-    if text then
-      limit_state.running = tonumber(match(text, '^%d+'))
-      for name, spec, n, parked, owed, virtual_time, join_counter in
-        gmatch(text, '\n([^\t]+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)\t(%d+)') do
-        local parked_list = new_parked_list(key, name, tonumber(spec), tonumber(n))
-        parked_list.parked, parked_list.owed, parked_list.v, parked_list.j =
-          tonumber(parked), tonumber(owed), tonumber(virtual_time), tonumber(join_counter)
-        limit_state.lines[name .. '\t' .. spec .. '\t' .. n] = parked_list
-      end
-    end
-    if rated then
-      limit_state.booked = tonumber(match(rated, '^%d+'))
-      for size, period, starts, last in gmatch(match(rated, '\n([^\n]*)$') or '', '(%d+),(%d+),(%d+),(%d+) ') do
-        limit_state.windows[size .. ',' .. period] =
-          {size = tonumber(size), period = tonumber(period), starts = tonumber(starts), last = tonumber(last)}
-      end
-      for name, spec, n, parked, owed, virtual_time, join_counter, seen in gmatch(rated, pattern.RATED_LINE) do
-        local parked_list = new_parked_list(key, name, tonumber(spec), n)
-        parked_list.parked, parked_list.owed, parked_list.v, parked_list.j =
-          tonumber(parked), tonumber(owed), tonumber(virtual_time), tonumber(join_counter)
-        parked_list.seen = tonumber(seen)
-        limit_state.lines[name .. '\t' .. spec .. '\t' .. n] = parked_list
-      end
-    end
-    limit_states[key] = limit_state
+    key.known_lists[name] = list
   end
-  return limit_state
+  return list
 end
 
--- Return the strings to store for a key and for its rate state. The second is false if there is no rate state.
-function limits.texts(limit_state)
-  local lines, rated = {int_text(limit_state.running)}, {int_text(limit_state.booked)}
-  for name, parked_list in pairs(limit_state.lines) do
-    local fields, list =
-      {name, int_text(parked_list.parked), int_text(parked_list.owed), int_text(parked_list.v),
-        int_text(parked_list.j)},
-      parked_list.rated and rated or lines
-    if parked_list.rated then fields[6] = int_text(parked_list.seen) end
-    list[#list + 1] = concat(fields, '\t')
+local function parse_waiters(key, text)
+  local waiter
+  for entry in gmatch(text, '[^\n]+') do
+    local kind = sub(entry, 1, 1)
+    if kind == 'W' then
+      local name, queue_name, spec, is_stale, numbers = match(entry, WAITER)
+      local position = 0
+      waiter = {queue = queue_name, spec = tonumber(spec), is_stale = is_stale == '1', grants = {}}
+      for number in gmatch(numbers, '%S+') do
+        position = position + 1
+        waiter[WAITER_FIELDS[position]] = tonumber(number)
+      end
+      key.waiters[name] = waiter
+    elseif kind == 'G' then
+      local priority, cost, expires_at, lane = match(entry, GRANT)
+      waiter.grants[#waiter.grants + 1] =
+        {lane = lane, priority = tonumber(priority), cost = tonumber(cost), expires_at = tonumber(expires_at)}
+    else
+      local priority, clock, service, queue_name = match(entry, TURNS)
+      key.turns[#key.turns + 1] =
+        {queue = queue_name, priority = tonumber(priority), clock = tonumber(clock), service = tonumber(service)}
+    end
   end
-  limit_state.rated_lines = #rated > 1
-  local windows = ''
-  limit_state.kept_until = limit_state.booked
-  for name, window in pairs(limit_state.windows) do
+end
+
+local function waiters_text(key)
+  local entries = {}
+  for name, waiter in pairs(key.waiters) do
+    local fields = {'W' .. name .. (waiter.is_stale and '\t1' or '\t0')}
+    for i = 1, #WAITER_FIELDS do fields[i + 1] = int_text(waiter[WAITER_FIELDS[i]]) end
+    entries[#entries + 1] = concat(fields, ' ')
+    for _, grant in ipairs(waiter.grants) do
+      entries[#entries + 1] = format('G%d %d %d ', grant.priority, grant.cost, grant.expires_at) .. grant.lane
+    end
+  end
+  for _, turns in ipairs(key.turns) do
+    entries[#entries + 1] = format('T%d %d %d ', turns.priority, turns.clock, turns.service) .. turns.queue
+  end
+  return concat(entries, '\n')
+end
+
+-- Add the lists in limit:<key> or rated:<key>. If an earlier version has changed the key, they have no waiters.
+local function parse_lists(key, text, is_rated)
+  for queue_name, spec, terms, parked, owed, last_tag in gmatch(text, LIST) do
+    local list = list_of(key, queue_name, tonumber(spec), is_rated and terms or tonumber(terms))
+    local waiter = key.waiters[list.name]
+    list.parked, list.last_tag, list.is_in_due_index = tonumber(parked), tonumber(last_tag), owed ~= '0'
+    list.is_due = list.is_in_due_index or not waiter
+    list.may_have_timer = is_rated or key.has_budget_key or not waiter or waiter.deferred_until > 0
+    key.lists[list.name], key.waiters[list.name] = list, waiter or line.new_waiter(list)
+  end
+end
+
+-- Return the state of a limit key (key_usage.lua and key_line.lua list its fields).
+local function load_key(name)
+  local key = limit_states[name]
+  if key then return key end
+  local limit_text, rated_text, budget_text, waiters = unpack(redis.call('MGET', shared_prefix .. 'limit:' .. name,
+    shared_prefix .. 'rated:' .. name, shared_prefix .. 'budget:' .. name, shared_prefix .. 'waiters:' .. name))
+  key = {
+    name = name, running = 0, booked = 0, windows = {}, lists = {}, known_lists = {}, waiters = {}, turns = {},
+    has_started = {}, blocked_priority = line.UNKNOWN, has_limit_key = limit_text ~= false,
+    has_rated_key = rated_text ~= false, has_budget_key = budget_text ~= false, has_waiters_key = waiters ~= false
+  }
+  key.spending, key.paused_until = limits.budget.parse(budget_text)
+  if limit_text then
+    key.running = tonumber(match(limit_text, '^%d+'))
+    if waiters and sub(limit_text, -1) == '+' then parse_waiters(key, waiters) end
+    parse_lists(key, limit_text, false)
+  end
+  if rated_text then
+    key.booked = tonumber(match(rated_text, '^%d+'))
+    for size, period, starts, last in gmatch(match(rated_text, '\n([^\n]*)$') or '', '(%d+),(%d+),(%d+),(%d+) ') do
+      key.windows[size .. ',' .. period] =
+        {size = tonumber(size), period = tonumber(period), starts = tonumber(starts), last = tonumber(last)}
+    end
+    parse_lists(key, rated_text, true)
+  end
+  if waiters then line.prune(key) end
+  limit_states[name] = key
+  return key
+end
+
+-- Return the values of limit:<key> and rated:<key>, whether the latter has lists, and until when its starts count.
+local function key_texts(key)
+  local entries, rated_entries, windows, kept_until = {int_text(key.running)}, {int_text(key.booked)}, '', key.booked
+  for name, list in pairs(key.lists) do
+    local owed = list.is_due and line.expected_turns(key, list) or 0
+    local entry = name .. format('\t%d\t%d\t%d\t%d', list.parked, owed, list.last_tag, list.last_tag)
+    if list.is_rated then rated_entries[#rated_entries + 1] = entry .. '\t0' else entries[#entries + 1] = entry end
+  end
+  for name, window in pairs(key.windows) do
     windows = windows .. name .. ',' .. int_text(window.starts) .. ',' .. int_text(window.last) .. ' '
-    limit_state.kept_until = max(limit_state.kept_until, window.last + window.period)
+    kept_until = max(kept_until, window.last + window.period)
   end
-  return concat(lines, '\n') .. '\n',
-    (limit_state.rated_lines or limit_state.kept_until > now) and concat(rated, '\n') .. '\n' .. windows
+  return concat(entries, '\n') .. (next(key.waiters) and '\n+' or '\n'), concat(rated_entries, '\n') .. '\n' .. windows,
+    #rated_entries > 1, kept_until
 end
 
--- ── slots and tokens ──
-
--- Return for how many token intervals the key is booked ahead at this time, rounded up.
-local function ahead(limit_state, limit_terms, time)
-  local dividend = max(0, limit_state.booked - time) + limit_terms.cost - 1
-  return (dividend - dividend % limit_terms.cost) / limit_terms.cost
-end
-
--- Return the key's window for these terms, and its name.
-local function window_of(limit_state, limit_terms)
-  local name = int_text(limit_terms.burst) .. ',' .. int_text(limit_terms.period)
-  local window = limit_state.windows[name]
-    or limit_state.windows[int_text(limit_terms.burst) .. ',' .. int_text(limit_terms.legacy_period)]
-    or {starts = 0, last = 0}
-  return {size = limit_terms.burst, period = limit_terms.period, starts = window.starts, last = window.last}, name
-end
-
-local function tokens_at(limit_state, limit_terms, time)
-  local tokens = limit_terms.burst - ahead(limit_state, limit_terms, time)
-  if not limit_terms.period then return tokens end
-  local window = window_of(limit_state, limit_terms)
-  return min(tokens, time >= window.last and limits.window.tokens(window, time) or 0)
-end
-
--- Return until when tasks with these terms leave the key's tokens to a list that has waited longer.
-local function yields_until(limit_state, limit_terms)
-  if limit_terms.amount then return 0 end
-  local own_seen, time = nil, 0
-  for _, parked_list in pairs(limit_state.lines) do
-    local other = terms(parked_list.n)
-    if other.rate == limit_terms.rate and not other.amount then
-      own_seen = min(own_seen or math.huge, parked_list.seen)
+-- Turn the state of a changed key into commands. `sets` is the call's MSET.
+function limits.save(key, sets)
+  local function store(structure, text, exists)
+    local name = shared_prefix .. structure .. key.name
+    if text then
+      sets[#sets + 1] = name
+      sets[#sets + 1] = text
+    elseif exists then
+      write('DEL', name)
     end
   end
-  for _, parked_list in pairs(limit_state.lines) do
-    local other = terms(parked_list.n)
-    if other.per == limit_terms.per and not other.amount and other.count < limit_terms.count
-      and parked_list.seen < (own_seen or now)
-    then
-      time = max(time, limit_state.booked - (other.burst - 1) * other.cost)
+  local limit_text, rated_text, has_rated_lists, rated_until = key_texts(key)
+  local budget_text, budget_until = limits.budget.text(key.spending, key.paused_until)
+  local has_waiters = next(key.waiters) ~= nil
+  local is_busy = key.running ~= 0 or has_waiters or key.paused_until > 0
+  store('limit:', is_busy and limit_text, key.has_limit_key)
+  store('rated:', (has_rated_lists or rated_until > now) and rated_text, key.has_rated_key)
+  store('budget:', budget_until > 0 and budget_text, key.has_budget_key)
+  store('waiters:', has_waiters and waiters_text(key), key.has_waiters_key)
+  if budget_until > 0 or rated_until > now then
+    write('ZADD', shared_prefix .. 'booked', int_text(max(budget_until, rated_until)), key.name)
+  end
+  if is_busy and not key.has_limit_key then write('ZADD', shared_prefix .. 'limits', '0', key.name) end
+  if key.has_limit_key and not is_busy then write('ZREM', shared_prefix .. 'limits', key.name) end
+end
+
+-- ── the indexes of a queue's lists ──
+
+local DUE_INDEXES, TIMER_INDEXES = {'owing', 'returning'}, {'resuming', 'opening'} -- not rated, rated
+
+local function index_of(list, kinds) return zset(queue_key(kinds[list.is_rated and 2 or 1], list.queue)) end
+
+local function index_member(list)
+  list.member = list.member
+    or (list.is_rated and list.terms.label .. '\0' .. list.key or list.key .. '\0' .. format('%07.0f', list.terms.n))
+      .. '\0' .. format('%04.0f', list.spec)
+  return list.member
+end
+
+-- Return the list that a member of one of a queue's indexes refers to, and its key.
+local function list_of_member(queue, member, is_rated)
+  local name, terms, spec
+  if is_rated then
+    terms, name, spec = match(member, pattern.RATED_MEMBER)
+  else
+    name, terms, spec = match(member, '^(.*)%z(%d+)%z(%d+)$')
+  end
+  local key = load_key(name)
+  return list_of(key, queue.name, tonumber(spec), is_rated and terms or tonumber(terms)), key
+end
+
+-- Mark a key as changed, update the index entries of its lists, and wake the workers that have something new to do.
+local function reindex(key)
+  key.dirty = true
+  for name, list in pairs(key.known_lists) do
+    if list.is_due and not list.is_in_due_index then
+      zadd(index_of(list, DUE_INDEXES), index_member(list), 0)
+      mark_live(load_queue(list.queue))
+      wake(list.queue, 1)
+    elseif list.is_in_due_index and not list.is_due then
+      zrem(index_of(list, DUE_INDEXES), index_member(list))
+    end
+    local opens_at = key.lists[name] and line.opens_at(key, list)
+    if opens_at then
+      zadd(index_of(list, TIMER_INDEXES), index_member(list), opens_at)
+      mark_live(load_queue(list.queue))
+    elseif list.may_have_timer then
+      zrem(index_of(list, TIMER_INDEXES), index_member(list))
+    end
+    list.is_in_due_index, list.may_have_timer = list.is_due, opens_at and true or false
+  end
+end
+
+-- Return the keys of a queue's first lists that become due by this time, and the number of those lists.
+local function keys_with_timers(queue, time, maximum)
+  local keys, list_count = {}, 0
+  for i = 1, 2 do
+    local entries = walk({zset(queue_key(TIMER_INDEXES[i], queue.name))}, 1, HALF)
+    while list_count < maximum do
+      local member, opens_at = entries()
+      if not member or opens_at > time then break end
+      local list, key = list_of_member(queue, member, i == 2)
+      list.may_have_timer, keys[key.name], list_count = true, key, list_count + 1
     end
   end
-  return time
+  return keys, list_count
 end
 
-local function free_unless_paused(limit_state, n)
-  local limit_terms = terms(n)
-  local slots = limit_terms.n and limit_terms.n - limit_state.running
-  if not limit_terms.cost then return slots or limit_terms.maximum end
-  if yields_until(limit_state, limit_terms) > now then return 0 end
-  local tokens = tokens_at(limit_state, limit_terms, now)
-  return slots and min(slots, tokens) or tokens
+-- Make up to `maximum` lists of a queue due whose time has come. Returns their number.
+function limits.open(queue, maximum)
+  local keys, list_count = keys_with_timers(queue, now, maximum)
+  for _, key in pairs(keys) do
+    line.open_lists(key, queue.name)
+    reindex(key)
+  end
+  return list_count
 end
 
--- Return how many tasks with this limit may start, whatever their costs. The result may be negative.
-local function free(limit_state, n)
-  return limit_state.paused_until > now and 0 or free_unless_paused(limit_state, n)
+-- After a partition may have stopped, make sure that no budget is saved for its parked tasks.
+function limits.recheck_fronts(queue, partition)
+  if not queue.limited or partition.aside == 0 then return end
+  for _, key in pairs((keys_with_timers(queue, usage.NEVER, line.MAX_PARKED))) do
+    line.recheck_fronts(key, queue.name)
+    reindex(key)
+  end
 end
 
--- Return a demand on the budget in these terms (budget.lua), or nil if they have none.
-local function new_need(name, spec, n, cost, priority)
-  local limit_terms = terms(n)
-  return limit_terms.amount and {
-    owner = parked_list_name(name, spec, n), amount = limit_terms.amount, period = limit_terms.budget_period,
-    cost = cost or 0, priority = priority
+-- Return the keys at which a queue has a due list, in order.
+local function due_keys(queue)
+  local keys, is_listed = {}, {}
+  for i = 1, 2 do
+    for member in walk({zset(queue_key(DUE_INDEXES[i], queue.name))}, 10, BATCH) do
+      local list, key = list_of_member(queue, member, i == 2)
+      list.is_in_due_index = true
+      if not is_listed[key.name] then keys[#keys + 1], is_listed[key.name] = key, true end
+    end
+  end
+  table.sort(keys, function(first, second) return bytes_precede(first.name, second.name) end)
+  return keys
+end
+
+-- ── tasks ──
+
+-- Return the key, the list and the waiting task (key_line.lua) of a task with this ready member and these fields.
+local function in_line(queue, member, numbers, texts)
+  local key = load_key(texts.limit)
+  local list = list_of(key, queue.name, spec_in(member), texts.terms or numbers.slots)
+  return key, list, {
+    member = member, lane = texts.partition or '', seq = decode_number(seq_in(member)), tag = 0,
+    priority = queue.aging > 0 and 0 or tonumber(priority_in(member)), cost = list.terms.budget and numbers.slots or 0
   }
 end
 
--- Return the state of a task's key, its n or terms, and its need. The task is given by its ready member and fields.
-local function demand(queue, member, numbers, texts)
-  local n, priority = texts.terms or numbers.slots, queue.aging > 0 and 0 or tonumber(priority_in(member))
-  return limit(texts.limit), n, new_need(queue.name, spec_in(member), n, numbers.slots, priority)
+local function task_in_line(queue, task) return in_line(queue, ready_member(task), task.numbers, task.texts) end
+
+local function note_claimed(key)
+  if claimed_keys == NONE then claimed_keys = {} end
+  claimed_keys[key.name] = key
 end
 
-local function demand_of(queue, task) return demand(queue, ready_member(task), task.numbers, task.texts) end
-
-function limits.admits(queue, member, numbers, texts)
-  local limit_state, n, need = demand(queue, member, numbers, texts)
-  return free(limit_state, n) > 0 and (not need or limits.budget.fits(limit_state.spending, need))
+-- Return whether the current claim can run the tasks of this queue and spec. reserve.lua sets `is_claimed` and `runs`.
+local function is_own(queue_name, spec)
+  local queue = queues[queue_name]
+  return queue ~= nil and queue.is_claimed and (not queue.runs or queue.runs[spec] ~= nil)
 end
 
--- Return when the first token comes that was not there at `seen`, or nil if none was missing.
-local function next_token_at(limit_state, limit_terms, seen)
-  local token_count = max(0, tokens_at(limit_state, limit_terms, seen)) + 1
-  if token_count > limit_terms.burst then return nil end
-  local time = limit_state.booked - (limit_terms.burst - token_count) * limit_terms.cost
-  return limit_terms.period and max(time, limits.window.room_at(window_of(limit_state, limit_terms), token_count))
-    or time
-end
+-- Return whether a task that has become due may enter its ready list.
+function limits.admits(queue, task) return line.admits(task_in_line(queue, task)) end
 
--- Return when this parked list may next return a task, or nil if it waits for an event and not for a time.
-local function opens_at(limit_state, parked_list)
-  local limit_terms, paused_until = terms(parked_list.n), limit_state.paused_until
-  if paused_until > 0 then return paused_until ~= limits.UNTIL_RESUMED and paused_until or nil end
-  if limit_terms.n and limit_state.running >= limit_terms.n then return nil end
-  local need = new_need(parked_list.q, parked_list.spec, parked_list.n)
-  if need then
-    local lacks_token = limit_terms.cost and tokens_at(limit_state, limit_terms, now) <= 0
-    return max(lacks_token and next_token_at(limit_state, limit_terms, now) or 0,
-      limits.budget.opens_at(limit_state.spending, need))
-  end
-  local time = limit_terms.cost and next_token_at(limit_state, limit_terms, parked_list.seen)
-  return time and max(time, yields_until(limit_state, limit_terms))
-end
-
-local function timers(parked_list)
-  return zset(queue_key(parked_list.rated and 'opening' or 'resuming', parked_list.q))
-end
-
--- Mark a key as changed, and record in the queue of each of its parked lists when the list opens.
-local function expect(limit_state)
-  limit_state.dirty = true
-  for _, parked_list in pairs(limit_state.lines) do
-    if parked_list.rated or limit_state.budgeted then
-      local time = opens_at(limit_state, parked_list)
-      if time then
-        zadd(timers(parked_list), parked_list.member, time)
-        mark_live(load_queue(parked_list.q))
-      else
-        zrem(timers(parked_list), parked_list.member)
-      end
-    end
-  end
-end
-
--- Mark a key as changed, and notify the queues whose parked lists are owed an unparking.
-local function save_limit(limit_state)
-  expect(limit_state)
-  for _, parked_list in pairs(limit_state.lines) do
-    if parked_list.owed > 0 then
-      zadd(zset(queue_key(parked_list.rated and 'returning' or 'owing', parked_list.q)), parked_list.member, 0)
-      mark_live(load_queue(parked_list.q))
-      wake(parked_list.q, 1)
-    end
-  end
-end
-
-local function nothing_owed(parked_list)
-  zrem(zset(queue_key(parked_list.rated and 'returning' or 'owing', parked_list.q)), parked_list.member)
-end
-
--- If a slot is free, allow one more task of this parked list to be unparked, or with a budget all that fit.
-local function owe(limit_state, parked_list)
-  if not parked_list then return end
-  local limit_terms = terms(parked_list.n)
-  if limit_terms.amount then
-    if (opens_at(limit_state, parked_list) or math.huge) <= now then parked_list.owed = limit_terms.maximum end
-  elseif parked_list.owed < limit_terms.maximum and free_unless_paused(limit_state, parked_list.n) > 0 then
-    parked_list.owed = parked_list.owed + 1
-  end
-end
-
-function limits.block(queue, member, numbers, texts)
-  local limit_state, _, need = demand(queue, member, numbers, texts)
-  if not need then return end
-  limits.budget.block(limit_state.spending, need)
-  expect(limit_state)
+-- Return whether the current claim may start a ready task.
+function limits.may_start(queue, member, numbers, texts)
+  local key, list, task = in_line(queue, member, numbers, texts)
+  note_claimed(key)
+  return line.may_start(key, list, task, is_own)
 end
 
 function limits.start(queue, member, numbers, texts)
-  local limit_state, n, need = demand(queue, member, numbers, texts)
-  local limit_terms = terms(n)
-  limit_state.running = limit_state.running + 1
-  if limit_terms.cost then limit_state.booked = max(limit_state.booked, now) + limit_terms.cost end
-  if limit_terms.period then
-    local current_window, name = window_of(limit_state, limit_terms)
-    for other, window in pairs(limit_state.windows) do
-      if window.last + window.period <= now and not next(limit_state.lines) then limit_state.windows[other] = nil end
+  local key, list, task = in_line(queue, member, numbers, texts)
+  line.start(key, list, task)
+  key.dirty = true -- finish_claim updates the indexes
+end
+
+-- Tell the keys that the claim has examined how many slots its worker has.
+function limits.finish_claim(task_count, free)
+  for _, key in pairs(claimed_keys) do
+    if next(key.waiters) then
+      line.finish_claim(key, is_own, task_count, free)
+      reindex(key)
     end
-    limit_state.windows[name] = limits.window.add(current_window, 1, now)
   end
-  if need then limits.budget.start(limit_state.spending, need) end
-  expect(limit_state)
 end
 
 -- Replace the charge of a finished attempt, before its slot is released. `cost` and `started_ago` may be nil.
 function limits.correct(task, cost, claimed_at, started_ago)
-  local limit_state, _, need = demand_of(load_queue(task.texts.queue), task)
-  if not need then return end
-  local started_at = started_ago and max(claimed_at, now - started_ago) or claimed_at
-  limits.budget.correct(limit_state.spending, need, cost or need.cost, claimed_at, started_at)
+  local budget = task.texts.terms and usage.terms(task.texts.terms).budget
+  if not budget then return end
+  local estimate, started_at = task.numbers.slots or 0, started_ago and max(claimed_at, now - started_ago) or claimed_at
+  limits.budget.correct(load_key(task.texts.limit).spending, budget, estimate, cost or estimate, claimed_at, started_at)
 end
 
-function limits.release(key)
-  local limit_state = limit(key)
-  limit_state.running = limit_state.running - 1
-  for _, parked_list in pairs(limit_state.lines) do owe(limit_state, parked_list) end
-  save_limit(limit_state)
+function limits.release(name)
+  local key = load_key(name)
+  line.release(key)
+  reindex(key)
 end
 
--- Record that a ready task cannot use the free slot that it was counted for, so that another task may.
-function limits.missed(queue, task)
+-- Give up the grant that a ready task cannot use, if it has one.
+function limits.revoke(queue, task)
   if not task.texts.limit then return end
-  local limit_state, n, need = demand_of(queue, task)
-  if need then limits.budget.cancel(limit_state.spending, need.owner) end
-  owe(limit_state, limit_state.lines[parked_list_name(queue.name, task.spec, n)])
-  save_limit(limit_state)
+  local key, list, waiting_task = task_in_line(queue, task)
+  if line.revoke(key, list, waiting_task) then reindex(key) end
 end
 
 -- ── pauses ──
 
-function limits.pause(key, time)
+function limits.pause(name, time)
   if time <= now then return end
-  local limit_state = limit(key)
-  limit_state.paused_until, limit_state.budgeted = max(limit_state.paused_until, time), true
-  expect(limit_state)
+  local key = load_key(name)
+  key.paused_until = max(key.paused_until, time)
+  reindex(key)
 end
 
-function limits.resume(key)
-  local limit_state = limit(key)
-  if limit_state.paused_until == 0 then return end
-  limit_state.paused_until = 0
-  for _, parked_list in pairs(limit_state.lines) do
-    local limit_terms = terms(parked_list.n)
-    if not limit_terms.amount then parked_list.owed = limit_terms.maximum end
-    owe(limit_state, parked_list)
+function limits.resume(name)
+  local key = load_key(name)
+  if key.paused_until == 0 then return end
+  line.resume(key)
+  reindex(key)
+end
+
+-- ── the tasks of a parked list ──
+
+local function list_prefix(list) return int_text(list.spec) .. ':' .. list.terms.label .. ':' end
+
+local function parked_set(list)
+  list.set = list.set or zset(object_key('parked', list.queue, list_prefix(list) .. list.key))
+  return list.set
+end
+
+-- Return a lane's `theirs` or `tags`.
+local function lane_set(list, kind, lane)
+  return zset(object_key(kind, list.queue, list_prefix(list) .. #list.key .. ':' .. list.key .. ':' .. lane))
+end
+
+local function set_tag(list, task, tag)
+  zadd(parked_set(list), task.member, priority_score(task.member) + tag)
+  zadd(lane_set(list, 'tags', task.lane), seq_in(task.member), tag)
+end
+
+-- Return a parked task as a waiting task, with its tag. In an aging queue, that is its score.
+local function parked_task(queue, list, member)
+  local _, _, task = in_line(queue, member, numbers_and_texts(id_in(member)))
+  task.tag = zscore(parked_set(list), member) - (queue.aging > 0 and 0 or priority_score(member))
+  return task
+end
+
+local function first_of_lane(queue, list, lane)
+  local member = list.parked > 0 and zfirst(lane_set(list, 'theirs', lane), 2)
+  return member and parked_task(queue, list, member) or nil
+end
+
+-- Park a task. `member` and `score` are its entry in the ready list, and `weight` is that of its partition.
+function limits.park(queue, member, score, numbers, texts, weight)
+  local key, list, task = in_line(queue, member, numbers, texts)
+  if queue.aging > 0 then
+    task.tag = score
+    zadd(parked_set(list), member, line.park(key, list, queue.weight, task))
+  else
+    set_tag(list, task, line.park(key, list, queue.weight, task, weight, first_of_lane(queue, list, task.lane)))
+    zadd(lane_set(list, 'theirs', task.lane), member, score)
   end
-  save_limit(limit_state)
-end
-
--- ── turns ──
-
-local function partition_tasks(parked_list, name) return zset(parked_list.theirs .. name) end
-local function tags(parked_list, name) return zset(parked_list.tags .. name) end
-local function tag_in(parked_list, member) return zscore(parked_list.set, member) - priority_score(member) end
-
--- Return the tag for a newly parked task.
-local function new_tag(parked_list, name, weight)
-  local last = parked_list.last[name] or zlast(tags(parked_list, name))
-  if last then return last + floor(Clocks.TURN_STEP / weight + 0.5) end
-  parked_list.j = max(parked_list.j + 1, parked_list.v)
-  return parked_list.j
-end
-
-local function add(queue, parked_list, member, score, name, weight)
-  if queue.aging > 0 then return zadd(parked_list.set, member, score) end
-  local tag = new_tag(parked_list, name, weight)
-  parked_list.last[name] = tag
-  zadd(parked_list.set, member, priority_score(member) + tag)
-  zadd(partition_tasks(parked_list, name), member, score)
-  zadd(tags(parked_list, name), seq_in(member), tag)
-end
-
--- Remove a task from its parked list and return its tag.
-local function remove(queue, parked_list, member, name)
-  local tag = queue.aging > 0 and 0 or tag_in(parked_list, member)
-  zrem(parked_list.set, member)
-  if queue.aging == 0 then
-    parked_list.last[name] = nil
-    zrem(partition_tasks(parked_list, name), member)
-    zrem(tags(parked_list, name), seq_in(member))
-  end
-  return tag
-end
-
--- Return the next task to unpark. The smallest tag selects a partition, whose first task is returned and swaps tags
--- with the task that had the smallest one.
-local function first(queue, parked_list)
-  local member = zfirst(parked_list.set)
-  if queue.aging > 0 then return member end
-  local name = partition_code(load_task(id_in(member)))
-  local best = zfirst(partition_tasks(parked_list, name))
-  if best ~= member then
-    local turns, turn, other = tags(parked_list, name), tag_in(parked_list, member), tag_in(parked_list, best)
-    zadd(parked_list.set, best, priority_score(best) + turn)
-    zadd(parked_list.set, member, priority_score(member) + other)
-    zadd(turns, seq_in(best), turn)
-    zadd(turns, seq_in(member), other)
-  end
-  return best
-end
-
-local function reorder_line(queue, parked_list)
-  local members = redis.call('ZRANGE', parked_list.set.key, 0, -1)
-  for i = 1, #members do
-    local member = members[i]
-    local task = load_task(id_in(member))
-    if task and queue.aging > 0 then
-      zadd(parked_list.set, member, ready_score(queue, task))
-      zrem(partition_tasks(parked_list, partition_code(task)), member)
-      zrem(tags(parked_list, partition_code(task)), seq_in(member))
-    elseif task then
-      zadd(parked_list.set, member, priority_score(member))
-      zadd(partition_tasks(parked_list, partition_code(task)), member, ready_score(queue, task))
-      zadd(tags(parked_list, partition_code(task)), seq_in(member), 0)
-    end
-  end
-end
-
--- Sort a queue's parked tasks by its new order, and reset their tags to 0.
-function limits.reorder(queue)
-  local keys = redis.call('ZRANGE', shared_prefix .. 'limits', 0, -1)
-  for i = 1, #keys do
-    for _, parked_list in pairs(limit(keys[i]).lines) do
-      if parked_list.q == queue.name then reorder_line(queue, parked_list) end
-    end
-  end
-end
-
--- ── parking and unparking ──
-
--- Park a task. `member` and `score` are its entry in the ready list, and name and weight are those of its partition.
-function limits.park(queue, member, score, numbers, texts, name, weight)
-  local limit_state, n, need = demand(queue, member, numbers, texts)
-  if limit_state.paused_until <= now and not next(limit_state.lines) then limit_state.paused_until = 0 end
-  if need then limits.budget.reserve(limit_state.spending, need).is_stale = true end
-  local list_name = parked_list_name(queue.name, spec_in(member), n)
-  local parked_list = limit_state.lines[list_name] or new_parked_list(texts.limit, queue.name, spec_in(member), n)
-  limit_state.lines[list_name] = parked_list
-  parked_list.parked = parked_list.parked + 1
-  add(queue, parked_list, member, score, name, weight)
-  expect(limit_state)
+  reindex(key)
 end
 
 -- Remove a parked task that returns to its ready list or has finished.
 function limits.unpark(queue, task)
-  local key, n = limit_of(task)
-  local limit_state, list_name = limit(key), parked_list_name(queue.name, task.spec, n)
-  local parked_list = limit_state.lines[list_name]
-  parked_list.v = max(parked_list.v, remove(queue, parked_list, ready_member(task), partition_code(task)))
-  parked_list.parked = parked_list.parked - 1
-  if parked_list.parked == 0 then
-    limit_state.lines[list_name] = nil
-    nothing_owed(parked_list)
-    if parked_list.rated or limit_state.budgeted then zrem(timers(parked_list), parked_list.member) end
+  local key, list, waiting_task = task_in_line(queue, task)
+  zrem(parked_set(list), waiting_task.member)
+  if queue.aging == 0 then
+    zrem(lane_set(list, 'theirs', waiting_task.lane), waiting_task.member)
+    zrem(lane_set(list, 'tags', waiting_task.lane), task.seq)
   end
-  local reservation = limits.budget.reservation(limit_state.spending, list_name)
-  if reservation and reservation.granted == 0 then
-    reservation.is_stale = true
-    if parked_list.parked == 0 then limits.budget.cancel(limit_state.spending, list_name) end
-  end
-  save_limit(limit_state)
+  line.unpark(key, list)
+  reindex(key)
 end
 
--- Append the queue's parked lists that are owed an unparking, either those with rates or those without.
-local function add_owing(queue, parked_lists, rated)
-  local entries, names = walk({zset(queue_key(rated and 'returning' or 'owing', queue.name))}, 10, BATCH), nil
-  local member, initial_count = entries(), #parked_lists
-  while member do
-    local key, n, spec
-    if rated then
-      n, key, spec = match(member, pattern.RATED_MEMBER)
+-- Return a parked task as its key's line sees it.
+function limits.as_parked(queue, task)
+  local _, list, waiting_task = task_in_line(queue, task)
+  return parked_task(queue, list, waiting_task.member)
+end
+
+-- Give the first parked task of a task's lane a tag in the current round, after that task has been removed.
+-- `removed` is the result of as_parked, if the task was parked.
+function limits.advance_lane(queue, task, weight, removed)
+  if not task.texts.limit or queue.aging > 0 then return end
+  local key, list, waiting_task = task_in_line(queue, task)
+  local first = first_of_lane(queue, list, waiting_task.lane)
+  if not first then return end
+  local tag = line.advance_lane(key, list, first, weight, removed)
+  if tag ~= first.tag then set_tag(list, first, tag) end
+  reindex(key)
+end
+
+-- Serve the due lists of a queue, and return how many tasks have left them. `describe(task)` returns the weight of a
+-- parked task's partition, whether the task could start, and whether the partition has a max_running.
+-- `make_ready(task)` moves it to its ready list.
+function limits.serve(queue, maximum, describe, make_ready)
+  local parked_tasks, moved_count = {set_tag = set_tag}, 0
+  function parked_tasks.front(list)
+    local entry = parked_task(queue, list, (zfirst(parked_set(list), 2)))
+    local task = queue.aging > 0 and entry or first_of_lane(queue, list, entry.lane)
+    local weight, can_start, has_max_running = describe(load_task(id_in(task.member)))
+    return {
+      tag = entry.tag, seq = entry.seq, entry = entry, task = task, weight = queue.aging == 0 and weight or nil,
+      can_start = can_start, has_max_running = has_max_running
+    }
+  end
+  function parked_tasks.make_ready(list, front)
+    make_ready(load_task(id_in(front.task.member)))
+    return queue.aging == 0 and first_of_lane(queue, list, front.task.lane) or nil
+  end
+  for _, key in ipairs(due_keys(queue)) do
+    note_claimed(key)
+    if queue.paused then
+      line.withdraw_queue(key, queue.name)
     else
-      key, n, spec = match(member, '^(.*)%z(%d+)%z(%d+)$')
+      moved_count = moved_count + line.serve(key, queue, is_own, parked_tasks, maximum - moved_count)
     end
-    local parked_list, i = {key = key, n = rated and n or tonumber(n), spec = tonumber(spec)}, #parked_lists + 1
-    parked_lists[i] = parked_list
-    -- by name, not by number
-    while i > initial_count + 1 and parked_lists[i - 1].key == key and parked_lists[i - 1].n == parked_list.n do
-      names = names or spec_names(queue)
-      if not bytes_precede(names[parked_list.spec], names[parked_lists[i - 1].spec]) then break end
-      parked_lists[i], parked_lists[i - 1] = parked_lists[i - 1], parked_list
-      i = i - 1
+    reindex(key)
+  end
+  return moved_count
+end
+
+-- Sort a list's tasks by the queue's new order, and reset their tags to 0.
+local function reorder_list(queue, list)
+  for _, member in ipairs(redis.call('ZRANGE', parked_set(list).key, 0, -1)) do
+    local task = load_task(id_in(member))
+    if task and queue.aging > 0 then
+      zadd(parked_set(list), member, ready_score(queue, task))
+      zrem(lane_set(list, 'theirs', partition_code(task)), member)
+      zrem(lane_set(list, 'tags', partition_code(task)), seq_in(member))
+    elseif task then
+      set_tag(list, {member = member, lane = partition_code(task)}, 0)
+      zadd(lane_set(list, 'theirs', partition_code(task)), member, ready_score(queue, task))
     end
-    member = entries()
   end
 end
 
--- Return key, n or terms, and spec of each of a queue's parked lists that is owed an unparking, ordered by terms, key,
--- n and handler.
-function limits.owing_lines(queue)
-  local parked_lists = {}
-  add_owing(queue, parked_lists, false)
-  add_owing(queue, parked_lists, true)
-  return parked_lists
-end
-
-local function due_timers(queue, kind, maximum)
-  local entries, members = walk({zset(queue_key(kind, queue.name))}, 1, HALF), {}
-  while #members < maximum do
-    local member, due_at = entries()
-    if not member or due_at > now then break end
-    members[#members + 1] = member
-  end
-  return members
-end
-
--- Owe returns to at most `maximum` parked lists of a queue whose time has come. Returns the number of lists.
-function limits.open(queue, maximum)
-  local resuming = due_timers(queue, 'resuming', maximum)
-  local opening = due_timers(queue, 'opening', maximum - #resuming)
-  for i = 1, #resuming do
-    zrem(zset(queue_key('resuming', queue.name)), resuming[i]) -- an older worker may have emptied the list
-    limits.resume(match(resuming[i], '^(.*)%z%d+%z%d+$'))
-  end
-  for i = 1, #opening do
-    local n, key, spec = match(opening[i], pattern.RATED_MEMBER)
-    local limit_state, limit_terms = limit(key), terms(n)
-    local parked_list = limit_state.lines[parked_list_name(queue.name, tonumber(spec), n)]
-    if limit_state.paused_until <= now then limits.resume(key) end
-    if limit_terms.amount then
-      owe(limit_state, parked_list)
-    else
-      local gained =
-        max(0, tokens_at(limit_state, limit_terms, now)) - max(0, tokens_at(limit_state, limit_terms, parked_list.seen))
-      parked_list.owed, parked_list.seen = min(limit_terms.maximum, parked_list.owed + gained), now
+function limits.reorder(queue)
+  for _, name in ipairs(redis.call('ZRANGE', shared_prefix .. 'limits', 0, -1)) do
+    for _, list in pairs(load_key(name).lists) do
+      if list.queue == queue.name then reorder_list(queue, list) end
     end
-    save_limit(limit_state)
-  end
-  return #resuming + #opening
-end
-
--- Return the ids of up to `maximum` tasks that will probably be unparked from this list, so that they can be read
--- together.
-function limits.owed_ids(queue, list_id, maximum)
-  local ids, parked_list = {}, limit(list_id.key).lines[parked_list_name(queue.name, list_id.spec, list_id.n)]
-  maximum = parked_list and min(maximum, parked_list.owed) or 0
-  local entries = maximum > 0 and walk({parked_list.set}, maximum, maximum)
-  for i = 1, maximum do
-    local member = entries()
-    if not member then break end
-    ids[i] = id_in(member)
-  end
-  return ids
-end
-
--- Return the ready member of the next task to unpark from this list, or nil if none is owed.
-function limits.next_to_return(queue, list_id)
-  local limit_state = limit(list_id.key)
-  local parked_list = limit_state.lines[parked_list_name(queue.name, list_id.spec, list_id.n)]
-  if parked_list then
-    parked_list.owed, limit_state.dirty = max(0, min(parked_list.owed, free(limit_state, parked_list.n))), true
-    if min(parked_list.owed, parked_list.parked) > 0 then return first(queue, parked_list) end
-    nothing_owed(parked_list)
-  else
-    nothing_owed(new_parked_list(list_id.key, queue.name, list_id.spec, list_id.n))
-  end
-end
-
--- Return whether the cost of a parked list's next task fits or its queue is paused. If not, it is owed nothing more.
-function limits.grant(queue, task)
-  local limit_state, _, need = demand_of(queue, task)
-  if not need or queue.paused or limits.budget.grant(limit_state.spending, need) then return true end
-  limit_state.lines[need.owner].owed = 0
-  nothing_owed(limit_state.lines[need.owner])
-  expect(limit_state)
-  return false
-end
-
--- Record that a task was unparked. If it cannot start, its list stays owed a return.
-function limits.returned(queue, task, can_start)
-  local limit_state, n, need = demand_of(queue, task)
-  local parked_list = limit_state.lines[parked_list_name(queue.name, task.spec, n)]
-  if need and queue.paused then can_start = false end -- see policy/budget.py
-  if can_start and parked_list then parked_list.owed = parked_list.owed - 1 end
-  if need and not can_start then
-    limits.budget.revoke(limit_state.spending, need)
-    expect(limit_state)
   end
 end
 
 -- Delete the state of some keys whose tokens, costs and pauses are over. That state has no TTL, because a full server
 -- with a volatile-… policy would evict it and let too many tasks start.
 function limits.forget(maximum)
-  local spent =
+  local names =
     redis.call('ZRANGEBYSCORE', shared_prefix .. 'booked', '-inf', int_text(now), 'LIMIT', '0', int_text(maximum))
-  if #spent == 0 then return end
-  for i = 1, #spent do
-    local limit_state = limit(spent[i])
-    if not next(limit_state.lines) then
-      if limit_state.paused_until <= now then limit_state.paused_until = 0 end
-      limit_state.dirty = true -- the commit deletes the state that no longer matters
+  if #names == 0 then return end
+  for _, name in ipairs(names) do
+    local key = load_key(name)
+    if not next(key.lists) then
+      if key.paused_until <= now then key.paused_until = 0 end
+      key.dirty = true -- the commit deletes the state that no longer matters
     end
   end
-  write('ZREM', shared_prefix .. 'booked', unpack(spent))
+  write('ZREM', shared_prefix .. 'booked', unpack(names))
 end
 
 end

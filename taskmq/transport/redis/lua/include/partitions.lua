@@ -326,6 +326,7 @@ function block(queue, partition, until_us, seq_of_task)
   partition.blocked_until, partition.blocked_seq = until_us, seq_of_task
   zadd(queue_set(queue, 'blocks'), seq_of_task .. partition.code, until_us)
   falls_due(queue, until_us)
+  if not partition.plain then limits.recheck_fronts(queue, partition) end
   touch(queue, partition)
 end
 

@@ -70,7 +70,7 @@ end
 function wait_for_slot(queue, partition, member, score, numbers, texts)
   count_aside(queue, partition, 1)
   if partition.ordered then ordered.add_parked(queue, partition, score, member) end
-  limits.park(queue, member, ordered.ready_score(score), numbers, texts, partition.code, partition.weight)
+  limits.park(queue, member, ordered.ready_score(score), numbers, texts, partition.weight)
 end
 
 function park(queue, task, partition)
@@ -91,7 +91,7 @@ function enter(queue, task)
   if not partition.plain then partition_settings.declare(queue, partition, task.numbers) end
   if task.texts.limit then
     if not queue.limited then queue.limited, queue.dirty = true, true end
-    if not partition.ordered and not limits.admits(queue, ready_member(task), task.numbers, task.texts) then
+    if not partition.ordered and not limits.admits(queue, task) then
       park(queue, task, partition)
       return update_eligibility(queue, partition)
     end
@@ -100,7 +100,7 @@ function enter(queue, task)
     local member, score = zfirst(partition.line)
     if has_limit(queue, spec_in(member)) and sorts_before(ready_score(queue, task), ready_member(task), score, member)
     then
-      limits.missed(queue, load_task(id_in(member))) -- the more urgent task displaces the head
+      limits.revoke(queue, load_task(id_in(member))) -- the more urgent task displaces the head
     end
   end
   make_ready(queue, task, partition)
@@ -126,9 +126,11 @@ end
 
 -- Permanently remove a waiting task that is cancelled, expired or skipped.
 function drop(queue, task, partition)
-  local was_ready = task.state == 'W'
+  local state = task.state
+  local removed = state == 'P' and queue.aging == 0 and limits.as_parked(queue, task)
   leave(queue, task, partition)
-  if was_ready then limits.missed(queue, task) end
+  if state == 'W' then limits.revoke(queue, task) end
+  if state == 'W' or state == 'P' then limits.advance_lane(queue, task, partition.weight, removed) end
   -- the block was its delay
   if partition.ordered and partition.blocked_until and partition.blocked_seq == task.seq then
     unblock(queue, partition)
@@ -153,7 +155,7 @@ function release_missed_slots(queue)
         if has_limit(queue, spec_in(member)) then ids[#ids + 1] = id_in(member) end
       end
       load_tasks(ids)
-      for index = 1, #ids do limits.missed(queue, load_task(ids[index])) end
+      for index = 1, #ids do limits.revoke(queue, load_task(ids[index])) end
     end
   end
 end
@@ -221,28 +223,31 @@ function promote(queue, maximum)
   return done, true
 end
 
--- Move up to `maximum` parked tasks that may have a free slot back to their ready lists. Returns the count.
+-- Return whether only its limit keeps this parked task from starting.
+local function could_start(partition, task)
+  if partition.plain then return true end
+  if stopped(partition) or partition_room(partition) == 0 then return false end
+  if not partition.ordered then return true end
+  if partition.running > 0 or partition.parked ~= ready_member(task) then return false end
+  local member, score = zfirst(partition.line)
+  return not member or sorts_before(partition.parked_score, partition.parked, score, member)
+end
+
+-- Serve the due lists of a queue. Returns the number of moved tasks, or of lists whose time has come if that is larger.
 function return_parked(queue, maximum)
   if not queue.limited then return 0 end
-  local moved, opened, owing = 0, limits.open(queue, maximum), limits.owing_lines(queue)
-  for i = 1, #owing do
-    load_with_partitions(queue, limits.owed_ids(queue, owing[i], maximum - moved))
-    while moved < maximum do
-      local member = limits.next_to_return(queue, owing[i])
-      if not member then break end
-      local task = load_task(id_in(member))
-      if not limits.grant(queue, task) then break end
-      local partition = get_partition(queue, partition_code(task))
-      leave(queue, task, partition)
-      make_ready(queue, task, partition)
-      update_eligibility(queue, partition)
-      moved = moved + 1
-      -- If this task cannot use the slot now, the next one is unparked as well.
-      limits.returned(queue, task,
-        partition.plain or (partition.live and not (partition.ordered and zfirst(partition.line) ~= member)))
-    end
+  local function describe(task)
+    local partition = get_partition(queue, partition_code(task))
+    return partition.weight, could_start(partition, task), partition.max_running ~= nil
   end
-  return max(moved, opened)
+  local function move(task)
+    local partition = get_partition(queue, partition_code(task))
+    leave(queue, task, partition)
+    make_ready(queue, task, partition)
+    update_eligibility(queue, partition)
+  end
+  local opened_count = limits.open(queue, maximum)
+  return max(limits.serve(queue, maximum, describe, move), opened_count)
 end
 
 end

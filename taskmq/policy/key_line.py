@@ -1,0 +1,698 @@
+"""Which of the tasks that wait for a limit key goes next (model.md §8). key_usage.py says when the key has room.
+
+Parking
+    A claim cannot simply skip a task whose key is full, or every claim might scan a million such tasks. The task is
+    *parked* instead: it moves from its ready list to a *parked list* of its key. There is one list for each handler and
+    limit, whatever the costs. A task is also parked if the key has room only for the tasks that are already waiting.
+
+Lanes
+    A *lane* is the parked tasks of one partition in one list. The lanes of a queue take turns as its partitions do for
+    workers (partition_fairness.py), with one clock for each priority. Under a budget, the length of a turn is
+    proportional to the task's cost. A list is sorted by priority and *tag*. A lane's first task is stamped when it
+    becomes the first, with the current weight. The lane's other tasks have tags beyond their turns. An aging queue has
+    no lanes, and sorts its lists as it sorts its ready lists.
+
+Grants
+    A list is *due* when the key may have room for its *front*, which is the task with the next turn. The next claim on
+    its queue *serves* the list: while there is room, the front returns to its ready list, and its lane gets a *grant*.
+    A grant holds the room until a task of the lane starts. It belongs to the lane, so that an older task that was never
+    parked still goes first. A front whose partition cannot start returns without a grant.
+
+Between queues
+    The queues that wait for a key rank by the priority of their fronts, then by their *service*, which is the turns
+    that they have had, divided by their weights. A claim never touches the tasks of other queues. It *leaves room* for
+    their grants and for the turns by which they are ahead, but for no more tasks than their workers' *demand*.
+
+    Room is left for ``hold``, at first a second. If the queue comes too late, its next hold is twice as long, so that a
+    busy queue gets a turn eventually. After room was left for some time, a busy queue *rests* three times as long. A
+    queue without workers therefore delays a key once, by a second.
+
+Stores keep the parked tasks, and ``LineState`` with each key. ``lua/include/key_line.lua`` is a port of this module.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from taskmq.policy import key_rate
+from taskmq.policy.key_usage import NEVER, NOW, KeyUsage
+from taskmq.policy.limits import MAX_PARKED, UNTIL_RESUMED
+from taskmq.policy.partition_fairness import TURN_LENGTH
+from taskmq.queue import Limit
+
+FIRST_HOLD, MAX_HOLD = 1_000_000, 64_000_000
+"""The shortest and the longest time for which room is left for another queue, in microseconds."""
+REST_FACTOR = 3
+GRANT_LIFETIME = 60_000_000
+"""How long an unused grant holds room. Afterwards its lane may still start a task without waiting for another turn."""
+MAX_GRANTS = 2 * MAX_PARKED
+"""How many grants a list remembers, including those that no longer hold room."""
+FRONT_TAG = 0
+"""The tag of a task that has had its turn and has lost the room to another task."""
+MAX_ROUNDS_AHEAD = 2**22
+"""The largest distance of a tag from its clock in turns, which keeps tags within the range of a Redis score."""
+UNKNOWN = -1
+"""The priority of a front that has not been read, and the demand of a queue that has not claimed yet."""
+ALL = 1_000_000
+"""More tasks than any claim takes."""
+IN_THE_PAST = 1
+
+
+class ListId(NamedTuple):
+    """Identifies a parked list. The store chooses the unique ``name``, and ``handler``. ``limit`` has no cost."""
+
+    name: str
+    queue: str
+    handler: str
+    limit: Limit
+
+
+class WaitingTask(NamedTuple):
+    """A task with a limit. ``lane`` identifies its partition, and its priority is 0 in an aging queue."""
+
+    lane: str
+    seq: int
+    priority: int
+    cost: int
+    tag: int = 0
+
+    def goes_before(self, other: WaitingTask) -> bool:
+        """Return whether this task precedes another task of its lane."""
+        return (-self.priority, self.seq) < (-other.priority, other.seq)
+
+
+class Front(NamedTuple):
+    """The next turn of a list: the entry with the smallest tag, and the first task of that entry's lane.
+
+    The two are the same task, except in a list that an earlier version has filled or after a lane has got a new first
+    task. ``weight`` is the partition's, or None in an aging queue, where ``tag`` is the task's sort key.
+    """
+
+    tag: int
+    seq: int
+    task: WaitingTask
+    weight: int | None
+    can_start: bool
+    has_max_running: bool
+
+
+class ParkedTasks(Protocol):
+    """A store's access to the parked tasks of the queue that is being served."""
+
+    def front(self, list_id: ListId) -> Front:
+        """Return the front of a list."""
+        ...
+
+    def make_front_ready(self, list_id: ListId) -> WaitingTask | None:
+        """Move the front's task to its ready list, call ``KeyLine.unpark``, and return its lane's next task, if any."""
+        ...
+
+    def set_tag(self, list_id: ListId, seq: int, tag: int) -> None:
+        """Change the tag of the front's entry, or of the task that ``make_front_ready`` has returned."""
+        ...
+
+
+IsOwn = Callable[[str, str], bool]
+"""Returns whether the current claim can run the tasks of this queue and handler."""
+
+
+class Grant(msgspec.Struct, array_like=True):
+    """A lane's right to start one task."""
+
+    lane: str
+    priority: int
+    cost: int
+    expires_at: int
+
+
+class Waiter(msgspec.Struct, array_like=True):
+    """The stored state of a list that has parked tasks or grants.
+
+    * ``priority``, ``tag``, ``seq``, ``cost``: The front, for the claims of other queues.
+    * ``is_stale``: Whether the front must be read again.
+    * ``deferred_until``: When to serve the list again, if its front fits but must leave room for others. Otherwise 0.
+    * ``demand``: For how many tasks other claims leave room.
+    * ``hold``, ``held_until``: For how long they do so, and until when. The latter is 0 while no claim leaves room.
+    * ``rest_until``: The time before which a busy worker may not ask for room.
+    """
+
+    queue: str = ""
+    handler: str = ""
+    queue_weight: float = 1
+    priority: int = UNKNOWN
+    tag: int = 0
+    seq: int = 0
+    cost: int = 0
+    is_stale: bool = True
+    deferred_until: int = 0
+    demand: int = UNKNOWN
+    hold: int = FIRST_HOLD
+    held_until: int = 0
+    rest_until: int = 0
+    grants: list[Grant] = []
+
+    @property
+    def rank(self) -> tuple[int, int, int]:
+        """The front's position among the fronts of its queue."""
+        return -self.priority, self.tag, self.seq
+
+    def demand_at(self, now: int) -> int:
+        """Return for how many of the list's tasks the claims of other workers leave room."""
+        if 0 < self.held_until <= now:
+            return 0
+        return MAX_PARKED if self.demand == UNKNOWN else self.demand
+
+    def holding_grants(self, priority: int, now: int) -> list[Grant]:
+        """Return the grants that hold room against a task of this priority."""
+        return [grant for grant in self.grants if grant.priority >= priority and grant.expires_at > now]
+
+    def grant_for(self, task: WaitingTask) -> Grant | None:
+        """Return the oldest grant that this task may use, if any."""
+        return next(
+            (grant for grant in self.grants if (grant.lane, grant.priority) == (task.lane, task.priority)), None
+        )
+
+    def end_hold(self, next_hold: int, now: int) -> None:
+        """Record that no more room is being left, and begin the rest."""
+        if self.held_until:
+            held_time = self.hold - max(0, self.held_until - now)
+            self.rest_until = max(self.rest_until, now + REST_FACTOR * held_time)
+        self.held_until, self.hold = 0, min(next_hold, MAX_HOLD)
+
+
+class Turns(msgspec.Struct, array_like=True):
+    """The clock and the service of one queue at one priority."""
+
+    queue: str
+    priority: int
+    clock: int
+    service: int
+
+
+class LineState(msgspec.Struct, array_like=True):
+    """What a store keeps of a key's line. ``waiters`` is indexed by the names of the lists."""
+
+    waiters: dict[str, Waiter] = {}
+    turns: list[Turns] = []
+
+
+class ParkedList:
+    """A list that has parked tasks. ``last_tag`` is the largest tag that has had a turn."""
+
+    __slots__ = ("id", "is_due", "last_tag", "parked")
+
+    def __init__(self, list_id: ListId, parked: int = 0, is_due: bool = False, last_tag: int = 0) -> None:
+        self.id = list_id
+        self.parked = parked
+        self.is_due = is_due
+        self.last_tag = last_tag
+
+
+class _Reserved:
+    """The room that a task must leave for others, including the task itself.
+
+    * ``blocked_until``: When the last of the fronts ahead of it will fit.
+    * ``expires_at``: When the first of the grants stops holding room.
+    * ``waiters``: The other lists for which it leaves room.
+    """
+
+    __slots__ = ("blocked_until", "cost", "expires_at", "task_count", "waiters")
+
+    def __init__(self, cost: int) -> None:
+        self.task_count, self.cost = 1, cost
+        self.blocked_until, self.expires_at = NOW, NEVER
+        self.waiters: dict[str, Waiter] = {}
+
+
+class KeyLine:
+    """One limit key: its usage, its pause and the lists that wait for it.
+
+    ``paused_until`` is 0 unless the key is paused, or its lists have not been resumed since the pause ended.
+    """
+
+    __slots__ = ("_blocked_priority", "_has_started", "lists", "paused_until", "state", "usage")
+
+    def __init__(self, usage: KeyUsage, state: LineState | None = None) -> None:
+        self.usage = usage
+        self.state = state or LineState()
+        self.paused_until = 0
+        self.lists: dict[str, ParkedList] = {}
+        self._has_started: dict[str, bool] = {}
+        """The lists that the current claim has examined, and whether it has started a task with one of their grants."""
+        self._blocked_priority = UNKNOWN
+        """The highest priority of the tasks that the current claim is about to park for a budget."""
+
+    # ── the store's view ──
+
+    def add_stored_list(self, parked_list: ParkedList) -> None:
+        """Add a list that the store has read. If an earlier version has changed the key, the list has no waiter."""
+        self.lists[parked_list.id.name] = parked_list
+        if parked_list.id.name not in self.state.waiters:
+            self.state.waiters[parked_list.id.name] = Waiter(parked_list.id.queue, parked_list.id.handler)
+            parked_list.is_due = True
+
+    def assign(self, name: str, queue: str) -> None:
+        """Record the queue of a stored list that had no waiter, in a store whose lists do not name their queues."""
+        self.lists[name].id = self.lists[name].id._replace(queue=queue)
+        self.state.waiters[name].queue = queue
+
+    def prune(self) -> None:
+        """Drop the waiters that hold nothing at the current time, and the turns of their queues."""
+        waiters, now = self.state.waiters, self.usage.now
+        if len(waiters) > len(self.lists):
+            for name in [name for name in waiters if name not in self.lists]:
+                if not waiters[name].holding_grants(0, now):
+                    del waiters[name]
+            queues = {waiter.queue for waiter in waiters.values()}
+            self.state.turns = [turns for turns in self.state.turns if turns.queue in queues]
+
+    @property
+    def kept_until(self) -> int:
+        """The time from which the key's past starts and its pause no longer matter."""
+        return max(self.usage.kept_until, self.paused_until)
+
+    def opens_at(self, parked_list: ParkedList) -> int | None:
+        """Return when a list becomes due, or None if it is due already or waits for an event."""
+        if self.paused_until:
+            return None if self.paused_until == UNTIL_RESUMED else self.paused_until
+        if parked_list.is_due:
+            return None
+        waiter = self.state.waiters[parked_list.id.name]
+        opens_at = waiter.deferred_until or self.usage.room_at(parked_list.id.limit, 1, waiter.cost)
+        return None if opens_at == NEVER else max(opens_at, IN_THE_PAST)
+
+    def expected_turns(self, parked_list: ParkedList) -> int:
+        """Return how many tasks a list will probably return when it is served, but at least 1."""
+        cost = self.state.waiters[parked_list.id.name].cost
+        return max(1, self.usage.estimate_starts(parked_list.id.limit, cost, min(parked_list.parked, MAX_PARKED)))
+
+    # ── events that may make lists due ──
+
+    def _refresh(self, except_queue: str | None = None) -> None:
+        """After a change, make the lists due whose fronts fit, or may be saving for a task that cannot start."""
+        for name, parked_list in self.lists.items():
+            waiter, limit = self.state.waiters[name], parked_list.id.limit
+            if waiter.queue != except_queue:
+                waiter.deferred_until = 0
+                must_be_read = waiter.is_stale and limit.budget is not None
+                if not parked_list.is_due and (must_be_read or self.usage.room_at(limit, 1, waiter.cost) == NOW):
+                    parked_list.is_due = True
+
+    def release(self) -> None:
+        """Free a slot."""
+        for name, parked_list in self.lists.items():
+            limit = parked_list.id.limit
+            if limit.budget is not None and limit.n == self.usage.running:  # the list may now begin to save
+                self.state.waiters[name].is_stale = True
+        self.usage.running -= 1
+        self._refresh()
+
+    def pause(self, until: int) -> None:
+        """Let no task start before this time, unless the key is already paused for longer."""
+        if until > self.usage.now:
+            self.paused_until = max(self.paused_until, until)
+
+    def resume(self) -> None:
+        """End the pause."""
+        if self.paused_until:
+            self.paused_until = 0
+            self._refresh()
+
+    def open_lists(self, queue: str) -> None:
+        """Make the lists of a queue due whose time has come."""
+        now = self.usage.now
+        for name, parked_list in self.lists.items():
+            waiter = self.state.waiters[name]
+            if waiter.queue == queue and (self.opens_at(parked_list) or NEVER) <= now:
+                self.resume()
+                parked_list.is_due, waiter.deferred_until = True, 0
+
+    def recheck_fronts(self, queue: str) -> None:
+        """Make the lists of a queue due that save for a task, because a partition of the queue has stopped."""
+        for name, parked_list in self.lists.items():
+            waiter = self.state.waiters[name]
+            if waiter.queue == queue and parked_list.id.limit.budget is not None:
+                waiter.is_stale = parked_list.is_due = True
+
+    def revoke(self, list_id: ListId, task: WaitingTask) -> None:
+        """Give up a grant of a ready task's lane, because the task cannot start or has been removed."""
+        if self._take_grant(list_id, task):
+            self.prune()
+            self._refresh()
+
+    def _take_grant(self, list_id: ListId, task: WaitingTask) -> bool:
+        waiter = self.state.waiters.get(list_id.name)
+        if waiter is None or (grant := waiter.grant_for(task)) is None:
+            return False
+        waiter.grants.remove(grant)
+        return True
+
+    # ── starting ──
+
+    def admits(self, list_id: ListId, task: WaitingTask) -> bool:
+        """Return whether a task that has become due may enter its ready list, because the key has room for it."""
+        return self._has_room(list_id, task, lambda queue, _: queue == list_id.queue)
+
+    def may_start(self, list_id: ListId, task: WaitingTask, is_own: IsOwn) -> bool:
+        """Return whether a claim may start a ready task. The claim must end with ``finish_claim``."""
+        self._has_started.setdefault(list_id.name, False)
+        waiter, has_budget = self.state.waiters.get(list_id.name), list_id.limit.budget is not None
+        if waiter is not None and waiter.grant_for(task) is not None:
+            may_start = self.paused_until <= self.usage.now and self.usage.room_at(list_id.limit, 1, task.cost) == NOW
+        else:
+            is_behind = has_budget and task.priority <= self._blocked_priority
+            may_start = not is_behind and self._has_room(list_id, task, is_own)
+        if has_budget and not may_start and self.usage.budget_at(list_id.limit, task.cost) != NOW:
+            self._blocked_priority = max(self._blocked_priority, task.priority)
+        return may_start
+
+    def _has_room(self, list_id: ListId, task: WaitingTask, is_own: IsOwn) -> bool:
+        """Return whether a task without a grant fits behind all waiting tasks of its priority."""
+        if self.paused_until > self.usage.now or self.usage.room_at(list_id.limit, 1, task.cost) != NOW:
+            return False
+        if not self.state.waiters:
+            return True
+        reserved = self._room_to_leave(list_id, task.priority, task.cost, is_own, None)
+        return self._fits_at(list_id, reserved) == NOW
+
+    def start(self, list_id: ListId, task: WaitingTask) -> None:
+        """Count the start of a task for which ``may_start`` has returned True."""
+        self.usage.start(list_id.limit, task.cost)
+        if self._take_grant(list_id, task):
+            waiter, turns = self.state.waiters[list_id.name], self._turns(list_id.queue, task.priority)
+            turn_length = self._turn_length(list_id.limit, task.cost, waiter.queue_weight)
+            turns.service = self._service(list_id, task.priority) + turn_length
+            waiter.end_hold(FIRST_HOLD, self.usage.now)
+            self._has_started[list_id.name] = True
+            self.prune()
+        self._refresh()
+
+    def finish_claim(self, is_own: IsOwn, task_count: int, free: int) -> None:
+        """Record how much room the claim's worker wants. It has got ``task_count`` tasks, and ``free`` slots remain."""
+        now = self.usage.now
+        for name, has_started in self._has_started.items():
+            waiter = self.state.waiters.get(name)
+            if waiter is None or not is_own(waiter.queue, waiter.handler):
+                continue
+            demand_before = waiter.demand_at(now)
+            if 0 < waiter.held_until <= now and not waiter.grants:  # the worker has come too late
+                waiter.end_hold(2 * waiter.hold, now)
+                waiter.demand = 0
+            if free:  # the worker is present, so the next hold begins again
+                waiter.hold, waiter.held_until = FIRST_HOLD, 0
+            asks_for_one = not has_started and waiter.rest_until <= now
+            waiter.demand = min(MAX_PARKED, max(free, waiter.demand - task_count, int(asks_for_one)))
+            if not waiter.demand and waiter.held_until > now:
+                waiter.end_hold(waiter.hold, now)
+            if waiter.demand_at(now) < demand_before:
+                self._refresh(except_queue=waiter.queue)
+        self._has_started, self._blocked_priority = {}, UNKNOWN
+
+    # ── parking ──
+
+    def park(
+        self, list_id: ListId, queue_weight: float, task: WaitingTask, weight: int | None, first: WaitingTask | None
+    ) -> int:
+        """Add a task to a list, and return its tag. ``first`` is the first task of its lane so far.
+
+        ``weight`` is its partition's. In an aging queue it is None, and ``task.tag`` is the task's sort key.
+        """
+        if self.paused_until <= self.usage.now and not self.lists:
+            self.paused_until = 0  # no list has waited for this pause
+        is_new = list_id.name not in self.lists
+        parked_list = self.lists.setdefault(list_id.name, ParkedList(list_id))
+        waiter = self.state.waiters.setdefault(list_id.name, Waiter())
+        parked_list.id = list_id
+        waiter.queue, waiter.handler, waiter.queue_weight = list_id.queue, list_id.handler, queue_weight
+        had_grant = self._take_grant(list_id, task)
+        self._turns(list_id.queue, task.priority)  # the queue's service counts from now
+        if weight is None:
+            tag = task.tag
+        elif had_grant:
+            tag = FRONT_TAG
+        elif first is None or task.goes_before(first):
+            tag = self._stamp(list_id, task, weight)
+            tag = min(tag, first.tag) if first is not None and first.priority == task.priority else tag
+        else:
+            tag = self._distant_tag(list_id, task.priority)
+        parked_list.parked += 1
+        if is_new or (-task.priority, tag, task.seq) < waiter.rank:
+            waiter.is_stale = list_id.limit.budget is not None or (waiter.is_stale and not is_new)
+            waiter.priority, waiter.tag, waiter.seq, waiter.cost = task.priority, tag, task.seq, task.cost
+            self._refresh()
+        elif had_grant or (waiter.grants and waiter.grants[0].expires_at <= self.usage.now):
+            self._refresh()
+        return 0 if weight is None else tag
+
+    def unpark(self, list_id: ListId) -> None:
+        """Count a task that has left its list."""
+        parked_list = self.lists[list_id.name]
+        parked_list.parked -= 1
+        self.state.waiters[list_id.name].is_stale = True
+        if not parked_list.parked:
+            del self.lists[list_id.name]
+            self.prune()
+        self._refresh()
+
+    def advance_lane(self, list_id: ListId, first: WaitingTask, weight: int, removed: Iterable[WaitingTask]) -> int:
+        """Return the tag of a lane's first task, after other tasks of the lane have been removed without a turn.
+
+        ``removed`` has those that were parked. The lane keeps the time that they have waited.
+        """
+        waiting_since = self._turns(list_id.queue, first.priority).clock
+        for task in removed:
+            if task.priority == first.priority:
+                waiting_since = min(waiting_since, task.tag - self._turn_length(list_id.limit, task.cost, weight))
+        tag = max(FRONT_TAG + 1, waiting_since + self._turn_length(list_id.limit, first.cost, weight))
+        if tag >= first.tag:
+            return first.tag
+        self.state.waiters[list_id.name].is_stale = True
+        self._refresh()
+        return tag
+
+    # ── turns ──
+
+    def _turns(self, queue: str, priority: int) -> Turns:
+        """Return the turns of a queue. One that begins to wait starts level with the queue that has had the most."""
+        for turns in self.state.turns:
+            if turns.priority == priority and turns.queue == queue:
+                return turns
+        tags = [other.last_tag for name, other in self.lists.items() if self.state.waiters[name].queue == queue]
+        self.state.turns.append(Turns(queue, priority, max(tags, default=0), self._top_service(priority)))
+        return self.state.turns[-1]
+
+    def _top_service(self, priority: int) -> int:
+        return max((turns.service for turns in self.state.turns if turns.priority == priority), default=0)
+
+    def _turn_length(self, limit: Limit, cost: int, weight: float) -> int:
+        """Return the virtual time of a turn. A task that costs the key's largest budget takes a whole turn."""
+        if (budget := limit._budget) is None:
+            return max(1, math.floor(TURN_LENGTH / weight + 0.5))
+        amounts = [other.amount for parked_list in self.lists.values() if (other := parked_list.id.limit._budget)]
+        return max(1, math.floor(TURN_LENGTH * cost / max([budget.amount, *amounts]) / weight + 0.5))
+
+    def _stamp(self, list_id: ListId, task: WaitingTask, weight: int) -> int:
+        """Return the tag of a task that has become the first of its lane."""
+        turns = self._turns(list_id.queue, task.priority)
+        turns.clock += 1
+        return turns.clock + self._turn_length(list_id.limit, task.cost, weight)
+
+    def _distant_tag(self, list_id: ListId, priority: int) -> int:
+        """Return a tag that the clock reaches only after all tasks of the list have had their turns.
+
+        The tag is finite, so that a lane is not starved if an earlier version has returned its first task.
+        """
+        rounds = min(self.lists[list_id.name].parked + 2, MAX_ROUNDS_AHEAD)
+        return self._turns(list_id.queue, priority).clock + rounds * TURN_LENGTH
+
+    def _service(self, list_id: ListId, priority: int) -> int:
+        """Return a queue's service, which is at most as many tasks behind the leader as fit into the key together."""
+        limit = list_id.limit
+        if budget := limit._budget:
+            catch_up = self._turn_length(limit, budget.amount, 1)
+        else:
+            catch_up = TURN_LENGTH * ((limit.n or 1) if limit.pace is None else key_rate.burst(limit.pace))
+        top = self._top_service(priority)
+        services = {turns.queue: turns.service for turns in self.state.turns if turns.priority == priority}
+        return max(services.get(list_id.queue, top), top - catch_up)
+
+    def _next_service(self, list_id: ListId) -> tuple[int, int]:
+        """Return a queue's service including the grants of this list, and the length of the front's turn."""
+        waiter = self.state.waiters[list_id.name]
+        grants = [grant for grant in waiter.holding_grants(0, self.usage.now) if grant.priority == waiter.priority]
+        granted = sum(self._turn_length(list_id.limit, grant.cost, waiter.queue_weight) for grant in grants)
+        turn_length = self._turn_length(list_id.limit, waiter.cost, waiter.queue_weight)
+        return self._service(list_id, waiter.priority) + granted, turn_length
+
+    # ── leaving room ──
+
+    def _competitors(self, list_id: ListId, is_own: IsOwn) -> Iterator[tuple[str, Waiter, int]]:
+        """Yield the name and the waiter of each list that may hold room against this one, and for how many tasks."""
+        is_runnable = is_own(list_id.queue, list_id.handler)
+        for name, waiter in self.state.waiters.items():
+            if name == list_id.name or (is_own(waiter.queue, waiter.handler) and is_runnable):
+                yield name, waiter, ALL
+            elif waiter.queue != list_id.queue:  # a handler that a claim cannot run blocks no other in its queue
+                yield name, waiter, waiter.demand_at(self.usage.now)
+
+    def _room_to_leave(
+        self, list_id: ListId, priority: int, cost: int, is_own: IsOwn, front: Waiter | None
+    ) -> _Reserved:
+        """Return the room that the ``front`` of a list must leave for others, or with None that of a new task."""
+        reserved = _Reserved(cost)
+        first_lists: dict[str, tuple[tuple[int, int, int], ListId, int, int]] = {}
+        for name, waiter, demand in self._competitors(list_id, is_own):
+            grants = waiter.holding_grants(priority, self.usage.now)[:demand]
+            if grants:
+                reserved.task_count += len(grants)
+                reserved.cost += sum(grant.cost for grant in grants)
+                reserved.expires_at = min(reserved.expires_at, grants[0].expires_at)
+                reserved.waiters[name] = waiter
+            if name not in self.lists or waiter is front or waiter.priority < priority:
+                continue
+            other = self.lists[name]
+            slots = ALL if other.id.limit.n is None else other.id.limit.n - self.usage.running
+            count = min(demand - len(grants), slots - len(grants), other.parked)
+            fits_at = self._competitor_fits_at(other.id.limit, waiter.cost, list_id.limit) if count > 0 else NEVER
+            if fits_at != NEVER and (waiter.queue not in first_lists or waiter.rank < first_lists[waiter.queue][0]):
+                first_lists[waiter.queue] = waiter.rank, other.id, count, fits_at
+        for _, other_id, count, fits_at in first_lists.values():
+            waiter = self.state.waiters[other_id.name]
+            turn_count = min(count, ALL if front is None else self._turns_ahead(other_id, list_id))
+            if turn_count > 0:
+                reserved.blocked_until = max(reserved.blocked_until, fits_at)
+                reserved.task_count += turn_count
+                reserved.cost += turn_count * waiter.cost
+                reserved.waiters[other_id.name] = waiter
+        return reserved
+
+    def _competitor_fits_at(self, other: Limit, cost: int, limit: Limit) -> int:
+        """Return when another list's front fits, or NEVER if it waits for something that ``limit`` does not use."""
+        tokens_at, budget_at = self.usage.tokens_at(other, 1), self.usage.budget_at(other, cost)
+        if (tokens_at != NOW and limit.pace is None) or (budget_at != NOW and limit.budget is None):
+            return NEVER
+        return max(tokens_at, budget_at)
+
+    def _turns_ahead(self, other_id: ListId, list_id: ListId) -> int:
+        """Return how many turns another list has before the front of this one."""
+        other, waiter = self.state.waiters[other_id.name], self.state.waiters[list_id.name]
+        if other.priority > waiter.priority:
+            return ALL
+        if other.queue == waiter.queue:
+            return int(other.rank < waiter.rank)
+        other_service, other_turn_length = self._next_service(other_id)
+        loses_ties = other.queue > waiter.queue
+        return (sum(self._next_service(list_id)) - other_service - loses_ties) // other_turn_length
+
+    def _fits_at(self, list_id: ListId, reserved: _Reserved) -> int:
+        return max(reserved.blocked_until, self.usage.room_at(list_id.limit, reserved.task_count, reserved.cost))
+
+    # ── serving ──
+
+    def withdraw_queue(self, queue: str) -> None:
+        """Let the lists of a paused queue hold no room. They stay due until the queue is resumed."""
+        waiters = [waiter for waiter in self.state.waiters.values() if waiter.queue == queue and waiter.demand]
+        for waiter in waiters:
+            waiter.demand = 0
+        if waiters:
+            self._refresh(except_queue=queue)
+
+    def serve(self, queue: str, queue_weight: float, is_own: IsOwn, tasks: ParkedTasks, maximum: int) -> int:
+        """Return up to ``maximum`` tasks from the due lists of a queue to their ready lists. Return the count."""
+        waiters, returned_count = self.state.waiters, 0
+        behind_other_handlers: set[str] = set()
+        capped_fronts: dict[str, bool] = {}
+        while returned_count < maximum:
+            due_names = [
+                name
+                for name, parked_list in self.lists.items()
+                if parked_list.is_due and waiters[name].queue == queue and name not in behind_other_handlers
+            ]
+            if not due_names:
+                break
+            name = min(due_names, key=lambda name: (not waiters[name].is_stale, waiters[name].rank))
+            parked_list, waiter = self.lists[name], waiters[name]
+            list_id, waiter.queue_weight = parked_list.id, queue_weight
+            self._has_started.setdefault(name, False)
+            if self.paused_until > self.usage.now:
+                parked_list.is_due = False
+                continue
+            # The front of a key's only list matters only if it may start, or if a budget is saved for it.
+            must_be_read = waiter.priority == UNKNOWN or len(self.lists) > 1 or list_id.limit.budget is not None
+            if not (waiter.is_stale and must_be_read) and self._defer(parked_list, is_own, behind_other_handlers):
+                continue
+            front = tasks.front(list_id)
+            capped_fronts[name] = front.has_max_running
+            is_changed = self._record_front(waiter, front)
+            self._turns(queue, waiter.priority)  # an earlier version may have discarded them
+            if not front.can_start and (list_id.limit.budget or self.usage.room_at(list_id.limit, 1, 0) == NOW):
+                tasks.make_front_ready(list_id)
+                returned_count += 1
+            elif not is_changed:
+                self._grant(parked_list, front, tasks)
+                returned_count += 1
+        for name, has_max_running in capped_fronts.items():
+            if has_max_running and name in self.lists and self.lists[name].id.limit.budget and waiters[name].grants:
+                waiters[name].is_stale = True  # the granted tasks may fill the front's partition
+        return returned_count
+
+    def _record_front(self, waiter: Waiter, front: Front) -> bool:
+        """Store a list's front. Return whether it was stale or different, so that the lists must be ranked again."""
+        values = front.task.priority, front.tag, front.seq, front.task.cost
+        is_different, was_stale = values != (waiter.priority, waiter.tag, waiter.seq, waiter.cost), waiter.is_stale
+        waiter.priority, waiter.tag, waiter.seq, waiter.cost = values
+        waiter.is_stale = False
+        if is_different:
+            self._refresh()
+        return is_different or was_stale
+
+    def _defer(self, parked_list: ParkedList, is_own: IsOwn, behind_other_handlers: set[str]) -> bool:
+        """Return whether a list's front must wait. If so, record until when, and for whom room is being left."""
+        list_id, now = parked_list.id, self.usage.now
+        waiter = self.state.waiters[list_id.name]
+        if self.usage.room_at(list_id.limit, 1, waiter.cost) != NOW:
+            parked_list.is_due = False
+            return True
+        reserved = self._room_to_leave(list_id, waiter.priority, waiter.cost, is_own, waiter)
+        fits_at = NEVER if len(waiter.holding_grants(0, now)) >= MAX_PARKED else self._fits_at(list_id, reserved)
+        if fits_at == NOW:
+            return False
+        # A task that waits only for slots within its queue needs no timer, because every change there is an event.
+        is_local = not list_id.limit._has_timers and all(at.queue == waiter.queue for at in reserved.waiters.values())
+        retry_at = fits_at if is_local else min(fits_at, reserved.expires_at)
+        for other in reserved.waiters.values() if reserved.blocked_until == NOW else ():
+            if other.queue != waiter.queue:
+                if not other.held_until and not is_own(other.queue, other.handler):
+                    other.held_until = now + other.hold
+                retry_at = min(retry_at, other.held_until if other.held_until > now else now + FIRST_HOLD)
+            elif other is not waiter and other.grants:
+                # The list stays due, because the next claim may be unable to run that handler.
+                behind_other_handlers.add(list_id.name)
+        if list_id.name not in behind_other_handlers:
+            parked_list.is_due = False
+            waiter.deferred_until = retry_at if reserved.blocked_until == NOW else min(retry_at, reserved.blocked_until)
+        return True
+
+    def _grant(self, parked_list: ParkedList, front: Front, tasks: ParkedTasks) -> None:
+        """Give the front its turn, and stamp the next task of its lane."""
+        list_id, task = parked_list.id, front.task
+        grants = self.state.waiters[list_id.name].grants
+        grants.append(Grant(task.lane, task.priority, task.cost, self.usage.now + GRANT_LIFETIME))
+        del grants[:-MAX_GRANTS]
+        turns = self._turns(list_id.queue, task.priority)
+        if front.weight is None:
+            tasks.make_front_ready(list_id)
+            return
+        turns.clock = max(turns.clock, front.tag)
+        parked_list.last_tag = max(parked_list.last_tag, front.tag)
+        next_task = tasks.make_front_ready(list_id)
+        if next_task is None:
+            return
+        if front.seq not in (task.seq, next_task.seq):
+            tasks.set_tag(list_id, front.seq, self._distant_tag(list_id, task.priority))
+        if next_task.tag != FRONT_TAG or next_task.seq == front.seq:
+            tasks.set_tag(list_id, next_task.seq, self._stamp(list_id, next_task, front.weight))

@@ -1,0 +1,131 @@
+"""Partitions and queues take turns at a limit key, weighted by the costs of their tasks (§8, §10)."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from taskmq.queue import Limit
+from taskmq.testing.conformance.kit import Kit, names, needs, occupy
+
+ONE_SLOT = Limit("k", 1)
+PERIOD = 60.5
+"""How long a cost counts against a budget per minute, in seconds."""
+
+
+def _cost(cost: int) -> Limit:
+    return Limit("k", budget="1000/m", cost=cost)
+
+
+def _take_turns(kit: Kit, count: int, *queues: str) -> str:
+    """Run tasks one after another, and return the first letters of their names."""
+    letters = ""
+    for _ in range(count):
+        [name] = kit.claim(1, *queues)
+        kit.ack(name)
+        letters += name[0]
+    return letters
+
+
+@needs("fairness", "budgets")
+def key_shares_a_budget_by_cost(kit: Kit) -> None:
+    """Customers with expensive and cheap tasks spend equally, and together use nearly the whole budget (§10)."""
+    kit.publish("first", limit=_cost(1000))
+    kit.work_off()
+    kit.publish(*names("e", 10), partition="expensive", limit=_cost(600))
+    kit.publish(*names("c", 450), partition="cheap", limit=_cost(10))
+    started = Counter[str]()
+    for _ in range(8):
+        kit.advance(PERIOD)
+        started.update(name[0] for name in kit.work_off(n=50))
+    assert abs(600 * started["e"] - 10 * started["c"]) <= 610
+    assert 600 * started["e"] + 10 * started["c"] >= 0.89 * 8000
+
+
+@needs("fairness", "budgets")
+def key_applies_a_new_weight_to_parked_tasks(kit: Kit) -> None:
+    """A changed weight applies from the partition's next turn, also to the tasks that are already parked (§10)."""
+    occupy(kit, ONE_SLOT)
+    kit.publish(*names("a", 30), partition="a", limit=ONE_SLOT)
+    kit.publish(*names("b", 30), partition="b", limit=ONE_SLOT)
+    kit.ack("running")
+    kit.store.change_partition("q", "b", 4, None)  # type: ignore[attr-defined]
+    _take_turns(kit, 2)
+    assert _take_turns(kit, 20).count("b") == 16
+
+
+@needs("fairness")
+def key_keeps_the_turn_of_a_partition_whose_task_is_cancelled(kit: Kit) -> None:
+    """When a partition's first parked task is cancelled, its next task takes over the turn (§10)."""
+    occupy(kit, ONE_SLOT)
+    for code in "abc":
+        kit.publish(*names(code, 9), partition=code, limit=ONE_SLOT)
+    kit.ack("running")
+    assert _take_turns(kit, 1) == "a"
+    kit.cancel("b1")
+    assert _take_turns(kit, 1) == "b"
+    kit.cancel("c1", "c2")
+    assert _take_turns(kit, 4) == "cabc"
+
+
+@needs("fairness", "budgets")
+def key_saves_no_budget_for_a_paused_partition(kit: Kit) -> None:
+    """A task whose partition cannot start holds back no other task (§10)."""
+    kit.publish("first", limit=_cost(600))
+    kit.work_off()
+    kit.publish("large", partition="paused", limit=_cost(600), priority=5)
+    kit.publish(*names("s", 3), partition="other", limit=_cost(10))
+    assert kit.claim(9) == []
+    kit.store.pause_partition("q", "paused", True)
+    assert kit.claim(9) == ["s1", "s2", "s3"]
+
+
+@needs("fairness")
+def key_lets_no_new_partition_pass_a_parked_one(kit: Kit) -> None:
+    """A stream of new partitions does not take the tokens for which another partition is waiting (§10)."""
+    limit, started = Limit("k", rate="1/s"), []
+    kit.publish(*names("w", 9), partition="waiting", limit=limit)
+    kit.work_off()
+    for number in range(8):
+        kit.advance(1.001)
+        kit.publish(f"n{number}", partition=f"!order-{number}", limit=limit)
+        started += kit.work_off()
+    assert len(started) == 8
+    assert sum(name[0] == "w" for name in started) >= 3
+
+
+@needs("fairness")
+def key_is_shared_by_queues_with_separate_workers(kit: Kit) -> None:
+    """A worker that frees a slot and claims immediately leaves it to a queue that has the next turn (§8, §10)."""
+    occupy(kit, ONE_SLOT, queue="a")
+    kit.publish(*names("a", 9), queue="a", limit=ONE_SLOT)
+    kit.publish(*names("b", 9), queue="b", limit=ONE_SLOT)
+    kit.ack("running")
+    letters = ""
+    for _ in range(8):
+        [name] = kit.claim(2, "a") or kit.claim(2, "b")
+        kit.ack(name)
+        letters += name[0]
+    assert letters == "abababab"
+
+
+@needs("fairness")
+def key_goes_to_the_most_urgent_queue(kit: Kit) -> None:
+    """A claim leaves a free slot to a more urgent task that is parked in another queue (§8, §10)."""
+    occupy(kit, ONE_SLOT, queue="a")
+    kit.publish(*names("a", 3), queue="a", limit=ONE_SLOT)
+    kit.publish("urgent", queue="b", limit=ONE_SLOT, priority=9)
+    kit.ack("running")
+    assert kit.claim(9, "a") == []
+    assert kit.claim(9, "b") == ["urgent"]
+
+
+@needs("fairness")
+def key_waits_once_for_a_queue_without_workers(kit: Kit) -> None:
+    """A queue without workers delays the other queues of its key once, by a second (§8)."""
+    occupy(kit, ONE_SLOT, queue="a")
+    kit.publish(*names("a", 5), queue="a", limit=ONE_SLOT)
+    kit.publish("unserved", queue="b", limit=ONE_SLOT, priority=9)
+    kit.ack("running")
+    assert kit.reserve(9, "a").next_due == kit.store.now() + 1_000_000
+    kit.advance(1)
+    assert kit.work_off("a") == names("a", 5)

@@ -1,0 +1,60 @@
+"""Return parked tasks to their ready lists. The rules and the terms are in ``policy/key_line.py``."""
+
+from __future__ import annotations
+
+from taskmq.policy.key_line import Front, IsOwn, ListId, WaitingTask
+from taskmq.transport.memory.records import QueueRecord
+
+
+def return_parked(queue: QueueRecord, is_own: IsOwn, maximum: int) -> int:
+    """Serve the due lists of a queue, in the order of their keys.
+
+    Return the number of moved tasks, or the number of lists whose time has come if that is larger.
+    """
+    moved_count, opened_count = 0, queue.limits.open(queue.name, maximum)
+    for key in queue.limits.due_keys(queue.name):
+        with queue.limits.change_in_claim(key) as line:
+            if queue.paused:
+                line.withdraw_queue(queue.name)
+            else:
+                moved_count += line.serve(queue.name, queue.config.weight, is_own, Fronts(queue), maximum - moved_count)
+    return max(moved_count, opened_count)
+
+
+class Fronts:
+    """The ``key_line.ParkedTasks`` of one queue."""
+
+    def __init__(self, queue: QueueRecord) -> None:
+        self._queue = queue
+
+    def front(self, list_id: ListId) -> Front:
+        """Return the front of a list."""
+        queue, waiting = self._queue, self._queue.limits.parked_tasks[list_id]
+        entry = waiting.first_entry()
+        first = waiting.first_of_lane(entry.lane) or entry
+        task = queue.tasks[first.seq]
+        partition = task.partition
+        assert partition is not None
+        return Front(
+            tag=task.key()[0] if queue.aging_us else entry.tag,
+            seq=entry.seq,
+            task=first,
+            weight=None if queue.aging_us else partition.weight,
+            can_start=partition.could_start(task.key()),
+            has_max_running=partition.max_running is not None,
+        )
+
+    def make_front_ready(self, list_id: ListId) -> WaitingTask | None:
+        """Move the front's task to its ready list, and return the next task of its lane."""
+        queue = self._queue
+        task = queue.tasks[self.front(list_id).task.seq]
+        partition = task.partition
+        assert partition is not None
+        queue.leave(task)
+        queue.make_ready(task, partition)
+        queue.update_eligibility(partition)
+        return queue.limits.first_of_lane(list_id, task.code)
+
+    def set_tag(self, list_id: ListId, seq: int, tag: int) -> None:
+        """Change the tag of a parked task."""
+        self._queue.limits.parked_tasks[list_id].set_tag(seq, tag)

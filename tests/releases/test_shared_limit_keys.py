@@ -1,0 +1,83 @@
+"""While version 1.1 and this checkout share a key with parked tasks, its limit holds and either can finish the work."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from tests.releases.upgrade import RELEASES, ROOT, STORES, Deployment, extract
+
+LIMITS = {"slots": {"n": 2}, "rate": {"rate": "3/s"}, "budget": {"budget": "30/s", "cost": 10}}
+"""The last two allow three starts in a second."""
+
+
+class Driver:
+    """A process that runs store_driver.py with one version of taskmq."""
+
+    def __init__(self, stack: ExitStack, package_folder: Path, url: str) -> None:
+        command = [sys.executable, str(Path(__file__).with_name("store_driver.py")), url]
+        environment = os.environ | {"PYTHONPATH": str(package_folder)}
+        self._process = stack.enter_context(
+            subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        )
+        self._time = 0.0
+
+    def call(self, time: float, *request: object) -> list[str]:
+        print(json.dumps([time - self._time, *request]), file=self._process.stdin, flush=True)
+        self._time = time
+        return json.loads(self._process.stdout.readline())
+
+
+@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize("survivor", ["old", "new"])
+def test_limits_hold_and_no_parked_task_is_lost(store: str, survivor: str, tmp_path: Path) -> None:
+    (release_folder := tmp_path / "release").mkdir()
+    try:
+        extract(RELEASES[-1], release_folder, "taskmq")
+    except LookupError as error:
+        pytest.skip(str(error))
+    url, random = STORES[store](tmp_path), Random(os.environ.get("MIXED_SEED", survivor))
+    if store == "postgresql":
+        Deployment("new", ROOT, url, tmp_path).run("taskmq", "migrate", "up", "--database", url)
+    keys, running, starts, time = {}, set(), {}, 0.0
+    with ExitStack() as stack:
+        drivers = {"old": Driver(stack, release_folder, url), "new": Driver(stack, ROOT, url)}
+
+        def claim(driver: Driver, queue: str) -> None:
+            for task_id in driver.call(time, "claim", queue):
+                assert starts.setdefault(task_id, time) == time
+                running.add(task_id)
+            assert sum(keys[task_id] == "slots" for task_id in running) <= 2
+            for key in ("rate", "budget"):
+                assert sum(keys[task_id] == key and start > time - 1 for task_id, start in starts.items()) <= 3
+
+        for step in range(300):
+            if step % 10 == 0:
+                driver = drivers[random.choice(list(drivers))]
+            time += random.choice((0.015625, 0.0625))
+            queue, key, action = random.choice("ab"), random.choice(list(LIMITS)), random.random()
+            if action < 0.5:
+                options = random.choice((None, "x", "y", "!z")), random.choice((0, 0, 5)), {"key": key, **LIMITS[key]}
+                keys[driver.call(time, "enqueue", queue, *options)[0]] = key
+            elif action < 0.85:
+                claim(driver, queue)
+            else:
+                running.difference_update(driver.call(time, "finish"))
+        for driver in drivers.values():
+            running.difference_update(driver.call(time, "finish"))
+        assert len(keys) - len(starts) > 30
+        while len(starts) < len(keys):
+            time += 0.25
+            assert time < 120, (
+                f"tasks are left at { ({key for task_id, key in keys.items() if task_id not in starts}) }"
+            )
+            for queue in "ab":
+                claim(drivers[survivor], queue)
+            running.difference_update(drivers[survivor].call(time, "finish"))

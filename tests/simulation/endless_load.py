@@ -1,0 +1,228 @@
+"""Endless workloads for the promises of scheduling: real workers, in simulated time, on the memory store.
+
+Every source replaces the tasks that it loses. The store's claims are recorded, so the order of starts is exact.
+fairness_promises.py checks these records. Random programs compare the other stores with this one.
+"""
+
+from __future__ import annotations
+
+import itertools
+import time
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from random import Random
+
+from taskmq import App, Budget, Defer, Limit, Partition, QueueConfig, Rate, current
+from taskmq.outcome import Ack
+from taskmq.transport.base import Publish
+
+BACKLOG_SIZE = 30
+CAP = 4
+"""The ``max_running`` that the tasks of a source with ``operator_cap`` declare."""
+KEYS = {
+    "slots": Limit("key", 2),
+    "window": Limit("key", rate="8/s"),
+    "bucket": Limit("key", rate=Rate(count=10, per=1, burst=3)),
+    "budget": Limit("key", budget=Budget(100, per=1)),
+}
+
+
+def room_of(limit: Limit) -> int:
+    """Return a key's room: its budget, else its burst, else its number of slots."""
+    if limit.budget:
+        return limit.budget.amount
+    return (limit.rate.burst or limit.rate.count) if limit.rate else limit.n
+
+
+@dataclass(eq=False)
+class Source:
+    """A customer's supply of tasks.
+
+    A ``backlog`` always has many tasks waiting, and a ``chain`` gets its next task when the last one has finished. A
+    ``stream`` has a new partition for each task. ``urgent`` has occasional tasks of priority 9, and ``order`` is an
+    ordered partition whose tasks are deferred once, and that gets urgent tasks.
+    """
+
+    kind: str
+    name: str
+    queue: str = "a"
+    weight: int = 1
+    handler: str = "first"
+    limit: Limit | None = None
+    seconds: float = 0.1
+    has_partition: bool = True
+    cancels: bool = False
+    """Whether the first waiting task is cancelled now and then."""
+    reports_half: bool = False
+    operator_cap: int | None = None
+
+    @property
+    def cost(self) -> int:
+        return (self.limit and self.limit.cost) or 1
+
+
+@dataclass(eq=False)
+class Task:
+    source: Source
+    priority: int
+    submitted_at: int
+    """The number of starts before the task was enqueued."""
+    is_deferred: bool = False
+
+
+@dataclass
+class Start:
+    task: Task
+    time: float
+    running: int
+    """How many tasks of the source are running, including this one."""
+
+    @property
+    def source(self) -> Source:
+        return self.task.source
+
+
+@dataclass
+class Workload:
+    sources: list[Source]
+    workers: list[tuple[str, int]]
+    """Each worker's queue and number of slots."""
+    key: Limit | None = None
+    aging_queue: str | None = None
+    busy_queue: str | None = None
+    """The queue whose workers never have a free slot."""
+    length: int = 260
+    starts: list[Start] = field(default_factory=list)
+    waiting: dict[str, Task] = field(default_factory=dict)
+    """The tasks that have not started, by id."""
+
+
+def workload_of(seed: int) -> Workload:
+    """Return a seed's workload. Its customers compete for workers, at a key in one queue, or at a key in two."""
+    random = Random(seed)
+    if seed % 3 == 0:
+        kinds = ["backlog"] * random.randint(2, 3) + ["chain"] * random.randint(2, 4) + ["stream", "urgent", "order"]
+        sources = [
+            Source(kind, f"{kind}{number}", weight=random.choice((1, 1, 2, 5))) for number, kind in enumerate(kinds)
+        ]
+        sources.append(Source(random.choice(("backlog", "chain")), "unpartitioned", has_partition=False))
+        sources.append(Source("backlog", "capped", weight=5, seconds=0.5, operator_cap=1))
+        return Workload(sources, [("a", random.choice((1, 2, 4)))] * random.randint(1, 2))
+    key = KEYS[list(KEYS)[seed // 3 % len(KEYS)]]
+    queues = "a" * (seed % 3 == 1) or "ab"
+    kinds = ["backlog"] * 4 + random.choices(("chain", "stream"), k=2) + ["urgent"]
+    sources = [
+        Source(
+            kind,
+            f"{kind}{number}",
+            queue=queues[number % len(queues)],
+            weight=random.choice((1, 1, 2, 5)),
+            handler=random.choice(("first", "second")),
+            limit=replace(key, cost=random.choice((5, 10, 30, 60))) if key.budget else key,
+            cancels=kind == "backlog" and random.random() < 0.3,
+            reports_half=random.random() < 0.3,
+        )
+        for number, kind in enumerate(kinds)
+    ]
+    workload = Workload(sources, [(queue, 24) for queue in queues], key)
+    variant = seed // (3 * len(KEYS)) % 3 if len(queues) == 2 else 0
+    if variant == 1:
+        workload.aging_queue = "b"
+    elif variant == 2:
+        workload.busy_queue, workload.workers[1], workload.length = "b", ("b", 1), 600
+        sources.append(Source("backlog", "other work", queue="b", seconds=random.choice((0.3, 3))))
+    return workload
+
+
+class _Run:
+    def __init__(self, workload: Workload) -> None:
+        self.workload = workload
+        self.app = App("memory://", queues={name: QueueConfig(order="aging") for name in workload.aging_queue or ""})
+        self.handlers = {name: self.app.task(name=name)(lambda: self._work()) for name in ("first", "second")}
+        self.tasks: dict[str, Task] = {}
+        self.running = dict.fromkeys(workload.sources, 0)
+        self.numbers = itertools.count()
+        store = self.app.store
+        self._reserve, self._settle = store.reserve, store.settle
+        store.reserve, store.settle = self._record_claim, self._record_outcomes
+
+    def _work(self) -> None:
+        task = self.tasks[current().task_id]
+        time.sleep(task.source.seconds)
+        if task.source.reports_half and task.source.limit.budget:
+            current().report_cost(task.source.cost // 2)
+        if task.source.kind == "order" and not task.is_deferred:
+            task.is_deferred = True
+            self.submit(task.source, priority=9 * (next(self.numbers) % 2))
+            raise Defer(0.2)
+
+    def submit(self, source: Source, priority: int = 0) -> None:
+        code = {"stream": f"{source.name}-{next(self.numbers)}", "order": f"!{source.name}"}.get(
+            source.kind, source.name
+        )
+        partition = Partition(code, source.weight, source.operator_cap and CAP) if source.has_partition else None
+        options = {"queue": source.queue, "priority": priority, "partition": partition, "limit": source.limit}
+        message = self.handlers[source.handler].using(**options).message()
+        self.tasks[message.id] = self.workload.waiting[message.id] = Task(source, priority, len(self.workload.starts))
+        self.app.store.publish(Publish(messages=[message]))
+
+    def _record_claim(self, params):
+        reserved = self._reserve(params)
+        for delivery in reserved.deliveries:
+            task = self.tasks[delivery.id]
+            self.running[task.source] += 1
+            self.workload.waiting.pop(delivery.id, None)
+            self.workload.starts.append(Start(task, time.monotonic(), self.running[task.source]))
+        for source in [self.tasks[delivery.id].source for delivery in reserved.deliveries]:
+            if source.kind in ("backlog", "stream"):
+                self.submit(source)
+        return reserved
+
+    def _record_outcomes(self, params):
+        results = self._settle(params)
+        for item in params.items:
+            source = self.tasks[item.delivery.id].source
+            self.running[source] -= 1
+            if source.kind == "chain" and isinstance(item.outcome, Ack):
+                self.submit(source)
+        return results
+
+    def _operate(self, tick: int) -> None:
+        """Enqueue the occasional tasks, and cancel some."""
+        for source in self.workload.sources:
+            waiting_ids = [task_id for task_id, task in self.workload.waiting.items() if task.source is source]
+            if source.kind == "urgent" and tick % 3 == 0 and not waiting_ids:
+                self.submit(source, priority=9)
+            if source.cancels:
+                self.app.store.cancel(waiting_ids[:1])
+                del self.workload.waiting[waiting_ids[0]]
+                self.submit(source)
+
+    def run(self) -> None:
+        workload = self.workload
+        self.app.store.configure_queues(self.app.config.queues)
+        if workload.key:  # at a key, waiting counts from when a task is parked
+            self.app.limit(workload.key.key).pause()
+        for source in workload.sources:
+            for _ in range({"backlog": BACKLOG_SIZE, "stream": 4, "urgent": 0}.get(source.kind, 1)):
+                self.submit(source)
+            if source.operator_cap:
+                self.app.partition(source.queue, source.name).configure(max_running=source.operator_cap)
+        with self.app, ExitStack() as stack:
+            for queue, slots in workload.workers:
+                stack.enter_context(self.app.worker(queues=[queue], concurrency=slots, prefetch=0))
+            if workload.key:
+                self.app.limit(workload.key.key).resume()
+            for tick in range(1000):
+                time.sleep(0.5)
+                if len(workload.starts) >= workload.length:
+                    break
+                self._operate(tick)
+            recorded_starts = workload.starts[:]
+        workload.starts = recorded_starts
+
+
+def run(workload: Workload) -> Workload:
+    """Run a workload until it has had its number of starts. The caller provides the simulated time."""
+    _Run(workload).run()
+    return workload
