@@ -18,6 +18,7 @@ from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
 from taskmq._actions.replays import replay
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
+from taskmq._long_tasks import early_start
 from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.redaction import HIDE
@@ -433,8 +434,14 @@ class LimitControl(StoreUser):
         _limit_store(self._store).pause_limit(self.key, duration_us)
 
     def resume(self) -> None:
-        """End the key's pause, whether an operator or a handler has started it."""
-        _limit_store(self._store).resume_limit(self.key)
+        """End the key's pause, whether an operator or a handler has started it.
+
+        Tasks of the key that their handlers have deferred until the pause's end, or an earlier time, become due too.
+        """
+        store, info = _limit_store(self._store), self.info()
+        store.resume_limit(self.key)
+        if info is not None and info.paused_until is not None:
+            early_start.run_deferred(self._store, self.key, info.paused_until)
 
     ainfo = async_variant(info)
     apause = async_variant(pause)

@@ -82,7 +82,7 @@ def of_store(
     for queue in queues:
         for state in STATES:
             tasks.add_metric((queue.name, state), queue.counts[state])
-        demand.add_metric((queue.name,), _demand(queue, parked[queue.name], open_keys[queue.name]))
+        demand.add_metric((queue.name,), _demand(queue, parked[queue.name], open_keys[queue.name], at))
         for priority, age in longest_waits(queue, limits, at, full_partitions).items():
             oldest.add_metric((queue.name, str(priority)), age / 1e6)
         paused.add_metric((queue.name,), queue.config.paused)
@@ -99,12 +99,15 @@ def of_store(
     yield GaugeMetricFamily("taskmq_snapshot_timestamp_seconds", "when the store was last read", at / 1e6)
 
 
-def _demand(queue: QueueStats, parked: int, open_keys: int) -> int:
+def _demand(queue: QueueStats, parked: int, open_keys: int, now: int) -> int:
     """Return how many worker slots the queue can use. A limit key with a backlog and room counts as one task."""
     if queue.config.paused:
         return queue.running
     claimable = max(0, queue.ready - parked) if queue.oldest else 0
-    demand = queue.running + claimable + open_keys
+    startable = claimable + open_keys
+    if queue.next_start_at is not None and queue.next_start_at > now:  # the queue's rate holds back the backlog
+        startable = 0
+    demand = queue.running + startable
     return min(demand, queue.config.max_running or demand)
 
 

@@ -134,7 +134,8 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         yield _handler_known(task, workers)
     if task.state is TaskState.RETRYING and suspension is None:
         yield Reason("due", _describe_retry(task) + finished, "not_due", task.available_at)
-    yield from _limit_reasons(store, task)
+    limit_reasons = list(_limit_reasons(store, task))
+    yield from (reason for reason in limit_reasons if reason.rule != "parked")
     if partition is not None and partition.max_running is not None:
         yield _full_partition(partition)
     yield from _queue_limits(queue)
@@ -146,7 +147,33 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if partition is not None and (first := _task_ahead(store, task, partition, queue.config.aging_us)) is not None:
         text = f"it is behind task {first} in its ordered partition {partition.code}: run why on that task"
         yield Reason("turn", text, "behind")
+    if partition is not None and workers and (hidden := _hidden_partition(store, task, partition, workers)):
+        yield hidden
+    # The key has room, so a parked task's position matters only after every other rule.
+    yield from (_with_busy_workers(reason, workers) for reason in limit_reasons if reason.rule == "parked")
     yield Reason("turn", _turn(task, queue, partition, workers), "turn")
+
+
+def _with_busy_workers(reason: Reason, workers: Sequence[WorkerInfo]) -> Reason:
+    """Name the workers first if they have no free slot for a parked task."""
+    if not workers or any(worker.running < worker.concurrency for worker in workers):
+        return reason
+    slots = counted(sum(worker.concurrency for worker in workers), "slot")
+    return reason._replace(text=f"its limit has room, but its workers are busy in all of their {slots}; {reason.text}")
+
+
+def _hidden_partition(
+    store: Store, task: TaskInfo, partition: PartitionInfo, workers: Sequence[WorkerInfo]
+) -> Reason | None:
+    """Return why no claim sees the task's partition, if no worker knows the handler of its first task."""
+    head = None if partition.head in (None, task.id) else store.get([partition.head or ""])[0]
+    if head is None or head.state is not TaskState.QUEUED or _handler_known(head, workers).rule is None:
+        return None
+    text = (
+        f"it is behind task {head.id} in its partition {partition.code}, "
+        f"and no worker of its queue knows that task's handler {head.handler}"
+    )
+    return Reason("turn", text, "behind")
 
 
 def _waits(store: Store, task: TaskInfo) -> str:

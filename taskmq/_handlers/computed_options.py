@@ -60,7 +60,7 @@ class Derived:
     """An option that is given as a function. Raises InvalidArgument if it names a parameter that the handler lacks."""
 
     def __init__(self, option: str, function: Callable[..., Any], name: str, handler: Callable[..., Any]) -> None:
-        self._option = option
+        self.option = option
         self._function = function
         self._subject = f"{option} of {name}"
         parameters = _parameters(function)
@@ -101,10 +101,10 @@ class Derived:
         except Exception as error:
             raise InvalidArgument(
                 f"{self._subject} cannot be computed from these arguments: {type(error).__name__}: {error}; "
-                f"set it with using({self._option}=…)"
+                f"set it with using({self.option}=…)"
             ) from error
         try:
-            return check_options({self._option: value}).message[DERIVED[self._option]]
+            return check_options({self.option: value}).message[DERIVED[self.option]]
         except InvalidArgument as error:
             raise InvalidArgument(f"{self._subject}: {error}") from None
 

@@ -7,6 +7,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import UTC, datetime
+from numbers import Real
 from typing import TYPE_CHECKING, Any, Protocol
 
 from taskmq._handlers.control_flow import permanent
@@ -15,7 +16,7 @@ from taskmq._long_tasks.methods import Guard, LongTaskMethods
 from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.durations import as_datetime
 from taskmq._utils.envelope import Envelope, decode
-from taskmq._utils.validation import check_int
+from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Delivery
 from taskmq.queue import MAX_COST
@@ -210,21 +211,29 @@ class Context(LongTaskMethods):
         if self._report is not None:
             self._report(self._delivery, self._progress)
 
-    def report_cost(self, cost: int) -> None:
+    def report_cost(self, cost: float | None) -> None:
         """Report what this attempt has really cost, in the unit of the budget of the task's limit.
 
         When the attempt ends, the last reported cost replaces the estimate in ``Limit(cost=…)``, and the difference is
         returned to the budget or taken from it. The call has no effect if the task has no budget.
 
+        A fraction is rounded up. A value that is not a number from 0 to 2,000,000,000 is ignored with a warning,
+        because an error would repeat the call that has just been paid for.
+
         Raises:
-            InvalidArgument: The cost is not an integer from 0 to 2,000,000,000, or this is a batch handler.
+            InvalidArgument: This is a batch handler.
 
         """
         if self._runtime is None:
             raise permanent(
                 InvalidArgument("a batch handler cannot report a cost: each of its tasks costs its estimate")
             )
-        self._delivery.reported_cost = check_int("reported cost", cost, 0, MAX_COST)
+        if isinstance(cost, bool) or not isinstance(cost, Real) or not 0 <= cost <= MAX_COST:
+            self.log.warning("report_cost(%s) is ignored: a cost is a number from 0 to %s", short(cost), MAX_COST)
+            return
+        self._delivery.reported_cost = math.ceil(cost)
+        if self._runtime.on_reported_cost is not None:
+            self._runtime.on_reported_cost(self._delivery)
 
     @property
     def log(self) -> _Adapter:

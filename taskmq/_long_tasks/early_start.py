@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from taskmq._diagnostics.state_names import is_deferred
 from taskmq.policy.checkpoints import awaited_keys
 from taskmq.state import TaskState
-from taskmq.transport.base import Store
+from taskmq.transport.base import Line, Store
 from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.delays import can_end_delays, end_delays
+from taskmq.transport.inspection import MAX_PAGE_SIZE
 from taskmq.transport.traits import traits_of
 
 
@@ -27,3 +29,18 @@ def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
     ]
     ended = {task_id for task_id, done in zip(chosen, end_delays(store, chosen), strict=True) if done}
     return [task_id in ended for task_id in task_ids]
+
+
+def run_deferred(store: Store, limit_key: str, until: int) -> None:
+    """Make the tasks of a limit key due that their handlers have deferred until this time or an earlier one."""
+    for queue in store.stats():
+        task_ids, cursor = [], None
+        while queue.counts["retrying"]:
+            page = store.line(Line(queue=queue.name, state=TaskState.RETRYING, after=cursor, limit=MAX_PAGE_SIZE))
+            due_in_time = [task for task in page.tasks if task.available_at <= until]
+            task_ids += [task.id for task in due_in_time if task.limit is not None and task.limit.key == limit_key]
+            if (cursor := page.cursor) is None or len(due_in_time) < len(page.tasks):
+                break
+        for start in range(0, len(task_ids), MAX_PAGE_SIZE):
+            tasks = store.get(task_ids[start : start + MAX_PAGE_SIZE])
+            run_now(store, [task.id for task in tasks if task is not None and is_deferred(task)])

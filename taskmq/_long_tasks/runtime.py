@@ -18,7 +18,7 @@ from taskmq._async import run_in_thread, under_async_to_sync
 from taskmq._defaults import STANDARD
 from taskmq._handlers.encryption import NO_KEYS
 from taskmq._utils.fork_safety import renew_in_forks
-from taskmq.message import Message
+from taskmq.message import Delivery, Message
 from taskmq.transport.traits import traits_of
 
 if TYPE_CHECKING:
@@ -76,6 +76,8 @@ class Runtime:
         """Closes the framework's resources in a thread that has run a step or a hook."""
         self.assumes_commit: Callable[[], bool] = lambda: traits_of(self.store()).assumes_commit
         """Returns whether the store is a substitute for tests, which cannot see the handler's transaction."""
+        self.on_reported_cost: Callable[[Delivery], None] | None = None
+        """Saves a reported cost where it survives the death of this process."""
         self.draining = self.replays = False
         self.grace = DEFAULT_GRACE
         self.parents: set[str] = set()

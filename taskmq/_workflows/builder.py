@@ -572,7 +572,7 @@ class Plan:
             full_hash = blake2b(digest_size=16)
             for message, stored_task in zip(self._contents(root), itertools.chain([task], steps), strict=True):
                 full_hash.update(
-                    self._with_old_priority(message, stored_task).digest_with(idempotency.labels(stored_task)).encode()
+                    idempotency.digest_like(self._with_old_priority(message, stored_task), stored_task).encode()
                 )
         except TaskNotFound:
             return None

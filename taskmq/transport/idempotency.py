@@ -4,7 +4,8 @@ With each key, a store keeps a digest of the whole message. The digest includes 
 although they are not content, because earlier versions compare only this digest and must recognize keys that later
 versions wrote. A store therefore first rejects a message that differs only in its labels. This module then reads the
 labels of the task that holds the key, and resends the message with the digest that it would have with those labels
-(``Message.same``). The store compares again, so concurrent changes are detected.
+(``Message.same``). The store compares again, so concurrent changes are detected. A task's limit and ``max_attempts``
+are treated like its labels.
 """
 
 from __future__ import annotations
@@ -40,7 +41,12 @@ def refusal(conflicts: Sequence[tuple[Message, str]]) -> IdempotencyConflict:
 
 
 def _digest(message: Message, task: TaskInfo) -> str | None:
-    return None if message.content is not None else message.digest_with(labels(task))
+    return None if message.content is not None else digest_like(message, task)
+
+
+def digest_like(message: Message, task: TaskInfo) -> str:
+    """Return the digest that a message would have with the labels, the limit and the attempts of a stored task."""
+    return replace(message, limit=task.limit, max_attempts=task.max_attempts).digest_with(labels(task))
 
 
 def labels(task: TaskInfo) -> Labels:
@@ -130,9 +136,7 @@ def _content_fields(task: TaskInfo | Message) -> dict[str, Any]:
         args, kwargs = decode_value(envelope.args), decode_value(envelope.kwargs)
         code = None if task.partition is None else task.partition.code
     facts["arguments"] = without_ciphertext(msgspec.json.encode((args, kwargs)))  # in Python 1, 1.0 and True are equal
-    return facts | {
-        "priority": task.priority,
-        "partition": code,
-        "limit": task.limit,
-        "max_attempts": task.max_attempts,
-    }
+    facts |= {"priority": task.priority, "partition": code}
+    if isinstance(task, Message):  # these count only between the messages of one call
+        facts |= {"limit": task.limit, "max_attempts": task.max_attempts}
+    return facts

@@ -91,8 +91,28 @@ def test_eager_app_ignores_budgets_and_checks_reported_costs() -> None:
         return cost
 
     assert [ask.enqueue(cost).result() for cost in (10, 10)] == [10, 10]
-    with pytest.raises(InvalidArgument, match="reported cost"):
-        ask.apply(-1)
+    assert ask.apply(-1) == -1
+
+
+@pytest.mark.parametrize("pool", ["processes"])
+def test_cost_of_a_killed_child_counts(pool: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BUDGET_TEST_URL", f"sqlite:///{tmp_path}/tasks.db")
+    handlers = importlib.reload(budget_handlers)
+    with handlers.app as app, app.worker(pool=pool, concurrency=1):
+        handle = handlers.ask_and_die.enqueue(90)
+        until(lambda: handle.state() is TaskState.FAILED, "the crash is not recorded", 60)
+        assert app.limit("llm").info().spent == 90
+
+
+@pytest.mark.parametrize(("cost", "spent"), [(1.5, 2), (None, 30), (-1, 30), ("7", 30), (float("nan"), 30)])
+def test_odd_cost_does_not_repeat_the_call(cost: object, spent: int, caplog: pytest.LogCaptureFixture) -> None:
+    app = App("memory://")
+    ask = app.task(name="ask", limit=Limit("llm", budget="100/h", cost=30))(lambda: current().report_cost(cost))
+    with Sandbox(app) as sandbox:
+        handle = ask.enqueue()
+        sandbox.run("1s")
+        assert (handle.state(), app.limit("llm").info().spent) == (TaskState.SUCCEEDED, spent)
+    assert ("is ignored" in caplog.text) == (spent == 30)
 
 
 def test_workflow_pays_only_when_a_handler_runs() -> None:

@@ -194,9 +194,11 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             problem = (
                 f"{_describe_partitions(blocked, queue)} blocked by a retry or defer for up to {_seconds(longest)} more"
             )
-            yield _make_warning(
-                "partitions", problem, "if that is too long: taskmq partition skip, or a shorter retry cap", queue
+            fix = (
+                "if that is too long: taskmq task run ID starts the first task now; "
+                f"see taskmq partition list {queue} --stopped"
             )
+            yield _make_warning("partitions", problem, fix, queue)
 
 
 def rates(facts: Facts) -> Iterator[Finding]:

@@ -47,12 +47,12 @@ def publish_with_a_known_key_and_other_content_conflicts(kit: Kit) -> None:
 
 
 def publish_compares_everything_that_matters(kit: Kit) -> None:
-    """Conflicts name a differing handler, arguments, priority, partition, timing, budget, limit or retention (§7)."""
+    """Conflicts name a differing handler, arguments, priority, partition, timing or retention (§7)."""
     kit.publish("A", key="k")
     variations: list[tuple[str, dict[str, Any]]] = [
         *(("handler", {"handler": "other"}), ("version", {"version": "2"}), ("arguments", {"args": [0]})),
         *(("priority", {"priority": 1}), ("partition", {"partition": "p"}), ("partition", {"partition": "!p"})),
-        *(("limit", {"limit": Limit("k", 1)}), ("max_attempts", {"max_attempts": 4}), ("delay", {"delay": 5})),
+        ("delay", {"delay": 5}),
         *(("options", {"expires": 5}), ("options", {"deadline": 5}), ("options", {"retention": 5})),
     ]
     for name, other in variations:
@@ -89,11 +89,13 @@ def publish_names_every_task_whose_content_differs(kit: Kit) -> None:
 
 
 def publish_compares_what_a_partition_and_a_limit_are_given(kit: Kit) -> None:
-    """A partition's weight and max_running and a limit's n are content, too (§7)."""
+    """A partition's weight and max_running are content, but a limit and max_attempts are not (§7)."""
     kit.publish("A", key="k", partition="p", weight=2, most=3, limit=Limit("k", 4))
     same: dict[str, Any] = {"partition": "p", "weight": 2, "most": 3, "limit": Limit("k", 4)}
     assert kit.publish("B", key="k", **same)[0].duplicate
-    for other in ({"weight": 3}, {"weight": None}, {"most": 4}, {"most": None}, {"limit": Limit("k", 5)}):
+    for changed in ({"limit": Limit("k", rate="5/s")}, {"limit": None}, {"max_attempts": 9}):
+        assert kit.publish("B", key="k", **{**same, **changed})[0].duplicate, changed
+    for other in ({"weight": 3}, {"weight": None}, {"most": 4}, {"most": None}):
         assert _conflict(kit, [kit.message("C", key="k", **{**same, **other})]).task_id == kit.id("A"), other
 
 

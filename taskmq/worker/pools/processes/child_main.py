@@ -150,6 +150,7 @@ class ChildMain:
             return 1
         guard = BlockingGuard(hello.worker, hello.queues, self._loop, resources)
         self._executor = Executor(app, self._loop, report=self._report, host=guard, pool="processes")
+        self._executor.runtime.on_reported_cost = self._note_cost
         me = ChildWorker(app, hello.worker, os.getpid(), hello.index)
         hook_problems = app.hooks.fire_worker_start(me, self._loop.run)
         # Imported before the app, so this starts a native thread even after gevent's monkey patching.
@@ -235,6 +236,11 @@ class ChildMain:
         if running is not None and running[1] is delivery:
             self._progress = progress
             self._box.note(running[0], progress)
+
+    def _note_cost(self, delivery: Delivery) -> None:
+        running = self._running
+        if running is not None and running[1] is delivery and delivery.reported_cost is not None:
+            self._box.note_cost(running[0], delivery.reported_cost)
 
     # ── both threads ──
 

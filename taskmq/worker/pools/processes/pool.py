@@ -481,6 +481,7 @@ class ProcessesPool(Pool):
             child.process.kill()  # after a crash, the handler's subprocesses are still running
             job = crashed.job
             job.started, job.ended = started_at, monotonic()
+            job.delivery.reported_cost = child.process.box.reported_cost(number)
             self._record_progress(child, number, job, child.process.box.latest_progress())
             self._queue.done(job, self._enforcement.outcome(child, number, job, exit_description))
         if self._withdrawing:

@@ -2,7 +2,8 @@
 
 A child records each task before starting it, and keeps its unsent outcomes here. Whenever and however the child dies,
 the worker can tell which task was running, without a system call per task, and no finished task is lost or repeated.
-The memory also holds values of which only the latest matters: the running task's progress and the child's memory use.
+The memory also holds values of which only the latest matters: the running task's progress and reported cost, and the
+child's memory use.
 
 Each field has one writer. A value that marks data as valid is written after that data: the start time before the job
 number, and outcomes before their length. Progress can change while it is being read, so it has a checksum.
@@ -24,8 +25,9 @@ _NUMBER = Layout("<q")
 _TIME = Layout("<d")
 _NOTE = Layout("<qII")
 """The header of a progress report: the job's number, and the length and checksum of the data that follows."""
-_STARTED, _STARTED_AT, _LENGTH, _MEMORY, _PROGRESS = 0, 8, 16, 24, 32
-"""Byte offsets: the latest job's number, its start time, the size of the unsent outcomes, memory use, and progress."""
+_STARTED, _STARTED_AT, _LENGTH, _MEMORY, _COST_OF, _COST, _PROGRESS = 0, 8, 16, 24, 32, 40, 48
+"""Byte offsets: the latest job's number, its start time, the size of the unsent outcomes, memory use, the number of
+the job that has reported a cost, that cost, and progress."""
 _OUTCOMES = 4096
 """The byte offset of the unsent outcomes."""
 ROOM = SIZE - _OUTCOMES
@@ -59,6 +61,11 @@ class SharedStatus:
         _TIME.pack_into(self._map, _STARTED_AT, now)
         _NUMBER.pack_into(self._map, _STARTED, number)
 
+    def note_cost(self, number: int, cost: int) -> None:
+        """Record the cost that the running job has reported."""
+        _NUMBER.pack_into(self._map, _COST, cost)
+        _NUMBER.pack_into(self._map, _COST_OF, number)
+
     def keep(self, frame: bytes) -> bool:
         """Append an unsent outcome. Return False if it does not fit."""
         (length,) = _NUMBER.unpack_from(self._map, _LENGTH)
@@ -90,6 +97,11 @@ class SharedStatus:
         (number,) = _NUMBER.unpack_from(self._map, _STARTED)
         (at,) = _TIME.unpack_from(self._map, _STARTED_AT)
         return number, at
+
+    def reported_cost(self, number: int) -> int | None:
+        """Return the cost that this job has reported, if any. Reliable only while the child is frozen or dead."""
+        (job_number,), (cost,) = _NUMBER.unpack_from(self._map, _COST_OF), _NUMBER.unpack_from(self._map, _COST)
+        return cost if job_number == number else None
 
     def unsent_outcomes(self) -> bytes:
         """Return the unsent outcomes as frames. Reliable only while the child is frozen or dead."""
