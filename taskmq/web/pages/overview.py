@@ -67,7 +67,7 @@ def overview(context: PageContext) -> Page:
     total = sum(rates.values(), Point()) if rates else None
     return Page(
         "overview.html",
-        _title(None if findings is None else len(findings) + bool(failed_workflows) + len(blockages)),
+        _title(None if findings is None else len(findings) + bool(failed_workflows), bool(blockages)),
         {
             "findings": findings,
             "advice": FINDING_ADVICE,
@@ -76,6 +76,7 @@ def overview(context: PageContext) -> Page:
             "queues": served[:MAX_QUEUES],
             "more": max(0, len(served) - MAX_QUEUES),
             "ready": sum(queue.ready for queue in context.snapshot.queues),
+            "ready_in_paused_queues": sum(queue.ready for queue in context.snapshot.queues if queue.name in paused),
             "lagging": any(queue.lagging for queue in context.snapshot.queues),
             "longest": _longest({name: ages for name, ages in waits.items() if name not in paused}),
             "waits": {name: max(ages.values(), default=None) for name, ages in waits.items()},
@@ -115,11 +116,12 @@ def _finding_link(context: PageContext, finding: Finding) -> tuple[str, str] | N
     return None if finding.queue is None else ("See the queue", context.url(queue_path(finding.queue)))
 
 
-def _title(findings: int | None) -> str:
+def _title(findings: int | None, has_blockages: bool) -> str:
+    """Return the heading. A limit that holds tasks back is doing its work, so it does not count as a problem."""
     if findings is None:
         return "Checking for problems"
     if not findings:
-        return "No problems found"
+        return "Some tasks wait for a limit" if has_blockages else "No problems found"
     return "1 problem found" if findings == 1 else f"{number(findings)} problems found"
 
 

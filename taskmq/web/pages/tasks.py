@@ -77,6 +77,7 @@ def tasks(context: PageContext) -> Page:
         "unavailable": unavailable,
         "states": [(state_name(state).capitalize(), state.lower()) for state in TaskState],
         "counts": state_counts(context, filters.get("queue")),
+        "is_narrowed": bool(filters.keys() - {"queue", "state"}),
         "failed_roots": context.count_failed_roots(filters.get("queue")),
         "queues": [queue.name for queue in context.snapshot.queues[:MAX_CHOICES]],
         "similar": [queue.name for queue in context.snapshot.queues if text and queue.name.lower().startswith(text)],

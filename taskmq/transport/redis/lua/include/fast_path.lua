@@ -540,7 +540,8 @@ function fast_path.settle(ARGV)
     local state, waiters = queue_ends.state, queue_ends.settings.max_running and queue_ends.n or 0
     if queue_ends.partitions ~= NONE then
       local clocks = Clocks.of(queue_ends.name, state.v, values[before_tasks + n + i])
-      local plan = fast_partitions.plan_settle(queue_ends.keys, clocks, state, queue_ends.partitions, queue_ends.members)
+      local plan =
+        fast_partitions.plan_settle(queue_ends.keys, clocks, state, queue_ends.partitions, queue_ends.members)
       if not plan then return nil end
       queue_ends.left, waiters = plan, waiters + plan.joined
       clocks:save(sets)
