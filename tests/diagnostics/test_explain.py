@@ -191,7 +191,9 @@ class Gates:
         queue: QueueStats | None = None,
         partition: PartitionInfo | None = None,
         limit: LimitInfo | None = None,
+        has_worker: bool = False,
     ) -> None:
+        self.has_worker = has_worker
         self.queue = queue or QueueStats(name="q", config=QueueConfig())
         self.partition, self.limit = partition, limit
 
@@ -205,7 +207,10 @@ class Gates:
         return [self.limit] if self.limit and self.limit.key in keys else []
 
     def workers(self) -> list[WorkerInfo]:
-        return []
+        worker = WorkerInfo(
+            id="w", host="h", pid=1, queues=["q"], pool="solo", concurrency=1, version="1", started_at=0
+        )
+        return [worker] if self.has_worker else []
 
     def now(self) -> int:
         return NOW
@@ -232,15 +237,16 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
     [
         (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached: 2 tasks .* maximum is 2; 5 wait"),
         (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached: 3 tasks .* maximum is 2; 0 wait"),
-        (PARKED, Gates(limit=limit(1, 5)), "waits its turn in the backlog of its limit user:7"),
-        (PARKED, Gates(), "waits its turn"),
+        (PARKED, Gates(limit=limit(1, 5), has_worker=True), "waits its turn in the backlog of its limit user:7"),
+        (PARKED, Gates(limit=limit(1, 5)), "no worker subscribes"),
+        (PARKED, Gates(has_worker=True), "waits its turn"),
         (
             PACED,
             Gates(limit=limit(1, 5, NOW + 57_000_000)),
             "limit user:7 .* rate of 6 in 60 s; the next one may start at 2023-11-14T22:13:27.000Z, and 5 wait",
         ),
         (PACED, Gates(limit=limit(2, 5, NOW + 57_000_000)), "2 tasks with this key run and the maximum is 2"),
-        (PACED, Gates(limit=limit(1, 5, NOW + 50_000_000)), "waits its turn"),
+        (PACED, Gates(limit=limit(1, 5, NOW + 50_000_000), has_worker=True), "waits its turn"),
         (LIMITED, Gates(limit=limit(1, 0)), "no worker subscribes"),
         (
             waiting(partition="p"),

@@ -23,10 +23,10 @@
 -- tags:<…>         with the same suffix: ZSET of those tasks' seqs by tag, which only versions up to 1.1 read
 --
 -- Each queue has two indexes of its lists, with one pair of sorted sets for each kind of list:
---                            not rated                      rated
---   members                  "key\0n\0spec"                 "terms\0key\0spec"
---   the lists that are due   owing:<q>                      returning:<q>
---   lists by their due time  resuming:<q>                   opening:<q>
+-- owing:<q>        ZSET of the due lists that are not rated, each as "key\0n\0spec"
+-- resuming:<q>     ZSET of such lists by the time when they become due
+-- returning:<q>    ZSET of the due lists that are rated, each as "terms\0key\0spec"
+-- opening:<q>      ZSET of such lists by the time when they become due
 --
 -- While a queue waits for a key, its tags grow by at most one turn in each round and stay far below 2^53. Once they
 -- exceed 2^49, a task that higher priorities have overtaken for that long may precede them once.
