@@ -13,7 +13,7 @@ from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.state import TaskInfo
-from taskmq.transport import aborted, batching, debouncing, external_ids, idempotency
+from taskmq.transport import aborted, batching, customers, debouncing, external_ids, idempotency
 from taskmq.transport.base import Publish, Receipt, Store, Transactional
 from taskmq.transport.limit_control import require_budgets
 from taskmq.transport.markers import supports
@@ -36,7 +36,7 @@ class PublishingApp(Protocol):
 def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) -> list[Message]:
     """Check the messages, convert them for the store, and call the hooks."""
     batch = list(messages)
-    needs_debouncing = has_budget = False
+    needs_debouncing = has_budget = has_customer = False
     for message in batch:
         if not isinstance(message, Message):
             raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
@@ -44,11 +44,16 @@ def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) ->
             needs_debouncing = True
         if message.limit is not None and message.limit.budget is not None:
             has_budget = True
+        if message.customer is not None:
+            has_customer = True
     if has_budget:
         require_budgets(app._enqueue_store)
     if needs_debouncing:
         batch = [for_store(message) for message in batch]
         debouncing.require_support(app._enqueue_store, batch, in_transaction=connection is not None)
+    if has_customer:
+        customers.require_customers(app._enqueue_store, batch)
+        batch = customers.for_live_workers(app._enqueue_store, batch)
     if app.hooks.aborted:
         batch = [aborted.with_report_tag(message) for message in batch]
     if app.hooks.before_enqueue:

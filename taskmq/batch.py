@@ -71,6 +71,11 @@ class _BatchHandler(Task[[T], R], Generic[T, R]):
     @staticmethod
     def _check_using(options: Mapping[str, Any]) -> None:
         _check_retry(options.get("retry"))
+        if options.get("partition") is not None and options.get("ordered_by") is not None:
+            raise InvalidArgument(
+                "a batch handler takes either partition or ordered_by, because an order within a partition starts one "
+                "task at a time: pass only one of them"
+            )
 
     def _derive(self, option: str, function: Callable[..., Any], name: str) -> Derived:
         return Derived(option, _of_item(option, function), name, lambda item: None)

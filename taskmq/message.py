@@ -102,6 +102,8 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
     origin: Origin | None = None
     debounce: Debouncing | None = None
     """The app derives the key, delay and partition from this before a store sees the message (debounce.py)."""
+    customer: Partition | None = None
+    """The parallel partition toward whose share a task of an ordered ``partition`` counts (transport/customers.py)."""
 
     def digests(self) -> tuple[str, ...]:
         """Return the digest to store with the key, followed by other digests that count as the same content.
@@ -109,6 +111,8 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         Labels do not count as content, but the stored digest includes them because earlier releases compare nothing
         else. The exception is a key that may outlive its task's record, from which the labels would have to be read.
         """
+        if self.customer is not None:
+            return (*msgspec.structs.replace(self, customer=None).digests(), *self.customer_digests())
         full_digest = self.digest()
         if not self.may_have_labels:
             return (full_digest, *self.same)
@@ -116,6 +120,12 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         retention = DEFAULT_RETENTION_OK if self.retention is None else self.retention
         outlives = self.origin is None and self.key_ttl is not None and self.key_ttl > retention
         return (*((bare, full_digest) if outlives else (full_digest, bare)), *self.same)
+
+    def customer_digests(self) -> tuple[str, ...]:
+        """Return the digests without the order. Versions up to 1.1 have kept only one of the two partitions."""
+        if self.customer is None or self.key is None:
+            return ()
+        return msgspec.structs.replace(self, partition=self.customer, customer=None, same=()).digests()
 
     @property
     def may_have_labels(self) -> bool:

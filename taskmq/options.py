@@ -52,7 +52,8 @@ class PublishOptions(TypedDict, total=False):
     * ``run_after``: The earliest start, at most ten years ahead. A time in the past means now.
     * ``delay``: The same as ``run_after``, but only as a duration.
     * ``partition``: A partition code (``"!x"`` is ordered, ``"x"`` is parallel) or a ``Partition``.
-    * ``ordered_by``: ``ordered_by="x"`` is short for ``partition="!x"``.
+    * ``ordered_by``: The code of an ordered partition without its ``!``. With a parallel ``partition`` as well, the
+      task runs in this order, and counts toward that partition's share.
     * ``key``: An idempotency key of 1 to 512 bytes. Enqueueing the same content with the same key again returns the
       original task. Headers, tags and the timeouts do not count as content.
     * ``key_ttl``: Release the key this long after the task was enqueued, at most 365 days.
@@ -122,7 +123,7 @@ class TaskOptions(TypedDict, total=False):
     * ``partition``: A partition code (``"!x"`` is ordered, ``"x"`` is parallel), a ``Partition``, or a function that
       computes either from the arguments.
     * ``ordered_by``: The code of an ordered partition without its ``!``, or a function that computes it, such as
-      ``lambda account: account``.
+      ``lambda account: account``. It may be combined with a parallel ``partition``.
     * ``key``: An idempotency key, or a function that computes one from the arguments. It does not apply to workflow
       steps and schedule ticks, each of which always creates a task.
     * ``key_ttl``, ``key_until``: When the key is released. See ``PublishOptions``.
@@ -186,8 +187,28 @@ def check_options(given: Mapping[str, Any], *, keyed: bool = False) -> Fields:
             envelope[name] = check_attempt_limit(name, value)
         else:
             _ENVELOPE[name](value, message, envelope)
+    if "ordered_by" in message:
+        message |= _checked_partition_fields(message.get("partition"), message.pop("ordered_by"))
     check_labels(envelope)
     return Fields(message, envelope)
+
+
+def partition_fields(partition: Partition | None, order: Partition | None) -> dict[str, Partition | None]:
+    """Return the fields of a message for the options ``partition`` and ``ordered_by``. The latter's order applies."""
+    if order is None:
+        return {"partition": partition, "customer": None}
+    return {"partition": order, "customer": None if partition is None or partition.ordered else partition}
+
+
+def _checked_partition_fields(partition: Partition | None, order: Partition | None) -> dict[str, Partition | None]:
+    if partition is None or order is None:
+        return {"partition": partition or order}
+    if partition.ordered:
+        raise InvalidArgument(
+            f"partition {partition.code!r} and ordered_by are mutually exclusive, because a task has one order: "
+            "pass only one of them, or a partition without the !"
+        )
+    return partition_fields(partition, order)
 
 
 def check_attempt_limit(name: str, value: Any) -> int:
@@ -213,7 +234,7 @@ def refuse_unknown(
 
 
 def _reject_conflicts(options: Mapping[str, Any], keyed: bool) -> None:
-    for option, other in (("run_after", "delay"), ("partition", "ordered_by"), ("key", "debounce")):
+    for option, other in (("run_after", "delay"), ("key", "debounce")):
         if options.get(option) is not None and options.get(other) is not None:
             raise InvalidArgument(f"{option} and {other} are mutually exclusive: pass only one of them")
     for name in ("key_ttl", "key_until"):
@@ -258,7 +279,7 @@ _MESSAGE: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "run_after": ("run_after", lambda value: to_moment("run_after", value)),
     "delay": ("run_after", _delay),
     "partition": ("partition", _partition),
-    "ordered_by": ("partition", _ordered_by),
+    "ordered_by": ("ordered_by", _ordered_by),
     "key": ("key", lambda value: check_key("key", as_text(value))),
     "key_ttl": ("key_ttl", lambda value: microseconds("key_ttl", value, 0.0, YEAR)),
     "key_until": ("key_until", _key_until),

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from taskmq import App, Dead, Defer, InvalidArgument, Limit, Partition, Retry, TaskState
+from taskmq import App, Dead, Defer, Limit, Partition, Retry, TaskState
 from taskmq.metrics import as_text, of_store
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve
@@ -103,12 +103,3 @@ def test_backlog_behind_a_queue_s_rate_is_no_demand_for_workers() -> None:
             b'taskmq_queue_demand{queue="default"} 0.0'
             in as_text(of_store(app.store.stats(), [], [], app.store.now()))[1]
         )
-
-
-@pytest.mark.parametrize("order", ["order-7", lambda: "order-7"], ids=["constant", "computed"])
-def test_partition_does_not_replace_a_declared_order_silently(order: object) -> None:
-    apply = App("memory://").task(name="apply", ordered_by=order)(lambda: None)
-    with pytest.raises(InvalidArgument, match="apply declares an order"):
-        apply.using(priority=1).using(partition="shop-7")
-    assert apply.using(ordered_by=None, partition="shop-7").message().partition.code == "shop-7"
-    assert apply.using(partition="!other").message().partition.code == "!other"

@@ -24,9 +24,9 @@ def test_decorator_accepts_ordered_by(app: App) -> None:
     computed = app.task(name="a", ordered_by=lambda account: account)(lambda account: None)
     fixed = app.task(name="b", ordered_by="all")(lambda: None)
     handles = [computed.enqueue(42), computed.using(partition="x").enqueue(42), fixed.enqueue()]
-    assert [handle.info().partition for handle in handles] == ["!42", "x", "!all"]
+    assert [handle.info().partition for handle in handles] == ["!42", "!42", "!all"]
     with pytest.raises(InvalidArgument, match="mutually exclusive"):
-        app.task(name="c", ordered_by=lambda: "a", partition="b")(lambda: None)
+        app.task(name="c", ordered_by="a", partition="!b")(lambda: None)
 
 
 @pytest.mark.parametrize("value", [42, ACCOUNT])

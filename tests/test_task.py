@@ -214,7 +214,7 @@ def test_invalid_priorities_are_rejected(send: Task[..., Any], priority: Any) ->
         ({"deadline": datetime(2026, 3, 1)}, "no time zone"),  # noqa: DTZ001
         ({"delay": datetime(2026, 3, 1, tzinfo=UTC)}, "pass it as run_after"),
         ({"run_after": 1, "delay": 1}, "run_after and delay"),
-        ({"partition": "a", "ordered_by": "b"}, "partition and ordered_by"),
+        ({"partition": "!a", "ordered_by": "b"}, "and ordered_by are mutually exclusive"),
         ({"queue": "two words"}, "queue"),
         ({"queue": None}, "queue"),
         ({"delay": -1}, "delay"),

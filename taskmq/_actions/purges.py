@@ -30,7 +30,7 @@ def purge_waiting(store: Inspect, queue: str, partition: str | None, pages: Page
     """
 
     def selects(task: TaskInfo) -> bool:
-        is_candidate = task.queue == queue and partition in (None, task.partition)
+        is_candidate = task.queue == queue and partition in (None, task.partition, task.customer)
         return is_candidate and (task.state in WAITING if only is None else only(task))
 
     cancelled = disarm_workflows(store, selects)
@@ -41,9 +41,22 @@ def purge_waiting(store: Inspect, queue: str, partition: str | None, pages: Page
     else:
         for task_ids in batches_to_cancel(filter(selects, page) for page in pages()):
             cancelled += cancel_tasks(store, task_ids, withdraws=only is not None).count(TaskState.CANCELLED)
-    if partition is not None and any(info.held_by is not None for info in store.partitions(queue, [partition])):
-        skip_head(store, queue, partition)
+    for code in () if partition is None else _held_partitions(store, queue, partition):
+        skip_head(store, queue, code)
     return cancelled
+
+
+def _held_partitions(store: Inspect, queue: str, code: str) -> list[str]:
+    """Return the code of an ordered partition if it is held, or those of a customer's held orders."""
+    if code.startswith("!"):
+        return [info.code for info in store.partitions(queue, [code]) if info.held_by is not None]
+    holder_ids = [info.held_by for info in store.partitions(queue, stopped=True) if info.held_by is not None]
+    return [
+        task.partition
+        for start in range(0, len(holder_ids), BATCH_SIZE)
+        for task in store.get(holder_ids[start : start + BATCH_SIZE])
+        if task is not None and task.partition is not None and task.customer == code
+    ]
 
 
 def batches_to_cancel(pages: Iterable[Iterable[TaskInfo]]) -> Iterator[list[str]]:

@@ -129,6 +129,9 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     yield _queue_paused(queue)
     partition = next(iter(store.partitions(task.queue, [task.partition])), None) if task.partition else None
     yield from _partition_state(store, task, partition)
+    customer = next(iter(store.partitions(task.queue, [task.customer])), None) if task.customer else None
+    if customer is not None:
+        yield from _partition_state(store, task, customer)
     workers = [worker for worker in store.workers() if covers(worker.queues, task.queue)]
     if workers:
         yield _handler_known(task, workers)
@@ -136,8 +139,8 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         yield Reason("due", _describe_retry(task) + finished, "not_due", task.available_at)
     limit_reasons = list(_limit_reasons(store, task))
     yield from (reason for reason in limit_reasons if reason.rule != "parked")
-    if partition is not None and partition.max_running is not None:
-        yield _full_partition(partition)
+    if (shared := customer or partition) is not None and shared.max_running is not None:
+        yield _full_partition(shared)
     yield from _queue_limits(queue)
     yield from _quota(store)
     if not workers:
@@ -147,11 +150,11 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if partition is not None and (first := _task_ahead(store, task, partition, queue.config.aging_us)) is not None:
         text = f"it is behind task {first} in its ordered partition {partition.code}: run why on that task"
         yield Reason("turn", text, "behind")
-    if partition is not None and workers and (hidden := _hidden_partition(store, task, partition, workers)):
+    if shared is not None and workers and (hidden := _hidden_partition(store, task, shared, workers)):
         yield hidden
     # The key has room, so a parked task's position matters only after every other rule.
     yield from (_with_busy_workers(reason, workers) for reason in limit_reasons if reason.rule == "parked")
-    yield Reason("turn", _turn(task, queue, partition, workers), "turn")
+    yield Reason("turn", _turn(task, queue, shared, workers), "turn")
 
 
 def _with_busy_workers(reason: Reason, workers: Sequence[WorkerInfo]) -> Reason:
@@ -295,7 +298,11 @@ def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | No
     elif partition.blocked_until is not None:
         text = f"{subject} is blocked until {_time(partition.blocked_until)} by a retry or defer"
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)
-    if not is_stopped and partition.ordered and partition.running:
+    if not is_stopped and partition.ordered and partition.running and partition.head is None:
+        command = f"taskmq partition resume {task.queue} {shlex.quote(partition.code)}"
+        text = f"{subject} has not continued since a worker of an earlier version ran its first task: {command}"
+        yield Reason("partition", text, "partition_busy")
+    elif not is_stopped and partition.ordered and partition.running:
         text = f"{subject} is ordered and held by worker {partition.worker}, with {partition.running} of its tasks"
         yield Reason("partition", text, "partition_busy", running=partition.running)
     elif not is_stopped and partition.blocked_until is None:
@@ -411,6 +418,8 @@ def _task_ahead(store: Store, task: TaskInfo, partition: PartitionInfo, aging_us
         waiting = store.line(Line(queue=task.queue, state=TaskState.QUEUED, partition=partition.code, limit=1)).tasks
     else:
         waiting = [head for head in store.get([partition.head or ""]) if head is not None]
+    if partition.customer is not None and not partition.running:  # the head may have started before
+        return partition.head
     return next((first.id for first in waiting if _key(first, aging_us) < _key(task, aging_us)), None)
 
 

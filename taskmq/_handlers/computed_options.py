@@ -17,8 +17,8 @@ from taskmq._utils.annotations import signature_of
 from taskmq.errors import InvalidArgument
 from taskmq.options import check_options
 
-DERIVED = {"key": "key", "limit": "limit", "partition": "partition", "ordered_by": "partition", "debounce": "debounce"}
-"""The options that may be given as functions, and the field of the message that each one sets."""
+DERIVED = ("key", "limit", "partition", "ordered_by", "debounce")
+"""The options that may be given as functions."""
 
 
 class Placeholder:
@@ -104,7 +104,8 @@ class Derived:
                 f"set it with using({self.option}=…)"
             ) from error
         try:
-            return check_options({self.option: value}).message[DERIVED[self.option]]
+            (field,) = check_options({self.option: value}).message.values()
+            return field
         except InvalidArgument as error:
             raise InvalidArgument(f"{self._subject}: {error}") from None
 

@@ -27,16 +27,21 @@ class Heritage(NamedTuple):
     priority: int | None = None
     tags: Sequence[str] = ()
     headers: Mapping[str, str] = {}
+    is_customer: bool = False
+    """Whether the task has an order within ``partition``. Heirs with orders of their own then stay within it too."""
 
     @classmethod
     def of(cls, store: Store, delivery: Delivery, envelope: Envelope) -> Heritage:
         """Return what a running task passes on. This reads the settings of its partition from the store."""
-        partition = None
-        if delivery.partition is not None and not delivery.ordered:
-            infos = store.partitions(delivery.queue, [delivery.partition])
+        partition, code = None, delivery.partition
+        if delivery.ordered:
+            (task,) = store.get([delivery.id]) if store.capabilities.customers else (None,)
+            code = None if task is None else task.customer
+        if code is not None:
+            infos = store.partitions(delivery.queue, [code])
             settings: dict[str, Any] = {"weight": infos[0].weight, "max_running": infos[0].max_running} if infos else {}
-            partition = Partition(delivery.partition, **settings)
-        return cls(partition, delivery.priority, *_inherited_labels(envelope))
+            partition = Partition(code, **settings)
+        return cls(partition, delivery.priority, *_inherited_labels(envelope), delivery.ordered and code is not None)
 
     @classmethod
     def of_start(cls, fields: Fields) -> Heritage:
@@ -75,8 +80,10 @@ def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Mes
         message = replace(
             message, tags=tuple(tags), body=encode_envelope(replace(envelope, tags=tags, headers=headers))
         )
+    has_order = message.debounce is not None or (message.partition is not None and message.partition.ordered)
     return replace(
         message,
+        customer=message.customer or (heritage.partition if has_order and heritage.is_customer else None),
         partition=message.partition or (heritage.partition if message.debounce is None else None),
         priority=message.priority if sets_priority or heritage.priority is None else heritage.priority,
     )

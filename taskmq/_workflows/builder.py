@@ -52,8 +52,8 @@ from taskmq.message import Message
 from taskmq.options import Fields, PublishOptions, check_options
 from taskmq.policy.workflow import Edge, When, arrange, as_waiting
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
-from taskmq.transport import idempotency
-from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo, Workflows
+from taskmq.transport import customers, idempotency
+from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo
 from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 
 T = TypeVar("T")
@@ -408,7 +408,7 @@ class Plan:
     def _store(
         self, store: Store, workflow: str, root: Message, headers: Mapping[str, str], connection: Any
     ) -> Receipt:
-        workflows = workflows_in(store)
+        workflows_in(store)
         root_receipt: Receipt | None = None
         began = monotonic()
         pieces: Iterable[Start] = self._own_pieces(workflow, root, headers)
@@ -417,7 +417,7 @@ class Plan:
             pieces = [msgspec.structs.replace(first, more=further_pieces)]
         try:
             for piece in pieces:
-                send = partial(_send, workflows, piece, connection)
+                send = partial(_send, store, piece, connection)
                 receipt = idempotency.publish(store, piece.messages, send, partial(self._digest_like, store))[0]
                 if root_receipt is None:
                     root_receipt = receipt
@@ -449,7 +449,7 @@ class Plan:
         waiting = root is not None and root.state is TaskState.WAITING
         if (gave_up or waiting) and any(step is None or awaits_turn(step) for step in steps):
             for piece in self._own_pieces(workflow, None, headers):
-                workflows_in(store).start_steps(piece)
+                _send(store, piece, None, piece.messages)
         if gave_up:
             retry_for_workflow(store, [step_id(workflow, 0)])
 
@@ -586,8 +586,9 @@ class Plan:
         return msgspec.structs.replace(message, priority=0) if is_old_default else message
 
 
-def _send(workflows: Workflows, piece: Start, connection: Any, messages: Sequence[Message]) -> list[Receipt]:
-    return workflows.start_steps(msgspec.structs.replace(piece, messages=messages), connection)
+def _send(store: Store, piece: Start, connection: Any, messages: Sequence[Message]) -> list[Receipt]:
+    piece = msgspec.structs.replace(piece, messages=messages)
+    return workflows_in(store).start_steps(customers.steps_for_live_workers(store, piece), connection)
 
 
 def _with_all_before(calls: Sequence[Call]) -> list[Call]:

@@ -79,6 +79,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
+from taskmq.transport.customers import require_customers
 from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.limit_control import require_budgets
 from taskmq.transport.queue_config import config_drift
@@ -213,6 +214,7 @@ class ServerStore(ServerEndings):
             return []
         if any(message.limit and message.limit.budget for message in messages):  # an older server would ignore it
             require_budgets(self)
+        require_customers(self, messages)
         call = _call("publish", _encode(store_api.Publish(messages)), list[Receipt])
         try:
             return until_stored(lambda: self._into_queues(call), messages, RESTART_TIMEOUT)

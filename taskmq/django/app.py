@@ -223,7 +223,8 @@ class DjangoApp(App):
         task_ids = {
             message.id
             for message in pending_messages(connection)
-            if message.queue == queue and partition in (None, message.partition and message.partition.code)
+            if message.queue == queue
+            and partition in (None, *(part.code for part in (message.partition, message.customer) if part))
         }
         if task_ids:
             purge_pending(connection, task_ids)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from taskmq.outcome import Ack, Dead, Defer, Outcome, Yield
+from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.policy.lease import DIED, reason_of_death
 from taskmq.state import TaskState
 
@@ -83,3 +83,13 @@ def lost(
 def is_started(outcome: Outcome) -> bool:
     """Return whether an outcome consumes an attempt."""
     return not isinstance(outcome, (Defer, Yield))
+
+
+def customer_blocked_until(outcome: Outcome, now: int) -> int | None:
+    """Return until when the outcome of a task with an order and a customer blocks the customer, if it does.
+
+    The block ends a microsecond before that of the order, so that all stores process the two timers in one sequence.
+    """
+    if isinstance(outcome, (Retry, Defer)) and outcome.partition and outcome.delay > 1:
+        return now + outcome.delay - 1
+    return None

@@ -93,6 +93,7 @@ contents = st.fixed_dictionaries(
         "queue": st.sampled_from(QUEUES),
         "priority": priorities,
         "code": codes,
+        "customer": st.sampled_from([None, "p", "p", "q"]),
         "weight": st.sampled_from([None, None, 1, 2, 5]),
         "max_running": st.sampled_from([None, None, None, 1, 2]),
         "handler": handlers,
@@ -191,8 +192,13 @@ class StoreMachine(RuleBasedStateMachine):
             code = code if code and code.startswith("!") else None
         if values["key"] is None or values["key_until"] == "started":
             values["key_ttl"] = None
-        max_running = None if code and code.startswith("!") else max_running
-        partition = Partition(code, weight=weight, max_running=max_running) if code else None
+        is_ordered = bool(code and code.startswith("!"))
+        if is_ordered and values["customer"] and self.store.capabilities.customers:
+            partition: Partition | None = Partition(code)
+            values["customer"] = Partition(values["customer"], weight, max_running)
+        else:
+            partition = Partition(code, weight, None if is_ordered else max_running) if code else None
+            values["customer"] = None
         task_id = new_id()
         envelope = Envelope(headers={"call": task_id} if values["debounce"] else {})
         return for_store(Message(id=task_id, body=encode(envelope), partition=partition, **values))

@@ -74,6 +74,8 @@ class Capabilities:
     """The store applies ``Limit.budget`` and ``Settlement.cost``. It also applies the outcome ``DeferLimit``."""
     fairness: bool = False
     """The store keeps the promises of scheduling (model.md §10), and not only the rule for turns of version 1.1."""
+    customers: bool = False
+    """The store applies ``Message.customer`` (customers.py)."""
 
     @property
     def _pauses_limits(self) -> bool:

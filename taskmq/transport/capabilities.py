@@ -17,4 +17,5 @@ def with_all_features(*, durable: bool, shared: bool) -> Capabilities:
         topics=True,
         budgets=True,
         fairness=True,
+        customers=True,
     )

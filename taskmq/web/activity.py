@@ -44,8 +44,8 @@ def read_activity(store: Store, queue: str) -> Activity:
         latest = nlargest(MAX_STARTS, started.values(), key=lambda task: task.started_at or 0)
         failed = store.line(Line(queue=queue, state=TaskState.FAILED, brief=True, limit=SCAN_SIZE, look=SCAN_SIZE))
         return Activity(
-            Counter(task.partition for task in latest),
-            Counter(task.partition for task in failed.tasks if not is_failed_root(task)),
+            Counter(task.customer or task.partition for task in latest),
+            Counter(task.customer or task.partition for task in failed.tasks if not is_failed_root(task)),
         )
     return Activity()
 

@@ -204,6 +204,16 @@ def room_is_left_forever(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Waiter, "demand_at", lambda *_: 1)
 
 
+@mutant("customers")
+def orders_take_their_own_turns(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(QueueRecord, "_lend_heads", lambda _: None)
+
+
+@mutant("customers")
+def lent_task_is_never_recalled(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(QueueRecord, "recall", lambda *_: None)
+
+
 @mutant("parking")
 def parking_takes_a_turn_between_queues(patch: pytest.MonkeyPatch) -> None:
     def park(original: Any, queue: claim.Queue, partition: claim.Flow) -> None:

@@ -235,7 +235,7 @@ def test_exceptions_to_enqueue_order(sandbox, record, calls) -> None:
 
 
 @says("order.md", "By default, the partition continues with its next task after the last attempt has failed.")
-@says("order.md", "The partition then stops until you decide")
+@says("order.md", "An ordered partition then stops until you decide")
 @pytest.mark.parametrize(("queue", "expected"), [("default", ["bad", "next"]), ("held", ["bad"])])
 def test_failure_in_ordered_partition(sandbox, record, calls, queue, expected) -> None:
     for value in ("bad", "next"):

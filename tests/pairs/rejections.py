@@ -13,9 +13,7 @@ LONG_TASK_CALLS = (f.Checkpoints, f.Cursor, f.Stream, f.Sleep, f.Messages)
 PAIRS = {
     (f.Delay, f.Debouncing): "debounce sets the start time",
     (f.Delay, f.Schedule): "a schedule's task takes no run_after or delay",
-    (f.OrderedPartition, f.ParallelPartition): "partition and ordered_by are mutually exclusive",
     (f.ParallelPartition, f.Debouncing): "debounce needs an ordered partition",
-    (f.ParallelPartition, f.Hold): "partition and ordered_by are mutually exclusive",
     (f.Transaction, f.KeyUntilStarted): 'key_until="started" cannot be combined with connection=',
     (f.Transaction, f.Debouncing): "debounce cannot be combined with connection=",
     (f.IdempotencyKey, f.Debouncing): "key and debounce are mutually exclusive",
@@ -90,4 +88,9 @@ IGNORED = {("rabbitmq-state", f.TaskLog)}
 def expected_errors(store: str, features: Sequence[type[Feature]]) -> list[str]:
     """Return the errors of which one must reject this combination. The list is empty if the combination must work."""
     errors = [*map(STORES[store].get, features), *map(PAIRS.get, combinations(features, 2))]
+    has_order = f.OrderedPartition in features or f.Hold in features
+    if has_order and f.ParallelPartition in features:
+        is_unsupported = store.startswith(("server", "rabbitmq"))
+        errors.append("a batch handler takes either partition or ordered_by" if f.Batch in features else None)
+        errors.append("does not support partition together with ordered_by" if is_unsupported else None)
     return [error for error in errors if error is not None]

@@ -40,7 +40,8 @@ class Source:
 
     A ``backlog`` always has many tasks waiting, and a ``chain`` gets its next task when the last one has finished. A
     ``stream`` has a new partition for each task. ``urgent`` has occasional tasks of priority 9, and ``order`` is an
-    ordered partition whose tasks are deferred once, and that gets urgent tasks.
+    ordered partition whose tasks are deferred once, and that gets urgent tasks. A backlog with ``order_count`` spreads
+    its tasks over that many orders within its partition.
     """
 
     kind: str
@@ -55,6 +56,7 @@ class Source:
     """Whether the first waiting task is cancelled now and then."""
     reports_half: bool = False
     operator_cap: int | None = None
+    order_count: int = 0
 
     @property
     def cost(self) -> int:
@@ -107,6 +109,7 @@ def workload_of(seed: int) -> Workload:
         ]
         sources.append(Source(random.choice(("backlog", "chain")), "unpartitioned", has_partition=False))
         sources.append(Source("backlog", "capped", weight=5, seconds=0.5, operator_cap=1))
+        sources[0].order_count = sources[-1].order_count = 20
         return Workload(sources, [("a", random.choice((1, 2, 4)))] * random.randint(1, 2))
     key = KEYS[list(KEYS)[seed // 3 % len(KEYS)]]
     queues = "a" * (seed % 3 == 1) or "ab"
@@ -124,6 +127,7 @@ def workload_of(seed: int) -> Workload:
         )
         for number, kind in enumerate(kinds)
     ]
+    sources[0].order_count = 2 * BACKLOG_SIZE
     workload = Workload(sources, [(queue, 24) for queue in queues], key)
     variant = seed // (3 * len(KEYS)) % 3 if len(queues) == 2 else 0
     if variant == 1:
@@ -142,6 +146,7 @@ class _Run:
         self.tasks: dict[str, Task] = {}
         self.running = dict.fromkeys(workload.sources, 0)
         self.numbers = itertools.count()
+        self.order_numbers = {source: itertools.cycle(range(source.order_count)) for source in workload.sources}
         store = self.app.store
         self._reserve, self._settle = store.reserve, store.settle
         store.reserve, store.settle = self._record_claim, self._record_outcomes
@@ -162,6 +167,8 @@ class _Run:
         )
         partition = Partition(code, source.weight, source.operator_cap and CAP) if source.has_partition else None
         options = {"queue": source.queue, "priority": priority, "partition": partition, "limit": source.limit}
+        if source.order_count:
+            options["ordered_by"] = f"{source.name}/{next(self.order_numbers[source])}"
         message = self.handlers[source.handler].using(**options).message()
         self.tasks[message.id] = self.workload.waiting[message.id] = Task(source, priority, len(self.workload.starts))
         self.app.store.publish(Publish(messages=[message]))

@@ -48,6 +48,7 @@ FAMILIES = (
         "limits",
         "key_rates",
         "key_turns",
+        "customers",
         "budgets",
         "limit_control",
         "parking",

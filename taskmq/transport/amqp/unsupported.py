@@ -30,6 +30,8 @@ def check_message(message: Message, now: int, *, keys: bool, supports_ordered_de
         raise InvalidArgument(f"amqp:// cannot enforce limits across workers (limit=); {SUPPORTING_STORES}")
     if partition is None:
         return
+    if message.customer is not None:
+        raise InvalidArgument("amqp:// supports only ordered partitions; pass ordered_by without partition")
     if not partition.ordered:
         raise InvalidArgument(f'amqp:// supports only ordered partitions; use "!{partition.code}"')
     if not supports_ordered_delays and message.run_after is not None and message.run_after.at(now) > now:

@@ -83,7 +83,7 @@ class MemoryCheckpoints(MemorySettle):
             if partition.blocked_seq == task.seq:
                 queue.unblock(partition)
                 queue.update_eligibility(partition)
-        queue.release_missed_slots()
+        queue.finish_operation()
         self._work.notify_all()
         return True
 

@@ -70,7 +70,7 @@ class MemoryInspect(MemoryWorkflows):
                 if (params.queue is None or task.queue.name == params.queue)
                 and (not params.states or task.visible_state(now) in params.states)
                 and (params.handler is None or task.message.handler == params.handler)
-                and (params.partition is None or task.code == params.partition)
+                and (params.partition is None or params.partition in (task.code, task.customer))
                 and (params.tag is None or params.tag in task.message.tags)
                 and (params.after is None or task.id < params.after)
             ]
@@ -92,7 +92,7 @@ class MemoryInspect(MemoryWorkflows):
                 lambda task: (
                     task.visible_state(now) is params.state
                     and params.handler in (None, task.message.handler)
-                    and params.partition in (None, task.code)
+                    and params.partition in (None, task.code, task.customer)
                 ),
                 params,
             )
@@ -166,6 +166,7 @@ class MemoryInspect(MemoryWorkflows):
             epoch=task.epoch,
             version=task.spec.version,
             partition=task.code or None,
+            customer=task.customer,
             key=message.key,
             limit=task.limit,
             parked=task.location == task.PARKED,
@@ -193,7 +194,10 @@ class MemoryInspect(MemoryWorkflows):
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         with self._lock:
             now = self._now()
+            tasks = [self._tasks.get(task_id) for task_id in task_ids]
             states = [self._cancel(self._tasks.get(task_id), now) for task_id in task_ids]
+            for task in filter(None, tasks):
+                task.queue.finish_operation()
             self._count_ends(now)
             return states
 
@@ -236,8 +240,8 @@ class MemoryInspect(MemoryWorkflows):
             task.queue = target
             self._revive(task, next(self._seq), now)
         self._take_key(task, now)
-        original_queue.release_missed_slots()
-        target.release_missed_slots()
+        original_queue.finish_operation()
+        target.finish_operation()
         self._work.notify_all()
         return True
 
@@ -303,7 +307,7 @@ class MemoryInspect(MemoryWorkflows):
                     self._lift_hold(task)
                 self._delete(task)
             for task in ended:
-                task.queue.release_missed_slots()
+                task.queue.finish_operation()
             self._work.notify_all()
             return len(ended)
 
@@ -388,10 +392,13 @@ class MemoryInspect(MemoryWorkflows):
             return infos
 
     def _partition_info(self, queue: QueueRecord, partition: PartitionRecord) -> PartitionInfo:
-        heads = [*partition.parked[:1], *islice(partition.ready.walk(), 1)]
+        heads = [key] if (key := partition.first_waiting()) else []
         if partition.ordered and partition.running:
             heads = partition.running[:1]
         head = queue.tasks[min(heads)[SEQ]] if heads else None
+        lent = partition.lent
+        is_lent_running = lent is not None and lent.location == lent.RUNNING
+        head = lent or head
         if partition.held_by is not None:
             head = self._tasks.get(partition.held_by)
         return PartitionInfo(
@@ -399,13 +406,14 @@ class MemoryInspect(MemoryWorkflows):
             code=partition.code,
             ordered=partition.ordered,
             weight=partition.weight,
-            waiting=len(partition.ready) + partition.retrying_or_parked,
-            running=len(partition.running),
+            waiting=len(partition.ready) + partition.retrying_or_parked + (lent is not None and not is_lent_running),
+            running=len(partition.running) + is_lent_running,
             max_running=partition.max_running,
             blocked_until=partition.blocked_until,
             paused=partition.paused,
             held_by=partition.held_by,
-            worker=queue.tasks[partition.running[0][SEQ]].worker if partition.ordered and partition.running else None,
+            worker=head.worker if head and partition.ordered and (partition.running or is_lent_running) else None,
+            customer=None if lent is None else lent.customer,
             head=None if head is None else head.id,
             since=None if head is None else head.finished_at or head.available_at,
         )
@@ -490,7 +498,7 @@ class MemoryInspect(MemoryWorkflows):
             partition.paused = paused
             record.recheck_fronts(partition)
             record.update_eligibility(partition)
-            record.release_missed_slots()
+            record.finish_operation()
             self._work.notify_all()
 
     def release_partition(self, queue: str, code: str) -> bool:
@@ -506,7 +514,7 @@ class MemoryInspect(MemoryWorkflows):
                 self._take_key(task, now)
             else:
                 record.update_eligibility(partition)
-            record.release_missed_slots()
+            record.finish_operation()
             self._work.notify_all()
             return True
 
@@ -514,8 +522,10 @@ class MemoryInspect(MemoryWorkflows):
         with self._lock:
             now = self._now()
             record, partition = self._find_partition(queue, code, now)
+            if partition is not None:
+                record.recall(partition)
             head = None if partition is None else partition.first_waiting()
-            if partition is None or partition.running or not (partition.held_by or head):
+            if partition is None or partition.running or partition.lent or not (partition.held_by or head):
                 return False
             if partition.held_by is None and head is not None:
                 task = record.tasks[head[SEQ]]
@@ -526,7 +536,7 @@ class MemoryInspect(MemoryWorkflows):
             partition.held_by = None
             record.update_eligibility(partition)
             self._count_ends(now)
-            record.release_missed_slots()
+            record.finish_operation()
             self._work.notify_all()
             return True
 

@@ -68,6 +68,6 @@ class MemoryLimitControl(MemoryInspect):
             if partition is not None and is_changed:
                 record.recheck_fronts(partition)
                 record.update_eligibility(partition)
-            record.release_missed_slots()
+            record.finish_operation()
             self._work.notify_all()
             return is_changed

@@ -23,7 +23,7 @@ from taskmq.policy.key_line import ListId, WaitingTask
 from taskmq.policy.limits import MAX_SCANNED
 from taskmq.policy.order import SEQ, Key, band_of, sort_key
 from taskmq.policy.partition_fairness import Clocks
-from taskmq.queue import QueueConfig, Rate
+from taskmq.queue import Partition, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskState, state_in_wait
 from taskmq.transport.memory.limits import Limits, list_id_of
 from taskmq.transport.memory.ready_lists import ReadyLists, Runs, Spec
@@ -135,11 +135,26 @@ class TaskRecord:
         """The task's partition code, or an empty string if it has no partition."""
         return self.message.partition.code if self.message.partition else claim.UNPARTITIONED
 
+    @property
+    def customer(self) -> str | None:
+        """The code of the task's customer (transport/customers.py)."""
+        return None if self.message.customer is None else self.message.customer.code
+
+    @property
+    def is_lent(self) -> bool:
+        """Whether the task is in the partition of its customer, and not in that of its order."""
+        return self.message.customer is not None and self.partition is not None and not self.partition.ordered
+
     def in_line(self) -> tuple[ListId, WaitingTask]:
         """Return the list in which a task with a limit is or would be parked, and the task as that list sees it."""
         assert self.limit is not None
-        task = WaitingTask(self.code, self.seq, band_of(self.key()), self.limit.cost or 0)
+        task = WaitingTask(self.lane, self.seq, band_of(self.key()), self.limit.cost or 0)
         return list_id_of(self.queue.name, self.spec, self.limit), task
+
+    @property
+    def lane(self) -> str:
+        """The code of the partition in which the task takes its turn."""
+        return self.code if self.partition is None else self.partition.code
 
     def key(self) -> tuple[int, int, int]:
         """Return the task's sort key in its ready list."""
@@ -173,7 +188,9 @@ class PartitionRecord:
         "code",
         "declared_max_running",
         "declared_weight",
+        "has_customers",
         "held_by",
+        "lent",
         "live",
         "max_running",
         "ordered",
@@ -201,6 +218,10 @@ class PartitionRecord:
         self.declared_max_running: int | None = None
         self.started_task: TaskRecord | None = None
         """The ready or parked task that has started before, and that therefore keeps this ordered partition."""
+        self.has_customers = False
+        """Whether this ordered partition has had a task with a customer (transport/customers.py)."""
+        self.lent: TaskRecord | None = None
+        """The head of this ordered partition, while it waits or runs in the partition of its customer."""
         self.ready: ReadyLists[Key] = ReadyLists()
         self.running: SortedList[Key] = SortedList()
         self.retrying_or_parked = 0
@@ -219,7 +240,7 @@ class PartitionRecord:
 
     def eligible(self) -> bool:
         """Return whether the head may be claimed now."""
-        if self.stopped() or (self.ordered and self.running) or self.room() == 0:
+        if self.stopped() or (self.ordered and (self.running or self.lent)) or self.room() == 0:
             return False
         if self.started_task is not None:
             return self.started_task.location == TaskRecord.WAITING
@@ -247,7 +268,7 @@ class PartitionRecord:
         """Return whether only its limit keeps this parked task from starting."""
         if self.stopped() or self.room() == 0:
             return False
-        return not self.ordered or (not self.running and self.first_waiting() == key)
+        return not self.ordered or (not self.running and self.lent is None and self.first_waiting() == key)
 
     def room(self) -> int | None:
         """Return how many more tasks may run, or None if there is no limit."""
@@ -255,7 +276,7 @@ class PartitionRecord:
 
     def empty(self) -> bool:
         """Return whether the partition is unused and can be deleted, including its tag."""
-        has_tasks = self.ready or self.running or self.retrying_or_parked
+        has_tasks = self.ready or self.running or self.retrying_or_parked or self.lent
         return not (has_tasks or self.stopped() or partition_settings.is_overridden(self))
 
     def stopped(self) -> bool:
@@ -289,6 +310,8 @@ class QueueRecord:
         self.turns: ReadyLists[Turn] = ReadyLists()
         self._stopped: list[PartitionRecord] = []
         """The partitions that became ineligible in this operation, for ``release_missed_slots``."""
+        self._changed_orders: dict[str, None] = {}
+        """The codes of the orders with customers that this operation has changed, for ``lend_heads``."""
         self.tasks: dict[int, TaskRecord] = {}
         """Unfinished tasks by seq."""
         self.due: SortedList[tuple[int, int, str | None]] = SortedList()
@@ -332,7 +355,7 @@ class QueueRecord:
         for partition, previous_head in heads:
             if self.head(partition) is not previous_head:
                 self._release_missed_slot(previous_head)
-        self.release_missed_slots()
+        self.finish_operation()
 
     def stored_config(self) -> StoredConfig:
         """Return the settings and the names of those that operators have set."""
@@ -415,12 +438,14 @@ class QueueRecord:
 
     def update_eligibility(self, partition: PartitionRecord) -> None:
         """After a change to a partition, add, move or remove its entry in the serving order, or delete it if empty."""
+        if partition.has_customers:
+            self._changed_orders[partition.code] = None
         eligible = partition.eligible()
         if not eligible:
             partition.tag_priority = None
         elif self.partitions and not self.aging_us:
             self._stamp(partition)
-        if partition.live and not eligible and not (partition.ordered and partition.running):
+        if partition.live and not eligible and not (partition.ordered and (partition.running or partition.lent)):
             self._stopped.append(partition)
         partition.live = eligible
         if partition is self.unpartitioned:
@@ -460,6 +485,13 @@ class QueueRecord:
         """Return the next task of a partition's ready list, which must not be empty."""
         return self.tasks[next(partition.ready_keys())[SEQ]]
 
+    def finish_operation(self) -> None:
+        """Complete the changes of an operation. Every operation calls this last for each queue that it has changed."""
+        if self._changed_orders:
+            self._lend_heads()
+        if self._stopped:
+            self.release_missed_slots()
+
     def release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
@@ -473,12 +505,51 @@ class QueueRecord:
         if task.limit is not None:
             self.limits.revoke(*task.in_line())
 
+    # ── orders within customers (transport/customers.py) ──
+
+    def _lend_heads(self) -> None:
+        """Lend and recall the heads of the orders that this operation has changed."""
+        for order in filter(None, map(self.partitions.get, list(self._changed_orders))):
+            if (task := order.lent) is not None:
+                is_displaced = not task.keeps_partition and (head := order.head()) is not None and head < task.key()
+                if is_displaced or order.stopped():
+                    self.recall(order)
+            if order.eligible() and (customer := self.head(order).message.customer) is not None:
+                order.lent = self.head(order)
+                self.leave(order.lent)
+                self._enter(order.lent, self.partition_for(customer.code), customer)
+            self.update_eligibility(order)
+        self._changed_orders.clear()
+
+    def recall(self, order: PartitionRecord) -> None:
+        """Return an order's lent task to the order's ready list, if it is still waiting."""
+        if (task := order.lent) is not None and task.location != task.RUNNING:
+            customer = self.partitions[task.lane]
+            self.drop(task)
+            self.update_eligibility(customer)
+            self.make_ready(task, order)
+
+    def take_back(self, task: TaskRecord, blocked_until: int | None = None) -> None:
+        """Make a lent task that is running a running task of its order. ``blocked_until`` blocks its customer."""
+        customer, order = self.partitions[task.lane], self.partitions[task.code]
+        customer.running.remove(task.key())
+        if blocked_until is not None:
+            self.block(customer, blocked_until, task.seq)
+        self.update_eligibility(customer)
+        order.running.add(task.key())
+        order.lent, task.partition = None, order
+
     # ── ready lists ──
 
     def enter(self, task: TaskRecord) -> None:
         """Make a task claimable by inserting it in its ready list, or park it if its limit is full."""
-        partition = task.partition = self.partition_for(task.code)
-        options = task.message.partition
+        partition = self.partition_for(task.code)
+        if task.message.customer is not None:
+            partition.has_customers = True
+        self._enter(task, partition, task.message.partition)
+
+    def _enter(self, task: TaskRecord, partition: PartitionRecord, options: Partition | None) -> None:
+        task.partition = partition
         if options is not None:
             partition_settings.declare(partition, options.weight, options.max_running)
         self.limited |= task.limit is not None
@@ -497,7 +568,7 @@ class QueueRecord:
         task.location = task.WAITING
         task.worker = task.started_at = None
         partition.ready.add(task.key(), task.spec)
-        if task.keeps_partition:
+        if task.keeps_partition and partition.ordered:
             partition.started_task = task
         self._watch_expiry(task)
 
@@ -518,7 +589,7 @@ class QueueRecord:
         partition.retrying_or_parked += 1
         if partition.ordered:
             partition.parked.add(task.key())
-        if task.keeps_partition:
+        if task.keeps_partition and partition.ordered:
             partition.started_task = task
         list_id, waiting_task = task.in_line()
         self.limits.park(
@@ -579,7 +650,9 @@ class QueueRecord:
         if location == task.WAITING:
             self._release_missed_slot(task)
         if task.limit is not None and partition is not None and location != task.DUE and not self.aging_us:
-            self.limits.advance_lane(task.in_line()[0], task.code, partition.weight, removed)
+            self.limits.advance_lane(task.in_line()[0], task.lane, partition.weight, removed)
+        if task.is_lent:
+            self.partitions[task.code].lent, self._changed_orders[task.code] = None, None
         if (
             partition is not None
             and partition.ordered

@@ -60,5 +60,7 @@ class MemoryTransfer(MemoryInspect):
             for task in waiting:
                 task.reason, task.error = MOVED, MOVED_ERROR
                 self._cancel(task, now)
+            for task in waiting:
+                task.queue.finish_operation()
             self._count_ends(now)
             return len(waiting)

@@ -88,7 +88,7 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
             for message in accepted:
                 self._accept(message, now)
             for message in params.messages:
-                self._queue(message.queue).release_missed_slots()
+                self._queue(message.queue).finish_operation()
             self._work.notify_all()
             return receipts
 
@@ -245,7 +245,7 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
                     break
             self._count_ends(now)
             for queue in queues:
-                queue.release_missed_slots()
+                queue.finish_operation()
             # More tasks may have expired than one batch covers, and none of them may be claimed.
             if backlogged:
                 return Reserved(deliveries=[], more=True)
@@ -264,7 +264,7 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
             deliveries = self._deliver(picks, params, now)
             for candidate in candidates:
                 self._write_back(candidate, now)
-                candidate.ref.release_missed_slots()
+                candidate.ref.finish_operation()
             self._limits.finish_claim(is_own, len(picks), max(0, params.limit - len(picks)))
             has_more |= parking.is_over_limit
             next_due = self._next_due(queues, now) if len(deliveries) < params.limit else None
@@ -300,6 +300,8 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
     def _partition_view(partition: PartitionRecord, runs: Runs | None) -> claim.Flow:
         """Return the claim rule's view of a partition. ``runs`` selects the specs that the claim can run."""
         ready_keys = partition.ready_keys(runs)
+        if partition.has_customers:  # followers would bypass their customers
+            ready_keys = islice(ready_keys, 1)
         if partition.parked:  # no task behind a parked task of an ordered partition may start
             head = partition.head()
             ready_keys = takewhile(lambda key: key == head or key < partition.parked[0], ready_keys)
@@ -408,7 +410,7 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
                 promoted_count = queue.promote(now, limit)
                 reaped_count = self._reap(queue, now, limit, params.reap_until)
                 expired_count = self._expire(queue, now, limit)
-                queue.release_missed_slots()
+                queue.finish_operation()
                 promoted += promoted_count
                 reaped += reaped_count
                 has_more |= max(promoted_count, reaped_count, expired_count) >= limit

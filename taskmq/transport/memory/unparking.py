@@ -53,7 +53,7 @@ class Fronts:
         queue.leave(task)
         queue.make_ready(task, partition)
         queue.update_eligibility(partition)
-        return queue.limits.first_of_lane(list_id, task.code)
+        return queue.limits.first_of_lane(list_id, task.lane)
 
     def set_tag(self, list_id: ListId, seq: int, tag: int) -> None:
         """Change the tag of a parked task."""

@@ -44,12 +44,12 @@ NAMED_STRUCTURES = (
     *("conf", "state", "served", "specs", "flows", "counts", "delayed", "retries", "inplace", "blocks", "leases"),
     *("expiring", "done", "dead", "keys", "owing", "heads", "theirs", "tags", "waiting", "moved", "set"),
     *("stages", "waits", "seen", "ends", "rated", "opening", "returning", "rank", "ranked", "staged"),
-    *("budget", "resuming", "clocks", "overrides", "deaths", "waiters"),
+    *("budget", "resuming", "clocks", "overrides", "deaths", "waiters", "behind"),
 )
 """The fixed words after the prefix. ``ALONE`` are complete keys, and ``NAMED_STRUCTURES`` are followed by a name."""
 _IDS = ("t", "log", "values", "moved", "set", "ranked", "staged")
 _WORKFLOWS = ("stages", "waits", "seen")
-_NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank")
+_NUMBERED = ("part", "key", "parked", "line", "turns", "heads", "theirs", "tags", "rank", "behind")
 """On a single server, the words followed by an id or digest, by a workflow id, or by a number and a name."""
 # Matches the part after the prefix of each form of key above, first on a single server and then in a cluster.
 _OWN_KEY = re.compile(
@@ -138,6 +138,10 @@ class Keys:
     def partition(self, queue: str, code: bytes) -> bytes:
         """Return the key of a partition's ready list."""
         return self._named_key("part", queue, code)
+
+    def behind(self, queue: str, customer: bytes) -> bytes:
+        """Return the key of a customer's tasks that are in the ready lists of their orders."""
+        return self._named_key("behind", queue, customer)
 
     def key(self, queue: str, key: str) -> bytes:
         """Return the key that stores the holder of an idempotency key."""

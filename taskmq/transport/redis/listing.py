@@ -45,6 +45,7 @@ from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import PAGE_SIZE, RedisInspect
 from taskmq.transport.redis.keys import WORKERS, Keys
 from taskmq.transport.redis.records import (
+    RUNNING,
     STARTED_OFFSET,
     Record,
     clocks,
@@ -92,7 +93,7 @@ class RedisListings(RedisInspect):
             return (
                 record.visible_state(now) is params.state
                 and params.handler in (None, record.strings[b"h"])
-                and params.partition in (None, record.strings.get(b"p", ""))
+                and record.is_in(params.partition)
             )
 
         return self._page(((position, params.queue, tail) for position, tail in entries), fits, params, now)
@@ -239,14 +240,17 @@ class RedisListings(RedisInspect):
                 continue
             record = head_records.get(head)
             name = code.decode()
+            is_lent = flow.runs_first and record is not None and b"u" in record.cold  # lua/include/customers.lua
+            is_lent_waiting = is_lent and record is not None and record.state != RUNNING
             yield (
                 PartitionInfo(
                     queue=queue,
                     code=name,
                     ordered=name.startswith("!"),
                     weight=flow.weight,
-                    waiting=waiting + flow.retrying_or_parked,
-                    running=flow.running,
+                    waiting=waiting + flow.retrying_or_parked + is_lent_waiting,
+                    running=flow.running - is_lent_waiting,
+                    customer=record.strings.get(b"c") if is_lent and record is not None else None,
                     max_running=flow.max_running,
                     blocked_until=flow.blocked_until,
                     paused=flow.paused,

@@ -50,7 +50,7 @@ class RedisPurge(RedisSearch):
                 if record is not None
                 and number(record.head[0][2:10]) <= last  # the task's seq
                 and record.visible_state(now) in WAITING
-                and partition in (None, record.strings.get(b"p", ""))
+                and record.is_in(partition)
             ]
             cancelled += sum(state is not None for state in self.cancel(matching))
         return cancelled

@@ -24,9 +24,10 @@ from taskmq._utils.durations import Moment
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
 from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Rerun, Retry, Suspend
 from taskmq.policy.partition_fairness import ALL_ZERO, Clocks
-from taskmq.queue import Limit, Partition, QueueConfig, Rate
+from taskmq.queue import Limit, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport.base import Settlement
+from taskmq.transport.customers import stored_partitions
 from taskmq.transport.limit_encoding import terms as terms_of
 from taskmq.transport.limit_encoding import with_terms
 from taskmq.transport.queue_config import StoredConfig
@@ -164,9 +165,12 @@ def _special_header(message: Message, string_fields: bytes) -> bytes:
     """Return the part of a new task's record that precedes the body, with its partition, key and limit."""
     partition, limit, cold = message.partition, message.limit, b""
     if partition is not None:
-        cold += b"w%d" % partition.weight if partition.weight is not None else b""
-        cold += b"n%d" % partition.max_running if partition.max_running is not None else b""
+        settings = message.customer or partition
+        cold += b"w%d" % settings.weight if settings.weight is not None else b""
+        cold += b"n%d" % settings.max_running if settings.max_running is not None else b""
         string_fields += b"\tp" + partition.code.encode()
+        if message.customer is not None:
+            string_fields += b"\tc" + message.customer.code.encode()
     if message.key is not None:
         # The key's lifetime: 0 as long as the record, 1 until the task finishes, 2 until its TTL expires.
         mode = 2 if message.key_ttl is not None else 0 if message.key_until == "retention" else 1
@@ -193,7 +197,7 @@ def _special_arguments(message: Message, spec: int, string_fields: bytes, body: 
         _special_header(message, string_fields) + body,
         ";".join(map(_encode_time, (message.run_after, message.expires, message.deadline)))
         + _encode_origin(message.origin),
-        partition.code if partition else "",
+        partition.code if partition and message.customer is None else "",
         message.key or "",
         digest,
         limit.key if limit else "",
@@ -332,7 +336,7 @@ class Record:
     the partition's weight and max_running, l the limit's slots or cost, and k the key's lifetime.
 
     ``strings`` has the strings by letter: h handler, v version, q queue, p partition, k idempotency key, l limit key, r
-    the limit's terms, and g tags.
+    the limit's terms, g tags, and c customer.
     """
 
     __slots__ = ("body", "cold", "head", "outcome", "progress", "strings", "worker")
@@ -357,6 +361,10 @@ class Record:
     def queue(self) -> str:
         """The name of the task's queue."""
         return self.strings[b"q"]
+
+    def is_in(self, code: str | None) -> bool:
+        """Return whether the task's partition or customer has this code. None matches every task."""
+        return code is None or code in (self.strings.get(b"p", ""), self.strings.get(b"c"))
 
     def number(self, position: int) -> int | None:
         """Return a number from the first line, or None if it is empty."""
@@ -394,7 +402,7 @@ class Record:
             body=self.body,
             priority=self.priority,
             run_after=Moment(self.available_at(), relative=False),
-            partition=Partition(strings[b"p"], cold.get(b"w"), cold.get(b"n")) if b"p" in strings else None,
+            **stored_partitions(strings.get(b"p"), strings.get(b"c"), cold.get(b"w"), cold.get(b"n")),
             expires=_absolute(cold.get(b"e")),
             deadline=_absolute(cold.get(b"d")),
             max_attempts=cold.get(b"m", DEFAULT_MAX_ATTEMPTS),
@@ -431,6 +439,7 @@ class Record:
             epoch=int(self.head[1]),
             version=strings.get(b"v", ""),
             partition=strings.get(b"p"),
+            customer=strings.get(b"c"),
             key=strings.get(b"k"),
             limit=None if b"l" not in strings else _limit(strings[b"l"], cold.get(b"l"), strings.get(b"r")),
             parked=self.state == PARKED,

@@ -132,6 +132,7 @@ class TaskScan:
         waits, maybe_ready = self._states & WAITING, self._states & WAITING - {TaskState.SCHEDULED}
         parts: list[tuple[object, Callable[[ScanCursor | None], Iterator[Entry[ScanCursor]]]]] = [
             (waits, self._due_soon),
+            (maybe_ready and self._partition, self._behind_in_orders),
             (maybe_ready, self._scan_parked),
             (maybe_ready, self._in_ready_list),
             (maybe_ready, self._in_aging_ready_list),
@@ -180,6 +181,13 @@ class TaskScan:
 
     def _in_aging_ready_list(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         return self._merge([_Range(queue.name, key) for queue, key in self._lines(aging=True)], start)
+
+    def _behind_in_orders(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
+        """Scan a customer's tasks that are in the ready lists of their orders."""
+        customer = (self._partition or "").encode()
+        return self._merge(
+            [_Range(queue.name, queue.keys.behind(queue.name, customer)) for queue in self._queues], start
+        )
 
     def _lines(self, *, aging: bool) -> Iterator[tuple[_Queue, bytes]]:
         for queue in self._queues:

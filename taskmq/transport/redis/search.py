@@ -108,6 +108,8 @@ class RedisSearch(RedisTagIndex):
                 lines = [("ZRANGE", keys.partition(queue, code), 0, -1) for code in codes[at : at + PAGE_SIZE]]
                 for members in self._runner.commands(lines):
                     yield from (member[ID:].decode() for member in members)
+            if params.partition:
+                yield from self._ids(keys.behind(queue, params.partition.encode()))
         if TaskState.RUNNING in states:
             yield from self._ids(keys.of_queue("leases", queue), CLAIM + ID)
         if ended := set_of_ended(states):
@@ -131,7 +133,7 @@ def _fits(params: Find, now: int, record: Record) -> bool:
         (params.queue is None or record.queue == params.queue)
         and (not params.states or record.visible_state(now) in params.states)
         and (params.handler is None or strings[b"h"] == params.handler)
-        and (params.partition is None or strings.get(b"p", "") == params.partition)
+        and record.is_in(params.partition)
         and (params.tag is None or params.tag in msgspec.json.decode(strings.get(b"g", "[]")))
         and (params.created_from is None or record.cold[b"c"] >= params.created_from)
         and (params.created_to is None or record.cold[b"c"] < params.created_to)

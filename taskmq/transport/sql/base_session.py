@@ -11,13 +11,16 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from taskmq.message import Message
+from taskmq.policy.order import SEQ
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join, with_terms
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.rows import (
+    Entry,
     FirstOfLane,
     InsertTarget,
     LimitRow,
+    Loan,
     ParkedFront,
     ParkedLane,
     ParkedList,
@@ -150,6 +153,13 @@ class BaseSession:
     def free_keys(self, rows: Sequence[tuple[int, str, str]]) -> None:
         for queue, key, task in rows:
             self.execute(FREE_KEYS, queue=queue, key=key, task=task)
+
+    def make_ready(self, rows: Sequence[Entry]) -> None:
+        """Set the ready lists and the states of tasks."""
+        raise NotImplementedError
+
+    def lend(self, loans: Sequence[Loan]) -> None:
+        self.make_ready([Entry(loan.key[SEQ], loan.lane, loan.state) for loan in loans])
 
     def guard_names(self, names: Sequence[str]) -> None:
         """Do nothing. By default, enqueueing always takes the queue lock."""

@@ -28,6 +28,10 @@ ADDED_COLUMNS = (
     "taskmq_flows.declared_weight",
     "taskmq_flows.declared_max_running",
     "taskmq_limits.line",
+    "taskmq_flows.has_customers",
+    "taskmq_flows.lent_seq",
+    "taskmq_tasks.customer",
+    "taskmq_history.customer",
 )
 """Nullable columns that an older database lacks. This version needs them, and earlier versions ignore them."""
 ADDED_INDEXES = (
@@ -60,6 +64,9 @@ BLOCK_END = "(blocked_until+0)"
 # values of a queue's ``limited`` column: it has had tasks with limit keys, or also with key rates
 LIMITED, RATED = 1, 2
 
+CUSTOMER_IDS = 1 << 62
+"""The first id of the partitions that are created as the customers of tasks (``customer_id``)."""
+
 IMMEDIATELY = 0
 """The ``due_at`` of a task to promote at the next opportunity, before all other due tasks and by any clock."""
 
@@ -83,6 +90,14 @@ KEY_WITH_RECORD, KEY_UNTIL_END, KEY_WITH_TTL = 0, 1, 2
 
 STARTS_TOGETHER = 1 << 62
 """Added to the ``batch`` value of runs that are claimed for a batch handler. All their tasks count as started."""
+
+
+def customer_id(seq: int) -> int:
+    """Return the id for the partition of a task's customer. The task's order may have the seq itself as its id.
+
+    The gaps are for versions up to 1.1, which give a partition without tasks the id after the largest one.
+    """
+    return CUSTOMER_IDS + (seq << 16)
 
 
 def reservation_of(now: int) -> int:

@@ -199,6 +199,7 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
         epoch=row["epoch"],
         version=row["version"] or "",
         partition=row["code"],
+        customer=row["customer"],
         key=row["idem_key"],
         limit=None if row["limit_key"] is None else stored_limit(row["limit_key"], row["limit_n"], row.get("batch")),
         parked=row["state"] == PARKED,

@@ -101,7 +101,8 @@ class PartitionRow(msgspec.Struct, array_like=True):
     be written.
 
     While the task ``started_seq`` is ready, it is the head even if other tasks sort before it. The value has no effect
-    once that task has finished.
+    once that task has finished. While an order has lent its first task (transport/customers.py), that task counts in
+    ``n_run`` and remains the ``head`` until a more urgent task arrives.
     """
 
     flow_id: int
@@ -126,6 +127,8 @@ class PartitionRow(msgspec.Struct, array_like=True):
     started_seq: int | None = None
     declared_weight: int | None = None
     declared_max_running: int | None = None
+    has_customers: int | None = None
+    lent_seq: int | None = None
     new: bool = False
     dirty: bool = False
     is_deleted: bool = False
@@ -235,6 +238,7 @@ class TaskRow(msgspec.Struct, array_like=True):
     limit_key: str | None
     limit_n: int | None
     rtag: int | None
+    customer: str | None
 
     @property
     def key(self) -> Key:
@@ -263,6 +267,7 @@ class DueTask(NamedTuple):
     limit_key: str | None
     limit_n: int | None
     aging_us: int
+    customer: str | None
 
 
 class ClaimedTask(msgspec.Struct, array_like=True):
@@ -309,6 +314,7 @@ class DeadLetter(NamedTuple):
     digest: str | None
     state: int
     replays: int
+    customer: str | None
 
 
 class WaitingTask(NamedTuple):
@@ -542,6 +548,7 @@ class NewTask(msgspec.Struct, omit_defaults=True):
     tags: str | None = None
     epoch: int = 0
     attempts: int = 0
+    customer: str | None = None
 
 
 RARELY_SET = NewTask.__struct_fields__.index("pmax")
@@ -576,6 +583,8 @@ class PartitionValues(msgspec.Struct):
     started_seq: int | None
     declared_weight: int | None
     declared_max_running: int | None
+    has_customers: int | None
+    lent_seq: int | None
 
 
 def partition_changes(
@@ -626,6 +635,8 @@ def partition_values(partition: PartitionRow, queue_id: int, aging: bool) -> Par
         started_seq=partition.started_seq,
         declared_weight=partition.declared_weight,
         declared_max_running=partition.declared_max_running,
+        has_customers=partition.has_customers,
+        lent_seq=partition.lent_seq,
     )
 
 
@@ -633,6 +644,15 @@ class Entry(NamedTuple):
     """A due task that enters its ready list as READY or PARKED."""
 
     seq: int
+    lane: int
+    state: int
+
+
+class Loan(NamedTuple):
+    """A ready task that moves from its order to its customer, where it is READY or PARKED."""
+
+    key: Key
+    order_lane: int
     lane: int
     state: int
 

@@ -282,7 +282,7 @@ class _StepTransaction:
         if settle_batch.opened.queues:
             promote_opened(self._session, queue_states.values(), self._now, settle_batch.opened)
         for queue_state in queue_states.values():
-            queue_state.release_missed_slots()
+            queue_state.finish_operation()
         return results
 
     def _index_leased(self, rows: Sequence[TaskRow], owners: Collection[str]) -> list[TaskRow]:
@@ -445,7 +445,7 @@ def _withdraw(session: Session, task_ids: Sequence[str]) -> dict[str, TaskState]
             states[row.id] = ENDED.get(row.state, TaskState.CANCELLED)
         settle_batch.flush()
         for queue_state in queue_states.values():
-            queue_state.release_missed_slots()
+            queue_state.finish_operation()
     return states
 
 

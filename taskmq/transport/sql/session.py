@@ -33,6 +33,7 @@ from taskmq.transport.sql.rows import (
     InsertTarget,
     KeyRow,
     LimitRow,
+    Loan,
     NewTask,
     ParkedFront,
     ParkedLane,
@@ -207,6 +208,10 @@ class Session(Protocol):
 
     def cached_prefix(self, lane: int) -> ReadyPrefix | None:
         """Return the first keys of a ready list, if the session has them without a query."""
+        ...
+
+    def lend(self, loans: Sequence[Loan]) -> None:
+        """Move tasks from the ready lists of their orders to their customers."""
         ...
 
     def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:

@@ -55,6 +55,9 @@ def partitions(context: PageContext) -> Page:
         if by_name:
             listed = store.partitions(name, after=parameters.get("from"), limit=PAGE_SIZE)
             cursor = listed[-1].code if len(listed) == PAGE_SIZE else None
+            listed = [partition for partition in listed if partition.customer is None]  # the customer has the row
+            if cursor is not None and "from" not in parameters:  # orders sort first, and may fill the page
+                listed += [partition for partition in turns if partition.code > cursor and len(listed) < PAGE_SIZE]
     activity = _activity(context, name)
     failures = [(code, count) for code, count in activity.failures.most_common() if code and _matches(text, code)]
     variables = {

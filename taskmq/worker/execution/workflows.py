@@ -44,6 +44,7 @@ from taskmq.policy.workflow import recheck_delay, skipped_with
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Store, Unblocking
 from taskmq.transport.checkpoints import stored_values
+from taskmq.transport.customers import steps_for_live_workers
 from taskmq.transport.markers import supports
 from taskmq.worker.core.backoff import Outage
 
@@ -210,7 +211,7 @@ def publish(
         guards = (guards[0], *guards[1 - MAX_GUARDS :])
     try:
         for piece in plan.pieces(workflow, delivery.id, gated=True, guards=guards):
-            workflows.start_steps(piece)
+            workflows.start_steps(steps_for_live_workers(store, piece))
     except QueueFull:
         withdraw(store, workflow, with_root=False)
         raise

@@ -75,6 +75,7 @@ local function reorder(queue, aging)
     if partition.exists then reorder_partition(queue, partition) end
   end
   if queue.limited then limits.reorder(queue) end
+  customers.lend_heads(queue)
   release_missed_slots(queue)
 end
 

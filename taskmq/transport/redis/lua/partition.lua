@@ -7,6 +7,7 @@ local queue = load_queue(ARGV[4])
 local done = 1
 promote(queue)
 local partition = get_partition(queue, ARGV[5])
+if ARGV[3] == 'skip' then customers.recall(queue, partition) end
 
 if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
   partition = partition_or_new(queue, ARGV[5])

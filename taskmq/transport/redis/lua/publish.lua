@@ -8,7 +8,7 @@
 --          the producer's part of its record (format.lua): line 2 after created_at, and the rest
 --          x  "run_after;expires;deadline", each empty, r and microseconds from now, or a and an absolute time;
 --             a task moved from another store adds ";created_at,epoch,attempts"
---          x  its partition code, or ""
+--          x  its partition code, or "" if it has none or has a customer
 --          x  its idempotency key, or ""
 --          x  "digests;the key's TTL, or nothing". The first digest is stored, and any counts as the same content.
 --             A key that is held until its task starts adds ";", and a debounced message ";max_wait"

@@ -30,8 +30,8 @@ for i = 1, #ids do
       if holds then update_eligibility(own, partition) end
       requeue.failed(own, target, task, next_seq(), now)
     end
-    release_missed_slots(own)
-    release_missed_slots(target)
+    finish_operation(own)
+    finish_operation(target)
   end
 end
 for i = 1, #queue_list do finish_operation(queue_list[i]) end

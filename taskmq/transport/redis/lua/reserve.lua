@@ -49,7 +49,10 @@ local function process_timers(names, reap_until)
     has_more = has_more or more_due or more_reaped or reaped >= maximum
     skip_claim = skip_claim or more_expired
   end
-  for i = 1, #names do release_missed_slots(queues[names[i]]) end
+  for i = 1, #names do
+    customers.lend_heads(queues[names[i]])
+    release_missed_slots(queues[names[i]])
+  end
   if skip_claim then return true, true end
   budget = max(3, floor(budget / 4)) -- unpark a few even under a large backlog of timers
   for i = 1, #names do budget = budget - return_parked(queues[names[i]], budget) end

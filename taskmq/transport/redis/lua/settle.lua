@@ -68,9 +68,16 @@ local function suspend(task, awaited)
   return not arrived
 end
 
+-- Return until when an outcome of this kind and first argument blocks the customer of a lent task, if it does.
+local function customer_blocked_until(kind, argument)
+  local delay = (kind == 'r' or kind == 'n' or kind == 'd') and tonumber(match(argument, '^(%d+),1$'))
+  return delay and delay > 1 and now + delay - 1
+end
+
 -- Settle one delivery. The arguments of its kind begin at ARGV[position]. Port of policy/transitions.py.
 local function settle(task, kind, ago, ARGV, position, correction)
   local queue = load_queue(task.texts.queue)
+  if task.numbers.lent then customers.take_back(queue, task, customer_blocked_until(kind, ARGV[position])) end
   local partition = get_partition(queue, partition_code(task))
   local rerun = kind == 'n'
   if rerun then kind = 'r' end

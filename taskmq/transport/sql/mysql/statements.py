@@ -27,7 +27,7 @@ def _columns(*names: str, prefix: str = "") -> str:
 
 _PARTITION = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
-    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running"
+    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running, has_customers, lent_seq"
 )
 
 # ── queues ──
@@ -138,8 +138,8 @@ ORDER BY s1, s2, seq LIMIT %s OFFSET %s)
 NEW_SEQS = "INSERT INTO taskmq_seqs() VALUES {}"
 SEQ_STEP = "SELECT @@auto_increment_increment"
 OLD_SEQS = "DELETE s FROM {} STRAIGHT_JOIN taskmq_seqs s FORCE INDEX (PRIMARY) ON s.seq=r.seq"
-# Partitions that are created without a task get ids above 2**61, which no ``seq`` reaches.
-SPARE_FLOW_ID = "SELECT greatest(coalesce((SELECT max(flow_id) FROM taskmq_flows), 0), 1<<61) + 1"
+# Partitions that are created without a task get ids above 2**61, which no ``seq`` reaches, and below CUSTOMER_IDS.
+SPARE_FLOW_ID = "SELECT greatest(coalesce((SELECT max(flow_id) FROM taskmq_flows WHERE flow_id<1<<62), 0), 1<<61) + 1"
 NEW_NAMES = NewTask.__struct_fields__
 INSERT_TASKS = f"INSERT INTO taskmq_tasks({_columns(*NEW_NAMES)}) VALUES {{}}"
 INSERT_USUAL = f"INSERT INTO taskmq_tasks({_columns(*NEW_NAMES[:RARELY_SET])}) VALUES {{}}"
@@ -197,7 +197,7 @@ RENEW = _UPDATE_GIVEN_TASKS + " SET t.due_at=r.due_at, t.progress=coalesce(r.pro
 _HISTORY_COLUMNS = (
     *("id", "queue_id", "seq", "priority", "aging_us", "available_at", "code", "pweight", "epoch", "max_attempts"),
     *("replays", "created_at", "retention", "handler", "handler_id", "version", "limit_key", "limit_n", "pmax"),
-    *("progress", "idem_key", "key_mode", "digest", "tags", "body", "worker"),
+    *("progress", "idem_key", "key_mode", "digest", "tags", "body", "worker", "customer"),
 )
 _INTO_HISTORY = f"""
 INSERT INTO taskmq_history({_columns(*_HISTORY_COLUMNS)}, finished_at, started_at, state, attempts, attempt_log,

@@ -34,17 +34,17 @@ WHERE h.id IN @ids AND h.state={FAILED} AND {in_namespace("h")}
 """
 DEAD_LETTER = f"""
 SELECT seq, available_at, q.name, h.queue_id, code, pweight, pmax, priority, handler_id, handler, version,
-  limit_key, limit_n, idem_key, key_mode, digest, state, replays
+  limit_key, limit_n, idem_key, key_mode, digest, state, replays, customer
 FROM taskmq_history h JOIN taskmq_queues q USING (queue_id) WHERE h.id=:id AND h.state<>{SUCCEEDED}
   AND {in_namespace("h")}
 """
 REVIVE = """
 INSERT INTO taskmq_tasks(seq, id, queue_id, state, lane, priority, aging_us, available_at, code, pweight, pmax, epoch,
   max_attempts, replays, created_at, retention, handler, handler_id, version, limit_key, limit_n, idem_key, key_mode,
-  digest, tags, attempt_log, body)
+  digest, tags, attempt_log, body, customer)
 SELECT :seq, id, :queue, :state, :lane, priority, :aging, :available_at, code, pweight, pmax, epoch, max_attempts,
   replays+1, created_at, retention, handler, :handler, version, limit_key, limit_n, idem_key, key_mode, digest,
-  tags, attempt_log, body FROM taskmq_history WHERE id=:id
+  tags, attempt_log, body, customer FROM taskmq_history WHERE id=:id
 """
 HELD_PARTITIONS = f"""
 SELECT held_by, q.name, f.code FROM taskmq_history h JOIN taskmq_flows f ON f.queue_id=h.queue_id AND f.code=h.code
@@ -148,7 +148,7 @@ def enter_again(
     handler_id = queue_state.handler(dead.handler, dead.version, limit is not None)
     key = (*sort_key(queue_state.row.aging_us, dead.priority, available_at, seq), handler_id)
     queue_state.count(handler_id, dead.priority, into=COUNT_READY)
-    state = queue_state.enter(partition, key, dead.pweight, dead.pmax, limit)
+    state = queue_state.enter(partition, key, dead.pweight, dead.pmax, limit, customer=dead.customer)
     move_from_history(
         session,
         task_id,
@@ -196,6 +196,7 @@ def pause_partition(session: Session, queue: str, code: str, paused: bool) -> No
         if partition is None and paused:
             partition = queue_state.partition_for(code, session.spare_flow_id())
         if partition is not None:
+            queue_state.recall(partition, is_forced=False)
             partition.paused, partition.dirty = int(paused), True
             queue_state.recheck_fronts(partition)
             queue_state.update_eligibility(partition)
@@ -248,6 +249,8 @@ def skip_head(session: Session, queue: str, code: str) -> bool:
     with locked_queues(session, [queue]) as queue_states:
         queue_state = queue_states[queue]
         partition = _partition(queue_state, code)
+        if partition is not None:
+            queue_state.recall(partition)
         head = None if partition is None else partition.first_waiting()
         if partition is None or partition.n_run or not (partition.held_by or head):
             return False

@@ -207,7 +207,7 @@ def _not_stored() -> bool:
 
 def _changes_only_order(message: Message) -> bool:
     """Return whether a message changes nothing but its queue's serving order and its own rows."""
-    return not (message.limit or message.origin or message.run_after or held_until_started(message))
+    return not (message.limit or message.origin or message.run_after or message.customer or held_until_started(message))
 
 
 def _is_plain_success(item: Settlement) -> bool:

@@ -98,7 +98,7 @@ def _needs_lock(message: Message) -> bool:
         held_until_started(message)
         or message.limit is not None
         or message.origin is not None
-        or (message.partition is not None and message.run_after is None)
+        or (message.partition is not None and (message.run_after is None or message.customer is not None))
     )
 
 
@@ -203,6 +203,8 @@ def _load_partitions(queues: dict[str, QueueState], messages: Sequence[Message])
     for message in messages:
         if message.partition is not None:
             codes.setdefault(message.queue, set()).add(message.partition.code)
+            if message.customer is not None:
+                codes[message.queue].add(message.customer.code)
     for name, partition_codes in codes.items():
         queues[name].load_codes(sorted(partition_codes))
     limits = [message.limit for message in messages if message.limit is not None]
@@ -223,7 +225,6 @@ def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> Ne
     """Add a message to the state and counts of its locked queue, and return the task's row."""
     row, partition = queue_state.row, message.partition
     code = partition.code if partition else UNPARTITIONED
-    weight = partition.weight if partition else None
     available_at = begins_at(message, now)
     handler_id = queue_state.handler(message.handler, message.version, message.limit is not None)
     lane, state, kind = None, DUE, COUNT_SCHEDULED
@@ -231,9 +232,9 @@ def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> Ne
         partition_row = queue_state.partition_for(code, seq)
         key = (*sort_key(row.aging_us, message.priority, available_at, seq), handler_id)
         lane, kind = queue_state.lane_of(partition_row, handler_id), COUNT_READY
-        state = queue_state.enter(
-            partition_row, key, weight, partition.max_running if partition else None, message.limit
-        )
+        settings, customer = message.customer or partition, message.customer.code if message.customer else None
+        weight, max_running = (settings.weight, settings.max_running) if settings else (None, None)
+        state = queue_state.enter(partition_row, key, weight, max_running, message.limit, customer=customer)
     queue_state.count(handler_id, message.priority, into=kind)
     return new_task(row, message, seq, Position(lane, state, handler_id), available_at, now)
 
@@ -242,7 +243,7 @@ def new_task(
     row: QueueRow | InsertTarget, message: Message, seq: int | None, position: Position, available_at: int, now: int
 ) -> NewTask:
     """Build a task's row. A task that may start now but has no ready list yet is promoted at the next chance."""
-    partition = message.partition
+    partition, settings = message.partition, message.customer or message.partition
     deadline = message.deadline.at(now) if message.deadline else None
     expires = message.expires.at(now) if message.expires else None
     limit_key, limit_n = (None, None) if message.limit is None else join(message.limit)
@@ -262,8 +263,8 @@ def new_task(
         position.handler_id,
         message.body.decode(),
         partition.code if partition else None,
-        partition.weight if partition else None,
-        partition.max_running if partition else None,
+        settings.weight if settings else None,
+        settings.max_running if settings else None,
         message.version or None,
         limit_key,
         limit_n,
@@ -278,6 +279,7 @@ def new_task(
         msgspec.json.encode(message.tags).decode() if message.tags else None,
         origin.epoch,
         origin.attempts,
+        message.customer.code if message.customer else None,
     )
 
 

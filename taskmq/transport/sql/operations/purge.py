@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from functools import partial
 
-from taskmq.transport.sql.constants import DUE, PARKED, READY
+from taskmq.transport.sql.constants import DUE, PARKED, READY, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.control import drop_waiting
 from taskmq.transport.sql.operations.queue_state import locked_queues
@@ -35,6 +35,7 @@ _PARTITIONS = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code>:
 # The +0 stops planners from scanning the index on seq.
 _OLD = "seq+0<=:until LIMIT :limit"
 _DELAYED = f"SELECT seq FROM taskmq_tasks WHERE {_QUEUE} AND state={DUE} AND {{}}{_OLD}"
+_OF_CUSTOMER = f"SELECT seq FROM taskmq_tasks WHERE {_QUEUE} AND customer=:code AND state<>{RUNNING} AND {_OLD}"
 _IN_READY_LISTS = tuple(
     f"SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={state} AND {_OLD}" for state in (READY, PARKED)
 )
@@ -77,7 +78,9 @@ def _waiting_seqs(queries: Queries, queue: str, code: str | None, until: int) ->
     delayed_rows = queries.query(
         _DELAYED.format("" if code is None else "code=:code AND "), queue=queue, until=until, limit=MAX_TASKS, **values
     )
-    return seqs + [row[0] for row in delayed_rows]
+    if code is not None and not code.startswith("!"):
+        seqs += [row[0] for row in queries.query(_OF_CUSTOMER, queue=queue, code=code, until=until, limit=MAX_TASKS)]
+    return [*dict.fromkeys(seqs + [row[0] for row in delayed_rows])]
 
 
 def _lanes(queries: Queries, queue: str, code: str | None) -> Iterator[list[int]]:

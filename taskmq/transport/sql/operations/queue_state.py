@@ -21,13 +21,14 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import lru_cache
+from typing import NamedTuple
 
 import msgspec
 
 from taskmq.policy import partition_settings
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.key_line import ListId, WaitingTask
-from taskmq.policy.limits import MAX_SCANNED
+from taskmq.policy.limits import MAX_SCANNED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
 from taskmq.policy.partition_fairness import Clocks
 from taskmq.queue import Limit
@@ -41,16 +42,20 @@ from taskmq.transport.sql.constants import (
     PARKED,
     RATED,
     READY,
+    RUNNING,
+    customer_id,
 )
 from taskmq.transport.sql.operations.limit_rows import list_id_of
 from taskmq.transport.sql.operations.limit_state import LimitState, waiting_task
 from taskmq.transport.sql.operations.reordering import partition_ids, rekey, unfinished_seqs
-from taskmq.transport.sql.rows import CountRow, DueTask, Entry, PartitionRow, QueueRow, TaskRow, stored_clocks
+from taskmq.transport.sql.rows import CountRow, DueTask, Entry, Loan, PartitionRow, QueueRow, TaskRow, stored_clocks
 from taskmq.transport.sql.session import Session
 
 FIRST_PARKED = f"""
 SELECT s1, s2, seq FROM taskmq_tasks WHERE lane=:lane AND state={PARKED} ORDER BY seq<>:started, s1, s2, seq LIMIT 1
 """
+
+MOVE_TO_LANE = f"UPDATE taskmq_tasks SET lane=:lane, state={READY} WHERE seq=:seq"
 
 _SOME_HEAD: Key = (0, 0, 0, 0)
 """A placeholder meaning that unpartitioned tasks are ready. Only a claim reads the real head."""
@@ -94,6 +99,15 @@ def known_handlers(text: str) -> Handlers:
     return {(name, version, bool(keyed)): handler_id for handler_id, name, version, keyed in msgspec.json.decode(text)}
 
 
+class _Head(NamedTuple):
+    """What lending needs to know of a task in an order with customers."""
+
+    customer: str | None
+    weight: int | None
+    max_running: int | None
+    limit: Limit | None
+
+
 class QueueState:
     """One queue and the partitions that this transaction has loaded."""
 
@@ -104,7 +118,10 @@ class QueueState:
         self._new_handlers: Handlers = {}
         self._count_deltas: dict[tuple[int, int, int], int] = {}
         self._stopped: list[PartitionRow] = []
-        """The partitions that have left the serving order, for ``release_missed_slots``."""
+        """The partitions that have left the serving order, for ``_release_missed_slots``."""
+        self._changed_orders: dict[int, None] = {}
+        """The ids of the orders with customers that this transaction has changed, for ``_lend_heads``."""
+        self._heads: dict[int, _Head] = {}
         self.by_code: dict[str, PartitionRow] = {}
         self.by_id: dict[int, PartitionRow] = {}
         self.unpartitioned = unpartitioned = PartitionRow(0, UNPARTITIONED)  # no row; one ready list for each handler
@@ -224,8 +241,8 @@ class QueueState:
                 waiting = self._has_new_unpartitioned or self.first_unpartitioned() is not None
                 self.unpartitioned.live, self.unpartitioned.head = int(waiting), _SOME_HEAD if waiting else None
                 self.unpartitioned.dirty = True
-            partition = PartitionRow(seq, code)
-            partition.new = True
+            previous, partition = self.by_id.get(seq), PartitionRow(seq, code)
+            partition.new = previous is None or previous.new or not previous.dirty  # otherwise its row still exists
             self._index_partitions([partition])
             self.row.flows += 1
             self.row.dirty = True
@@ -249,9 +266,19 @@ class QueueState:
         weight: int | None = None,
         max_running: int | None = None,
         limit: Limit | None = None,
+        *,
+        customer: str | None = None,
     ) -> int:
-        """Make a task claimable. Return READY, or PARKED if its limit's key is full."""
-        partition.dirty |= partition_settings.declare(partition, weight, max_running)
+        """Make a task claimable. Return READY, or PARKED if its limit's key is full.
+
+        If the task has a ``customer``, the settings are those of the customer.
+        """
+        if customer is None:
+            partition.dirty |= partition_settings.declare(partition, weight, max_running)
+        elif not partition.has_customers:
+            partition.has_customers, partition.dirty = 1, True
+        if partition.has_customers:
+            self._heads[key[SEQ]] = _Head(customer, weight, max_running, limit)
         if limit is not None:
             self.see_limit(limit)
             if not partition.ordered and not self.limits.peek(limit).admits(
@@ -326,6 +353,8 @@ class QueueState:
         """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
         if partition is self.unpartitioned and not self.partitioned:
             return
+        if partition.has_customers:
+            self._changed_orders[partition.flow_id] = None
         eligible = int(partition.eligible())
         if not eligible:
             partition.tag_priority = None
@@ -366,7 +395,14 @@ class QueueState:
             self.unpartitioned.dirty = True
             self.update_eligibility(self.unpartitioned)
 
-    def release_missed_slots(self) -> None:
+    def finish_operation(self) -> None:
+        """Complete the changes of an operation, whose tasks' rows must have been written."""
+        if self._changed_orders:
+            self._lend_heads()
+        if self._stopped:
+            self._release_missed_slots()
+
+    def _release_missed_slots(self) -> None:
         """Give up the limit slots counted for the first tasks of partitions that this operation stopped or filled."""
         stopped, self._stopped = self._stopped, []
         if not self.row.limited:
@@ -406,7 +442,7 @@ class QueueState:
 
     def flush(self) -> None:
         """Write all changes except the limits, which all queues in the transaction share."""
-        self.release_missed_slots()
+        self.finish_operation()
         self.flush_partitions()
         if self._count_deltas:
             self.session.add_counts(
@@ -423,6 +459,106 @@ class QueueState:
         if self.row.dirty:
             self.session.write_queues([self.row])
             self.row.dirty = False
+
+    # ── orders within customers (transport/customers.py) ──
+
+    def _lend_heads(self) -> None:
+        """Lend and recall the heads of the orders that this transaction has changed."""
+        self.load_ids(list(self._changed_orders))
+        orders = [order for flow_id in self._changed_orders if (order := self.by_id.get(flow_id))]
+        heads = self._load_heads([order.head[SEQ] for order in orders if order.head and not order.n_run])
+        self.load_codes(sorted({head.customer for head in heads if head.customer is not None}))
+        self.limits.load(head.limit for head in heads)
+        loans: list[Loan] = []
+        for order in (order for order in orders if not order.is_deleted):
+            if order.lent_seq is not None and (order.stopped() or (order.head and order.head[SEQ] != order.lent_seq)):
+                self.session.lend(loans)
+                loans = []
+                self.recall(order, is_forced=order.stopped())
+            if order.eligible() and (loan := self._lend(order)):
+                loans.append(loan)
+            self.update_eligibility(order)
+        self.session.lend(loans)
+        self.limits.flush_tags()
+        self._changed_orders.clear()
+
+    def _load_heads(self, seqs: Sequence[int]) -> list[_Head]:
+        if missing_seqs := [seq for seq in seqs if seq not in self._heads]:
+            for task in self.session.tasks_by_seq(missing_seqs):
+                self._heads[task.seq] = _Head(task.customer, task.pweight, task.pmax, task.limit)
+        return [self._heads[seq] for seq in seqs]
+
+    def _lend(self, order: PartitionRow) -> Loan | None:
+        """Let the head of an eligible order enter the partition of its customer, if it has one."""
+        key = order.head
+        assert key is not None
+        (head,) = self._load_heads([key[SEQ]])
+        if head.customer is None:
+            return None
+        self.load_codes([head.customer])
+        order.lent_seq, order.n_run, order.dirty = key[SEQ], 1, True
+        customer = self.partition_for(head.customer, customer_id(key[SEQ]))
+        state = self.enter(customer, key, head.weight, head.max_running, head.limit)
+        return Loan(key, order.flow_id, customer.flow_id, state)
+
+    def recall(self, order: PartitionRow, *, is_forced: bool = True) -> None:
+        """Return an order's lent task to the order's ready list if it is still waiting.
+
+        Unless ``is_forced``, do so only if the order's head is more urgent. A worker of version 1.1 finishes a lent
+        task without telling its order, which then continues here.
+        """
+        if order.lent_seq is None:
+            return
+        task = next(iter(self.session.tasks_by_seq([order.lent_seq])), None)
+        if task is not None and task.state == RUNNING:
+            return
+        if task is not None and not is_forced and _goes_before(order, task.key, order.head):
+            order.head, order.dirty = task.key, True
+            return
+        if task is not None and task.lane != order.flow_id:
+            self._leave_customer(task, order)
+        self.end_loan(order)
+        if task is not None and task.state in (READY, PARKED):
+            self.make_ready(order, task.key)
+
+    def _leave_customer(self, task: TaskRow, order: PartitionRow) -> None:
+        self.load_ids([task.lane])
+        customer, limit = self.by_id[task.lane], task.limit
+        if task.state not in (READY, PARKED):  # a worker of version 1.1 has delayed the task in the wrong partition
+            customer.n_wait, order.n_wait = customer.n_wait - 1, order.n_wait + 1
+            self.session.execute("UPDATE taskmq_tasks SET lane=:lane WHERE seq=:seq", seq=task.seq, lane=order.flow_id)
+        else:
+            self.session.execute(MOVE_TO_LANE, seq=task.seq, lane=order.flow_id)
+        if limit is not None and task.state == PARKED:
+            self.unpark(customer, limit, task)
+        elif limit is not None:
+            self.revoke(customer.flow_id, task.key, limit)
+        if limit is not None and not self.row.aging_us:
+            weights = {(task.lane, task.handler_id, list_limit(limit)): customer.weight}
+            self.limits.advance_lanes(self.row, weights, [task] if task.state == PARKED else [])
+        self.reread_heads([customer])
+
+    def end_loan(self, order: PartitionRow) -> None:
+        """Let an order continue after its lent task has left the customer without running."""
+        order.lent_seq, order.n_run, order.dirty = None, 0, True
+        order.head = next(iter(self.session.heads([order.flow_id], 0, 1).get(order.flow_id, ())), None)
+        self._changed_orders[order.flow_id] = None
+
+    def take_back(self, task: TaskRow, blocked_until: int | None = None) -> None:
+        """Make a lent task that is running a running task of its order, which is loaded.
+
+        ``blocked_until`` blocks the customer. The task's row keeps the customer's lane until the caller changes it.
+        """
+        customer, order = self.by_id[task.lane], self.by_code[task.code or ""]
+        customer.n_run, customer.dirty = customer.n_run - 1, True
+        if blocked_until is not None:
+            self.block(customer, blocked_until, task.seq)
+        self.update_eligibility(customer)
+        order.lent_seq, task.lane = None, order.flow_id
+
+    def is_lent(self, task: TaskRow) -> bool:
+        """Return whether a task whose partition is loaded is in the partition of its customer."""
+        return task.customer is not None and task.lane > 0 and not self.by_id[task.lane].ordered
 
     # ── reordering ──
 
@@ -445,7 +581,7 @@ class QueueState:
             head = self.session.tasks_by_seq([partition.head[SEQ]])[0].key
         if partition.ordered and partition.live and partition.head and head and partition.head[SEQ] != head[SEQ]:
             self._release_displaced(partition, partition.head)
-        partition.head = None if partition.ordered and partition.n_run else head
+        partition.head = None if partition.ordered and partition.n_run and not partition.lent_seq else head
         if partition.parked is not None:
             partition.parked = _first_parked(self.session, partition)
         partition.live = int(partition.live or partition.eligible())
@@ -505,7 +641,8 @@ class QueueState:
             out=COUNT_SCHEDULED if task.lane is None else COUNT_RETRYING,
             into=COUNT_READY,
         )
-        state = self.enter(partition, (task.s1, task.s2, task.seq, task.handler_id), task.pweight, task.pmax, limit)
+        key = (task.s1, task.s2, task.seq, task.handler_id)
+        state = self.enter(partition, key, task.pweight, task.pmax, limit, customer=task.customer)
         return Entry(task.seq, self.lane_of(partition, task.handler_id), state)
 
 

@@ -28,6 +28,8 @@ def remove_from_queue(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iter
                 lane_weights[task.lane, task.handler_id, list_limit(task.limit)] = partition.weight
         else:
             queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
+    lent_codes = [task.code or "" for task in tasks if queue_state.is_lent(task)]
+    queue_state.load_codes(lent_codes)
     yield
     if lane_weights:
         queue_state.limits.advance_lanes(queue_state.row, lane_weights, parked)
@@ -35,6 +37,8 @@ def remove_from_queue(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iter
     queue_state.reread_heads(
         [partition for partition in changed_heads.values() if not (partition.ordered and partition.n_run)]
     )
+    for code in lent_codes:
+        queue_state.end_loan(queue_state.by_code[code])
 
 
 def _remove_waiting(queue_state: QueueState, partition: PartitionRow, task: TaskRow) -> None:

@@ -83,7 +83,7 @@ def reserve(
         if has_expired_tasks and leases.expire(session, queue_state, now, max_rows) >= max_rows:
             return lambda: Reserved(deliveries=[], more=True)
     for queue_state in queue_states:
-        queue_state.release_missed_slots()
+        queue_state.finish_operation()
     parking, gates = Parking(), dict[str, SqlGate]()
     is_own = own_lists(gates)
     for queue_state in queue_states:
@@ -102,7 +102,7 @@ def reserve(
     for candidate in candidates:
         _park(session, candidate)
         _write_back(session, candidate, now)
-        candidate.ref.release_missed_slots()
+        candidate.ref.finish_operation()
     _finish_claim(queue_states, is_own, len(picks), max(0, params.limit - len(picks)))
     has_more |= parking.is_over_limit
     if quota is not None and picks:
@@ -268,7 +268,7 @@ def _partition_view(gate: SqlGate, row: PartitionRow) -> claim.Flow:
     return claim.Flow(
         row.code,
         keys=keys,
-        read=read,
+        read=None if row.has_customers else read,  # followers would bypass their customers
         tag=row.tag,
         weight=row.weight,
         ordered=row.ordered,

@@ -44,7 +44,7 @@ from taskmq.transport.sql.constants import (
 from taskmq.transport.sql.operations.checkpoint_values import read_values, write_values
 from taskmq.transport.sql.operations.completion import Undecided, completion_of
 from taskmq.transport.sql.operations.ending_records import EndedTask, record_endings
-from taskmq.transport.sql.operations.queue_state import QueueState
+from taskmq.transport.sql.operations.queue_state import MOVE_TO_LANE, QueueState
 from taskmq.transport.sql.operations.workflows import ReleasedSteps, count_ends, promote_opened, release_returned_steps
 from taskmq.transport.sql.rows import Ending, Success, TaskRow, TaskUpdate
 from taskmq.transport.sql.session import Session
@@ -82,7 +82,7 @@ def settle(
     if opened.queues:
         promote_opened(session, queue_states.values(), now, opened)
     for queue_state in queue_states.values():
-        queue_state.release_missed_slots()
+        queue_state.finish_operation()
     return results
 
 
@@ -111,6 +111,7 @@ class SettleBatch:
         """The tasks of each run in order, by lane."""
         self._attempt_logs: dict[int, list[Attempt]] = {}
         self._updated: list[TaskUpdate] = []
+        self._taken_back: list[TaskRow] = []
         self._succeeded: list[Success] = []
         self._finished: list[Ending] = []
         self._ended_tasks: list[EndedTask] = []
@@ -127,12 +128,18 @@ class SettleBatch:
     def load(self, tasks: Iterable[TaskRow]) -> None:
         """Load the tasks' partitions, the next heads of ordered partitions, and the rest of their runs."""
         by_queue: dict[int, set[int]] = {}
+        order_codes: dict[int, set[str]] = {}
         for task in tasks:
             if task.lane > 0:
                 by_queue.setdefault(task.queue_id, set()).add(task.lane)
+                if task.customer is not None and task.code is not None:
+                    order_codes.setdefault(task.queue_id, set()).add(task.code)
         for queue_id, lanes in by_queue.items():
             queue_state = self.queue_states[queue_id]
             queue_state.load_ids(sorted(lanes))
+            if codes := sorted(order_codes.get(queue_id, ())):
+                queue_state.load_codes(codes)
+                lanes.update(queue_state.by_code[code].flow_id for code in codes)
             ordered = [queue_state.by_id[lane] for lane in sorted(lanes) if queue_state.by_id[lane].ordered]
             heads = self.session.heads([partition.flow_id for partition in ordered], 0, 1)
             for partition in ordered:
@@ -175,6 +182,8 @@ class SettleBatch:
             self.release(task)
             self.succeed(task, outcome.result, item)
             return True
+        if task.customer is not None:
+            self.take_back(task, transitions.customer_blocked_until(outcome, self.now))
         queue_state = self.queue_states[task.queue_id]
         partition = queue_state.lane(task.lane)
         if partition.ordered and not isinstance(outcome, Yield):
@@ -329,6 +338,12 @@ class SettleBatch:
 
     # ── state changes ──
 
+    def take_back(self, task: TaskRow, blocked_until: int | None = None) -> None:
+        """Return a running task to its order if it is lent (transport/customers.py)."""
+        if (queue_state := self.queue_states[task.queue_id]).is_lent(task):
+            queue_state.take_back(task, blocked_until)
+            self._taken_back.append(task)
+
     def release(self, task: TaskRow) -> None:
         """Release a running task's slots and counts."""
         queue_state = self.queue_states[task.queue_id]
@@ -433,6 +448,9 @@ class SettleBatch:
             count_ends(self.session, self.queue_states, self._ended_steps, self.now, self.opened)
             self._ended_steps = []
         self.session.update_tasks(self._updated)
+        while self._taken_back:
+            if (task := self._taken_back.pop()).state == READY:
+                self.session.execute(MOVE_TO_LANE, seq=task.seq, lane=task.lane)
         self.session.succeed(self._succeeded, self.now, DEFAULT_RETENTION_OK)
         self.session.finish(self._finished, self.now)
         self.session.free_keys(self._freed_keys)

@@ -8,7 +8,7 @@ from typing import Any
 
 from taskmq._utils.durations import Moment
 from taskmq.message import Message, Origin
-from taskmq.queue import Partition
+from taskmq.transport.customers import stored_partitions
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.control import drop_waiting
@@ -21,6 +21,7 @@ from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR, key_fields, tag
 
 COLUMNS = (
     *("seq", "id", "handler", "version", "body", "priority", "available_at", "code", "pweight", "pmax", "key_mode"),
+    "customer",
     *("expires_at", "deadline_at", "max_attempts", "limit_key", "limit_n", "retention", "tags", "created_at", "epoch"),
     *("attempts", "batch"),
 )
@@ -75,7 +76,7 @@ def _to_message(row: Mapping[str, Any], now: int) -> Message:
         body=row["body"].encode(),
         priority=row["priority"],
         run_after=Moment(row["available_at"], relative=False),
-        partition=None if row["code"] is None else Partition(row["code"], row["pweight"], row["pmax"]),
+        **stored_partitions(row["code"], row["customer"], row["pweight"], row["pmax"]),
         expires=_absolute_moment(row["expires_at"]),
         deadline=_absolute_moment(row["deadline_at"]),
         max_attempts=row["max_attempts"],

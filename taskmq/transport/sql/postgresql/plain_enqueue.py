@@ -26,7 +26,13 @@ from taskmq.transport.sql.constants import COUNT_READY, COUNT_SCHEDULED, DUE, RE
 from taskmq.transport.sql.operations.publish import key_mode
 from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW as NOW
-from taskmq.transport.sql.postgresql.turn_statements import IS_LOCKED, PARTITION_TURN, SORT_KEY, UNPARTITIONED_TURN
+from taskmq.transport.sql.postgresql.turn_statements import (
+    HAS_NO_CUSTOMERS,
+    IS_LOCKED,
+    PARTITION_TURN,
+    SORT_KEY,
+    UNPARTITIONED_TURN,
+)
 from taskmq.transport.sql.statements.fragments import BLOCK, TASK, exists, first
 
 _TASK = ("id", "body")
@@ -133,6 +139,8 @@ def _statement(
     if turn_ctes:
         sort_key, queue_state = SORT_KEY.format(priority=value["priority"]), "v, clocks, flows, ulive, "
         queue_fits, task_fits = f"limited=0 AND {IS_LOCKED}", "true"
+        if turn_ctes == PARTITION_TURN:
+            task_fits = HAS_NO_CUSTOMERS
     target = f"""SELECT *{sort_key} FROM (SELECT {per_target}) r CROSS JOIN LATERAL (
     SELECT queue_id, aging_us, {queue_state}handler_id, {NOW} AS now FROM taskmq_queues q
     CROSS JOIN LATERAL (SELECT handler_id FROM taskmq_handlers h WHERE h.queue_id=q.queue_id

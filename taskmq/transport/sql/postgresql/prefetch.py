@@ -59,6 +59,8 @@ class QueueHints:
         self.limited: dict[str, int] = {}
         self.runs = False
         """Whether this process has claimed a run."""
+        self.has_customers = False
+        """Whether this process has settled a task with an order and a customer."""
 
     def update(self, rows: Sequence[QueueRow], now: int) -> None:
         """Remember the timers and limits of these queues."""
@@ -125,6 +127,7 @@ class Prefetch:
         """Defer the queries for the first round trip."""
         messages, clock = self._expected.messages, time.monotonic()
         partitioned = [(message.queue, message.partition.code) for message in messages if message.partition]
+        partitioned += [(message.queue, message.customer.code) for message in messages if message.customer]
         may_have_due_timers = any(self._hints.timers_at.get(name, 0.0) <= clock for name in self._parameters["names"])
         if self._claim_limit or partitioned or may_have_due_timers:
             self._request(queries.READY_LISTS)
@@ -140,6 +143,9 @@ class Prefetch:
         if self._settled_by_partition:
             seqs = integers(delivery.token or 0 for delivery in self._settled_by_partition)
             self._request(queries.PARTITIONS_OF_TASKS, seqs=seqs)
+            if self._hints.has_customers:
+                self._request(queries.ORDERS_OF_TASKS, seqs=seqs)
+                self._request(queries.ORDER_HEADS, seqs=seqs)
             if self._hints.runs:
                 self._request(queries.RUN_MATES, seqs=seqs)
         settlements = self._expected.settlements
@@ -179,8 +185,10 @@ class Prefetch:
             for queue_id, group in _group_rows(queue_ids, rows).items():
                 partitions = [*filter(None, map(cache.add_partition, group))]
                 cache.in_turn[queue_id] = partitions, len(partitions) < self._parameters["max_partitions"]
-        for row in self.rows(queries.PARTITIONS_OF_TASKS) or ():
+        for row in (*(self.rows(queries.PARTITIONS_OF_TASKS) or ()), *(self.rows(queries.ORDERS_OF_TASKS) or ())):
             cache.add_partition(row)
+        cache.order_heads = {row[0]: TaskRow(*row) for row in self.rows(queries.ORDER_HEADS) or ()}
+        self._hints.has_customers |= any(task.customer for task in cache.running.values())
         for row in self.rows(queries.PARTITIONS_BY_CODE) or ():
             cache.by_code[row[:2]] = None if row[2] is None else row[2:]
         if (rows := self.rows(queries.DUE_PARTITIONS)) is not None:

@@ -66,6 +66,15 @@ SELECT {_partition_with_keys("flow.queue_id", _JOINING_DEPTH)} FROM unnest(%(seq
 CROSS JOIN LATERAL (
   SELECT * FROM taskmq_flows WHERE flow_id=(SELECT lane FROM taskmq_tasks t WHERE t.seq=settled.seq) LIMIT 1) flow
 """
+_ORDERS_OF_TASKS = """unnest(%(seqs)s::bigint[]) settled(seq)
+CROSS JOIN LATERAL (SELECT queue_id, code FROM taskmq_tasks WHERE seq=settled.seq AND customer IS NOT NULL LIMIT 1) lent
+CROSS JOIN LATERAL (SELECT * FROM taskmq_flows WHERE queue_id=lent.queue_id AND code=lent.code LIMIT 1) flow"""
+# The orders of those of the tasks that have customers, and the next task of each order.
+ORDERS_OF_TASKS = f"SELECT {_partition_with_keys('flow.queue_id', '1')} FROM {_ORDERS_OF_TASKS}"
+ORDER_HEADS = f"""
+SELECT head.* FROM {_ORDERS_OF_TASKS} CROSS JOIN LATERAL (SELECT {TASK_ROW} FROM taskmq_tasks t
+  WHERE t.lane=flow.flow_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT 1) head
+"""
 # The tasks that were claimed together with these from the same ordered partitions.
 RUN_MATES = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE run_lane IS NOT NULL

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq.policy.order import Key, is_aging
+from taskmq.policy.order import SEQ, Key, is_aging
 from taskmq.transport.sql.constants import PARKED, READY
 from taskmq.transport.sql.rows import (
     DueTask,
@@ -45,6 +45,8 @@ class ReadAhead:
         """The stored limits of tasks, by seq."""
         self.due: dict[int, list[DueTask]] = {}
         self.running: dict[int, TaskRow] = {}
+        self.order_heads: dict[int, TaskRow] = {}
+        """The tasks that follow settled tasks in orders with customers, by seq. Each is used once."""
         self.run_mates: list[Row] | None = None
         self.attempt_logs: dict[int, str | None] = {}
         self.fronts: dict[ParkedList, ParkedFront] = {}
@@ -96,6 +98,11 @@ class ReadAhead:
         # A key after the end of an incomplete prefix is left out, because unread tasks may precede it.
         elif prefix.complete or (prefix.keys and key < prefix.keys[-1]):
             insort(prefix.keys, key)
+
+    def leave(self, lane: int, key: Key) -> None:
+        """Record that a task is about to move from this ready list to another."""
+        self.sort_keys[key[SEQ]] = key
+        self.prefixes.pop(lane, None)
 
     def release(self, updates: Iterable[TaskUpdate]) -> None:
         """Record the new states of tasks. Only running tasks can be followed."""

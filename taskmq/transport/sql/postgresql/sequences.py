@@ -16,13 +16,13 @@ from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnecti
 log = logging.getLogger("taskmq")
 
 # Selects each sequence whose last value is below the highest value in use. A partition's id comes from ``taskmq_seq``
-# if it is below 2**61, and from ``taskmq_flow_seq`` otherwise.
+# if it is below 2**61, and from ``taskmq_flow_seq`` if it is below 2**62 (CUSTOMER_IDS).
 BEHIND = """
 SELECT name::text, highest FROM (VALUES
   ('taskmq_seq'::regclass, greatest(
     (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id<1::bigint<<61),
     (SELECT max(seq) FROM taskmq_tasks), (SELECT seq FROM taskmq_history ORDER BY id DESC LIMIT 1))),
-  ('taskmq_flow_seq', (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id>1::bigint<<61)),
+  ('taskmq_flow_seq', (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id>1::bigint<<61 AND flow_id<1::bigint<<62)),
   (pg_get_serial_sequence('taskmq_queues', 'queue_id')::regclass, (SELECT max(queue_id) FROM taskmq_queues)),
   (pg_get_serial_sequence('taskmq_handlers', 'handler_id')::regclass, (SELECT max(handler_id) FROM taskmq_handlers))
 ) used(name, highest) WHERE NOT pg_is_in_recovery() AND highest>coalesce(pg_sequence_last_value(name), 0)

@@ -60,6 +60,7 @@ from taskmq.transport.sql.rows import (
     FirstOfLane,
     KeyRow,
     LimitRow,
+    Loan,
     NewTask,
     ParkedFront,
     ParkedLane,
@@ -383,6 +384,11 @@ class PgSession(PlainStatements, NetworkedSession):
                 self._cache.enter(*entry)
             self._defer(statements.MAKE_READY, [integers(column) for column in zip(*rows, strict=True)])
 
+    def lend(self, loans: Sequence[Loan]) -> None:
+        for loan in loans:
+            self._cache.leave(loan.order_lane, loan.key)
+        super().lend(loans)
+
     def claim(
         self, picks: Sequence[tuple[int, int | None]], worker: str, until: int, batch: int
     ) -> Promise[list[ClaimedTask]]:
@@ -397,6 +403,8 @@ class PgSession(PlainStatements, NetworkedSession):
         prefetched, self._prefetched = self._prefetched, None
         if lock and prefetched is not None and prefetched[0] == seqs:
             return [TaskRow(*row) for row in prefetched[1].rows]
+        if not lock and all(seq in self._cache.order_heads for seq in seqs):
+            return [self._cache.order_heads.pop(seq) for seq in seqs]
         statement = statements.BY_SEQ_LOCKED if lock else statements.BY_SEQ
         return self._tasks(statement, (integers(seqs), self.namespace)) if seqs else []
 

@@ -84,7 +84,7 @@ def given_tasks(rows: str, condition: str = "") -> str:
 
 PARTITION_ROW = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
-    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running"
+    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running, has_customers, lent_seq"
 )
 
 # ── queues ──
@@ -262,7 +262,7 @@ FROM r WHERE t.ctid=r.place
 HISTORY_COLUMNS = (
     *("id", "queue_id", "seq", "priority", "aging_us", "available_at", "code", "pweight", "epoch", "max_attempts"),
     *("replays", "created_at", "retention", "handler", "handler_id", "version", "limit_key", "limit_n", "pmax"),
-    *("progress", "idem_key", "key_mode", "digest", "tags", "body", "worker"),
+    *("progress", "idem_key", "key_mode", "digest", "tags", "body", "worker", "customer"),
 )
 DELETED_COLUMNS = (*HISTORY_COLUMNS, "started_at", "attempts", "attempt_log")
 

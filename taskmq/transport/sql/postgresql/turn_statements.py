@@ -25,6 +25,9 @@ SELECT set_config('taskmq.locked_queue', queue_id::text, true) FROM (SELECT queu
 """Locks the queue, unless an earlier statement has stored the task without the lock."""
 IS_LOCKED = "queue_id::text=current_setting('taskmq.locked_queue', true)"
 """False for a queue that another session has created since LOCK_FOR_TURN."""
+HAS_NO_CUSTOMERS = """(left(%(code)s::text, 1)<>'!' OR (SELECT has_customers FROM taskmq_flows f
+    WHERE f.queue_id=t.queue_id AND f.code=%(code)s::text LIMIT 1) IS NULL)"""
+"""False for an order whose head may have to be lent or recalled (transport/customers.py)."""
 SORT_KEY = f""", nextval('taskmq_seq') AS seq, CASE WHEN aging_us>0 THEN {{priority}} ELSE 0 END AS s2,
     CASE WHEN aging_us>0 THEN now-{{priority}}*aging_us ELSE {MAX_PRIORITY}-{{priority}} END AS s1"""
 

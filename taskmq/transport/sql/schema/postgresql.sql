@@ -151,6 +151,8 @@ CREATE TABLE IF NOT EXISTS taskmq_flows (
     started_seq BIGINT,
     declared_weight INTEGER,
     declared_max_running INTEGER,
+    has_customers SMALLINT,
+    lent_seq BIGINT,
     PRIMARY KEY (flow_id),
     CONSTRAINT uq_taskmq_flows_code UNIQUE (queue_id, code)
 );
@@ -178,6 +180,8 @@ COMMENT ON COLUMN taskmq_flows.paused IS 'paused by an operator';
 COMMENT ON COLUMN taskmq_flows.started_seq IS 'seq of the last task that started in an ordered partition; no task goes before it';
 COMMENT ON COLUMN taskmq_flows.declared_weight IS 'weight that the tasks set; NULL unless an operator has set weight';
 COMMENT ON COLUMN taskmq_flows.declared_max_running IS 'the same for max_running; 0: no limit';
+COMMENT ON COLUMN taskmq_flows.has_customers IS '1 if an ordered partition has had a task with a customer';
+COMMENT ON COLUMN taskmq_flows.lent_seq IS 'seq of its first task, while that is in the partition of its customer; it counts in n_run';
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_due ON taskmq_flows (queue_id, blocked_until, blocked_seq) WHERE blocked_until IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_moment ON taskmq_flows ((blocked_until+0), queue_id) WHERE (blocked_until+0) IS NOT NULL;
 CREATE INDEX IF NOT EXISTS ix_taskmq_flows_of_handler ON taskmq_flows (hhandler, h1, k2, k3, code) WHERE elig=1;
@@ -232,6 +236,7 @@ CREATE TABLE IF NOT EXISTS taskmq_tasks (
     tags TEXT,
     attempt_log TEXT,
     body TEXT NOT NULL,
+    customer VARCHAR(255) COLLATE "C",
     PRIMARY KEY (seq),
     CONSTRAINT ck_taskmq_tasks_priority CHECK (priority BETWEEN 0 AND 9),
     CONSTRAINT ck_taskmq_tasks_state CHECK (state BETWEEN 0 AND 3)
@@ -276,6 +281,7 @@ COMMENT ON COLUMN taskmq_tasks.key_mode IS 'key lifetime: 0 as the record, 1 unt
 COMMENT ON COLUMN taskmq_tasks.tags IS 'JSON array';
 COMMENT ON COLUMN taskmq_tasks.attempt_log IS 'JSON array of failed attempts';
 COMMENT ON COLUMN taskmq_tasks.body IS 'envelope: arguments and options, JSON';
+COMMENT ON COLUMN taskmq_tasks.customer IS 'parallel partition of a task in an ordered one; it gets pweight and pmax';
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_again ON taskmq_tasks (queue_id, retry_at, seq) WHERE retry_at IS NOT NULL AND state=0;
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_due ON taskmq_tasks (queue_id, due_at, seq) WHERE state=0;
 CREATE INDEX IF NOT EXISTS ix_taskmq_tasks_expiry ON taskmq_tasks (queue_id, expires_at) WHERE expires_at IS NOT NULL AND state<>2;
@@ -328,6 +334,7 @@ CREATE TABLE IF NOT EXISTS taskmq_history (
     traceback TEXT,
     result TEXT,
     body TEXT NOT NULL,
+    customer VARCHAR(255) COLLATE "C",
     PRIMARY KEY (id)
 );
 COMMENT ON TABLE taskmq_history IS 'finished tasks, until their retention ends';

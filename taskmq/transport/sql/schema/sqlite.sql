@@ -109,6 +109,8 @@ CREATE TABLE IF NOT EXISTS taskmq_flows (
     started_seq INTEGER,  -- seq of the last task that started in an ordered partition; no task goes before it
     declared_weight INTEGER,  -- weight that the tasks set; NULL unless an operator has set weight
     declared_max_running INTEGER,  -- the same for max_running; 0: no limit
+    has_customers INTEGER,  -- 1 if an ordered partition has had a task with a customer
+    lent_seq INTEGER,  -- seq of its first task, while that is in the partition of its customer; it counts in n_run
     PRIMARY KEY (flow_id),
     CONSTRAINT uq_taskmq_flows_code UNIQUE (queue_id, code)
 ) STRICT;
@@ -165,6 +167,7 @@ CREATE TABLE IF NOT EXISTS taskmq_tasks (
     tags TEXT,  -- JSON array
     attempt_log TEXT,  -- JSON array of failed attempts
     body TEXT NOT NULL,  -- envelope: arguments and options, JSON
+    customer TEXT,  -- parallel partition of a task in an ordered one; it gets pweight and pmax
     CONSTRAINT ck_taskmq_tasks_priority CHECK (priority BETWEEN 0 AND 9),
     CONSTRAINT ck_taskmq_tasks_state CHECK (state BETWEEN 0 AND 3)
 ) STRICT;
@@ -218,6 +221,7 @@ CREATE TABLE IF NOT EXISTS taskmq_history (
     traceback TEXT,
     result TEXT,  -- JSON
     body TEXT NOT NULL,
+    customer TEXT,
     PRIMARY KEY (id)
 ) WITHOUT ROWID, STRICT;
 CREATE INDEX IF NOT EXISTS ix_taskmq_history_dead ON taskmq_history (queue_id, id) WHERE state=5;

@@ -39,7 +39,7 @@ def _as_json(columns: str, source: str) -> str:
 
 _PARTITION = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
-    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running"
+    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running, has_customers, lent_seq"
 )
 _TASK_NAMES = _columns(*TaskRow.__struct_fields__)
 _CLAIMED_T = _columns(*ClaimedTask.__struct_fields__, prefix="t.")
@@ -95,14 +95,14 @@ PARTITIONS_DUE = _as_json(
 )
 _PARTITION_WRITTEN = (
     "h1, h2, hseq, hhandler, k2, k3, tag, weight, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, paused, "
-    "max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running"
+    "max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running, has_customers, lent_seq"
 )
-# PartitionValues has 25 fields. An update skips the first three, which identify the partition.
+# PartitionValues has 27 fields. An update skips the first three, which identify the partition.
 INSERT_PARTITIONS = f"""
-INSERT INTO taskmq_flows(flow_id, queue_id, code, {_PARTITION_WRITTEN}) SELECT {_fields(25)} FROM json_each(?) j
+INSERT INTO taskmq_flows(flow_id, queue_id, code, {_PARTITION_WRITTEN}) SELECT {_fields(27)} FROM json_each(?) j
 """
 UPDATE_PARTITIONS = f"""
-UPDATE taskmq_flows SET ({_PARTITION_WRITTEN}) = (SELECT {_fields(22, 3)})
+UPDATE taskmq_flows SET ({_PARTITION_WRITTEN}) = (SELECT {_fields(24, 3)})
 FROM json_each(?) j WHERE flow_id=json_extract(j.value, '$[0]')
 """
 DELETE_PARTITIONS = "DELETE FROM taskmq_flows WHERE flow_id IN (SELECT value FROM json_each(?))"
@@ -119,8 +119,8 @@ _HEADS_OF_LANE = _as_json(
 HEADS = f"SELECT json_group_array(json_array(f.value, json(({_HEADS_OF_LANE})))) FROM json_each(:lanes) f"
 
 NEXT_SEQ = "SELECT coalesce((SELECT seq FROM sqlite_sequence WHERE name='taskmq_tasks'), 0) + 1"
-# Partitions that are created without a task get ids above 2**61, which no ``seq`` reaches.
-SPARE_FLOW_ID = "SELECT max(coalesce((SELECT max(flow_id) FROM taskmq_flows), 0), 1<<61) + 1"
+# Partitions that are created without a task get ids above 2**61, which no ``seq`` reaches, and below CUSTOMER_IDS.
+SPARE_FLOW_ID = "SELECT max(coalesce((SELECT max(flow_id) FROM taskmq_flows WHERE flow_id<1<<62), 0), 1<<61) + 1"
 ROWS = 20
 """Rows in one INSERT.
 
@@ -211,7 +211,7 @@ FROM json_each(:rows) j WHERE seq=json_extract(j.value, '$[0]')
 _HISTORY_COLUMNS = (
     *("id", "queue_id", "seq", "priority", "aging_us", "available_at", "code", "pweight", "epoch", "max_attempts"),
     *("replays", "created_at", "retention", "handler", "handler_id", "version", "limit_key", "limit_n", "pmax"),
-    *("progress", "idem_key", "key_mode", "digest", "tags", "body", "worker"),
+    *("progress", "idem_key", "key_mode", "digest", "tags", "body", "worker", "customer"),
 )
 _INTO_HISTORY = f"""
 INSERT INTO taskmq_history({_columns(*_HISTORY_COLUMNS)}, finished_at, state, attempts, attempt_log, delete_at,

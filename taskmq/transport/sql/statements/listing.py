@@ -40,6 +40,7 @@ class Entry(NamedTuple):
     handler: str
     code: str | None
     retry_at: int | None = None
+    customer: str | None = None
 
 
 _QUEUE = """
@@ -47,7 +48,7 @@ SELECT queue_id, aging_us, flows, clocks, utags, v FROM taskmq_queues WHERE name
 _LANES = f"""
 SELECT handler_id FROM taskmq_handlers h WHERE queue_id=:queue_id
   AND EXISTS (SELECT 1 FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY})"""
-_ENTRY = "seq, handler, code, retry_at"
+_ENTRY = "seq, handler, code, retry_at, customer"
 _READY = f"SELECT s1, s2, {_ENTRY} FROM taskmq_tasks WHERE lane=:lane AND state={READY}"
 _READY_TO_RETRY = f"""SELECT retry_at, {_ENTRY} FROM taskmq_tasks
 WHERE queue_id=:queue_id AND retry_at IS NOT NULL AND state={READY} AND retry_at>:low AND retry_at<:high"""
@@ -56,22 +57,24 @@ WHERE queue_id=:queue_id AND state={DUE} AND due_at>:low AND due_at<:high"""
 _RETRYING_ENTRIES = f"""SELECT retry_at, {_ENTRY} FROM taskmq_tasks
 WHERE queue_id=:queue_id AND retry_at IS NOT NULL AND state={DUE} AND retry_at>:low AND retry_at<:high"""
 _RUNNING = f"SELECT due_at, {_ENTRY} FROM taskmq_tasks WHERE queue_id=:queue_id AND state={RUNNING}"
-_DEAD = f"SELECT finished_at, id, handler, code FROM taskmq_history WHERE queue_id=:queue_id AND state={FAILED}"
+_DEAD = f"""SELECT finished_at, id, handler, code, customer FROM taskmq_history
+WHERE queue_id=:queue_id AND state={FAILED}"""
 _TURNS = "SELECT h1, k2, k3, code, h2, hseq FROM taskmq_flows WHERE queue_id=:queue_id AND elig=1"
 # The heads of partitions whose block has ended, but which no claim has unblocked yet.
-_UNBLOCKED_HEADS = """SELECT f.blocked_until, f.blocked_seq, t.seq, t.handler, t.code, t.retry_at
+_UNBLOCKED_HEADS = """SELECT f.blocked_until, f.blocked_seq, t.seq, t.handler, t.code, t.retry_at, t.customer
 FROM taskmq_flows f JOIN taskmq_tasks t ON t.seq=f.hseq
 WHERE f.queue_id=:queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<:high
   AND f.held_by IS NULL AND f.paused=0"""
 _OF_SEQS = f"SELECT {_ENTRY} FROM taskmq_tasks WHERE seq IN #seqs"
 
 _PARTITIONS = """SELECT code, flow_id, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3,
-  hseq, pseq, p1, p2, h2 FROM taskmq_flows WHERE queue_id=:queue_id"""
+  hseq, pseq, p1, p2, h2, started_seq, lent_seq FROM taskmq_flows WHERE queue_id=:queue_id"""
 _STOPPED = f" AND elig=0 AND ({STOPPED})"
 # The running tasks of these partitions, in descending order so that each partition's first task is read last.
 _RUNNING_OF_PARTITIONS = f"""SELECT lane, seq, worker, id, available_at FROM taskmq_tasks
 WHERE queue_id=:queue_id AND state={RUNNING} AND lane IN #lanes ORDER BY s1 DESC, s2 DESC, seq DESC"""
 _HEADS = "SELECT seq, id, available_at FROM taskmq_tasks WHERE seq IN #seqs"
+_LENT = "SELECT seq, state, worker, id, available_at, customer FROM taskmq_tasks WHERE seq IN #seqs"
 _FINISH_TIMES = "SELECT id, finished_at FROM taskmq_history WHERE id IN @ids"
 # Counts up to ``:most`` ready tasks in each of ``COUNTS`` ready lists.
 _COUNT = " UNION ALL ".join(
@@ -133,7 +136,7 @@ class Listings:
         def fits(entry: Entry) -> bool:
             return (
                 params.handler in (None, entry.handler)
-                and params.partition in (None, entry.code)
+                and params.partition in (None, entry.code, entry.customer)
                 and (params.state is not TaskState.QUEUED or entry.retry_at is None or entry.retry_at <= now)
                 and (params.state is not TaskState.SCHEDULED or entry.retry_at is None)
                 and (params.state is not TaskState.RETRYING or entry.retry_at is not None)
@@ -154,7 +157,7 @@ class Listings:
         unblocked = self._scan(_UNBLOCKED_HEADS, ("blocked_until", "blocked_seq"), scan_after, high=now + 1)
         for at, tie, *entry in merge(due, unblocked, key=itemgetter(0, 1)):
             # In a row of ``_DUE``, ``tie`` is the task's seq. The other rows have the seq as an additional column.
-            yield Place(due=Moment(at, tie)), Entry(*entry) if len(entry) > 3 else Entry(tie, *entry)
+            yield Place(due=Moment(at, tie)), Entry(*entry) if len(entry) == len(Entry._fields) else Entry(tie, *entry)
 
     def _partition_line(self, code: str, start: Place) -> Iterator[tuple[Place, Entry]]:
         for _, lane, *_ in self._partition(code):
@@ -198,10 +201,10 @@ class Listings:
         scan_after = None if start is None else (start.at, start.tie)
         backwards = params.backwards
         if params.state is TaskState.FAILED:
-            for at, task_id, handler, code in self._scan(
+            for at, task_id, handler, code, customer in self._scan(
                 _DEAD, ("finished_at", "id"), scan_after, backwards=not backwards
             ):
-                yield Moment(at, task_id), Entry(task_id, handler, code)
+                yield Moment(at, task_id), Entry(task_id, handler, code, None, customer)
             return
         if params.state is TaskState.RUNNING:
             walks = [self._scan(_RUNNING, ("due_at", "seq"), scan_after, backwards=backwards)]
@@ -270,6 +273,8 @@ class Listings:
         waiting_by_seq = {
             seq: (task_id, since) for seq, task_id, since in (self._query(_HEADS, seqs=head_seqs) if head_seqs else ())
         }
+        lent_seqs = [row[-1] for row in rows if row[-1] is not None]
+        lent_by_seq = {row[0]: row[1:] for row in (self._query(_LENT, seqs=lent_seqs) if lent_seqs else ())}
         blocking_ids = [row[7] for row in rows if row[7] is not None]  # held_by
         finished_at_by_id = (
             {row[0]: row[1] for row in self._query(_FINISH_TIMES, ids=blocking_ids)} if blocking_ids else {}
@@ -277,11 +282,16 @@ class Listings:
         for row in rows:
             code, lane, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3, *_ = row
             # The head is the dead task that holds the partition, or else its first running or first waiting task.
-            worker = None
-            if lane in running_by_lane:
+            worker = customer = None
+            if row[-1] in lent_by_seq:
+                state, worker, head_id, head_since, customer = lent_by_seq[row[-1]]
+                n_run, n_wait = int(state == RUNNING), n_wait + (state != RUNNING)
+            elif lane in running_by_lane:
                 worker, head_id, head_since = running_by_lane[lane]
             else:
                 head_id, head_since = waiting_by_seq.get(_first_waiting_seq(row) or 0, (None, None))
+            if row[-1] is not None and customer is None:  # a worker of version 1.1 has finished the lent task
+                head_id = head_since = None
             if held_by in finished_at_by_id:
                 head_id, head_since = held_by, finished_at_by_id[held_by]
             elif held_by is not None:
@@ -298,6 +308,7 @@ class Listings:
                 paused=bool(paused),
                 held_by=held_by,
                 worker=worker,
+                customer=customer,
                 head=head_id,
                 since=head_since,
                 turn=cursor(Turn(h1, k2, k3, code)) if by == "turn" else None,
@@ -306,7 +317,9 @@ class Listings:
 
 def _first_waiting_seq(row: Sequence[Any]) -> int | None:
     """Return the seq of a partition's first ready or parked task."""
-    h1, hseq, pseq, p1, p2, h2 = row[9], *row[12:17]
+    h1, hseq, pseq, p1, p2, h2, started_seq = row[9], *row[12:18]
+    if started_seq is not None and started_seq in (hseq, pseq):
+        return int(started_seq)
     if pseq is not None and (hseq is None or (p1, p2, pseq) < (h1, h2, hseq)):
         return int(pseq)
     return None if hseq is None else int(hseq)

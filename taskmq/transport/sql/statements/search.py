@@ -28,7 +28,7 @@ Query = Callable[..., Sequence[Sequence[Any]]]
 _SHARED = (
     *("id", "seq", "state", "handler", "priority", "aging_us", "available_at", "code", "epoch", "attempts"),
     *("max_attempts", "replays", "created_at", "started_at", "worker", "idem_key", "tags", "attempt_log", "body"),
-    *("version", "limit_key", "limit_n", "progress"),
+    *("version", "limit_key", "limit_n", "progress", "customer"),
 )
 _OF_TASK = ("retry_at", "due_at", "started", "cancel_requested", "batch")
 _OF_HISTORY = ("finished_at", "delete_at", "reason", "error", "traceback", "result")
@@ -75,7 +75,7 @@ _TEXTS_OF_HISTORY = (*_TEXT_COLUMNS, "t.error", "t.reason")
 BY_ID = f" WHERE t.id IN @ids AND {in_namespace('t')}"
 _FILTER_COLUMNS = (
     *("t.id", "t.queue_id", "t.state", "t.handler", "t.code", "t.priority", "t.created_at", "t.available_at"),
-    *("t.limit_key", "t.tags"),
+    *("t.limit_key", "t.tags", "t.customer"),
 )
 _WITHOUT_JOIN = (
     ("q.namespace=:namespace", in_namespace("t")),
@@ -179,11 +179,14 @@ def _ids(part: _Part, id_range: Sequence[str]) -> str:
 def _conditions(params: Find, has_tag: str) -> tuple[list[str], dict[str, Any]]:
     """Return the conditions that do not depend on the state, and their parameters."""
     conditions, values = ["q.namespace=:namespace"], {}
-    for column, value in (("q.name", params.queue), ("t.handler", params.handler), ("t.code", params.partition)):
+    for column, value in (("q.name", params.queue), ("t.handler", params.handler)):
         if value is not None:
             name = column.replace(".", "_")
             conditions.append(f"{column}=:{name}")
             values[name] = value
+    if params.partition is not None:
+        conditions.append("(t.code=:code OR t.customer=:code)")
+        values["code"] = params.partition
     if params.tag is not None:
         conditions += [_TAGGED, has_tag]
         values["tag"] = params.tag

@@ -15,6 +15,7 @@
 -- @include limits           storing limit keys and their parked tasks
 -- @include partitions       partitions: eligibility and serving order
 -- @include ready_lists      ready lists and timers
+-- @include customers        lending the heads of orders to their customers
 -- @include ending           finishing tasks and reaping leases
 -- @include steps            workflow steps and their dependencies
 -- @include commit           turning all changes into commands

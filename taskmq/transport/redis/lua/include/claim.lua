@@ -209,7 +209,7 @@ end
 
 function Candidate.follow(candidate, view, spec)
   local member = view_head(view)
-  if not member or (spec and spec_in(member) ~= spec)
+  if not member or view.f.has_customers or (spec and spec_in(member) ~= spec)
     -- a run must be in the order of its sort keys, which a started head may not be
     or sorts_before(view.scores[view.at + 1], member, ordered.ready_score(view.scores[view.at]), view.members[view.at])
     or (candidate.gated and (hides(candidate, member) or full(candidate, member)))

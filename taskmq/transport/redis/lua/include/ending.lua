@@ -270,6 +270,7 @@ end
 -- counted, and the other tasks are handed back. Of a long run, one call returns only the last tasks, and the partition
 -- waits until all are back. Returns whether this task was among them.
 local function lose(queue, task, guessed)
+  customers.take_back(queue, task)
   local partition, ids, includes_task = get_partition(queue, partition_code(task)), {task.id}, true
   if partition.ordered then
     local skipped = max(0, #partition.run - HALF)
@@ -400,6 +401,7 @@ end
 
 -- Finish an operation on a queue. Every script calls this last for each queue that it changed.
 function finish_operation(queue)
+  customers.lend_heads(queue)
   release_missed_slots(queue)
   if queue.due and queue.due <= now then refresh_due_time(queue) end
 end

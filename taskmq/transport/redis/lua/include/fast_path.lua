@@ -10,8 +10,8 @@
 --     something_due           something in the queue is due
 --     limit_seen              the queue has ever had a task with a limit
 --     aging_with_partitions   partitions in an aging queue
---     special_partition       a partition is stopped, or has delayed retries, parked tasks, a max_running or
---                             settings of an operator
+--     special_partition       a partition is stopped, or has delayed retries, parked tasks, a max_running,
+--                             settings of an operator or tasks with customers
 --     changed_by_hand         a partition is in a state that no script produces
 --   publish
 --     more_than_1000_messages

@@ -60,6 +60,7 @@ local NUMBERS = {
   'n', 'max_running', -- of its partition
   'l', 'slots', -- of its limit; or its cost, if the limit has terms
   's', 'keeps_partition', -- 1 if it has started in an ordered partition, so that no other task may go before it
+  'u', 'lent', -- 1 while it is in the partition of its customer (customers.lua)
   't', 'retention',
   'k', 'key_life' -- its key's lifetime: 1 until it finishes, 2 a TTL, otherwise until it is deleted
 }
@@ -69,6 +70,7 @@ local TEXTS = {
   'v', 'version',
   'q', 'queue',
   'p', 'partition',
+  'c', 'customer', -- `weight` and `max_running` are then the customer's
   'k', 'key',
   'l', 'limit', -- its key
   'r', 'terms', -- of a rate limit (limit_encoding.py); an older worker finds no `slots`, and its claim fails
@@ -324,7 +326,7 @@ end
 -- "0,16777217,1,,0,,,0,1;;;2251799813685249 5-------0-0<id>". partitions.lua explains the fields.
 -- In an ordered partition, `parked` is the first parked task and `run` lists the running tasks in order. Each is "score
 -- ready-member", separated by spaces. A leading 0 in the weight means that the partition has a field in overrides:<q>,
--- and is ignored by older versions.
+-- and a leading 0 in `aside` that it has had a task with a customer. Older versions ignore both.
 
 pattern.PARTITION = '^(%d),(%d+),(%d+),(%d*),(%d+),(%d*),([^,]*),(%d),(%d+);([^;]*);([^;]*);(.*)$'
 pattern.RATED_MEMBER = '^([%d,]+)%z(.*)%z(%d+)$' -- limits.lua
@@ -339,7 +341,8 @@ function as_text.partition(partition)
   for i = 1, #partition.run do run[i] = int_text(partition.run[i][1]) .. ' ' .. partition.run[i][2] end
   return (partition.live and '1,' or '0,') .. int_text(partition.tag) .. (partition.declared and ',0' or ',')
     .. int_text(partition.weight) .. ','
-    .. (partition.max_running and int_text(partition.max_running) or '') .. ',' .. int_text(partition.aside) .. ','
+    .. (partition.max_running and int_text(partition.max_running) or '') .. (partition.has_customers and ',0' or ',')
+    .. int_text(partition.aside) .. ','
     .. (partition.blocked_until and int_text(partition.blocked_until) or '') .. ','
     .. (partition.blocked_seq or '') .. ','
     .. (partition.paused and '1,' or '0,') .. int_text(partition.running) .. ';' .. (partition.held_by or '') .. ';'

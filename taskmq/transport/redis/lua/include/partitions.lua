@@ -26,8 +26,9 @@
 
 local cache_partitions, load_partitions, load_with_partitions, forget, get_partition, tag_of, touch
 local has_ready_tasks, stopped, partition_room, partition_or_new
-local update_eligibility, sync, unblock, block, blocked_partition
+local is_eligible, update_eligibility, sync, unblock, block, blocked_partition
 local partition_settings, ordered = {}, {} -- the functions for settings, and those for ordered partitions
+local customers = {} -- see customers.lua
 do
 
 -- Return the set and member of a partition with this head in the serving order.
@@ -82,6 +83,7 @@ function forget(partition)
     partition.run, partition.running = false, false, 0, 1, nil, 0, NONE, 0
   partition.blocked_until, partition.blocked_seq, partition.paused, partition.held_by, partition.parked,
     partition.parked_score, partition.tag_priority = nil, nil, false, nil, nil, nil, nil
+  partition.has_customers = nil
 end
 
 -- Return the partition for a code. Its `exists` field may be false.
@@ -108,6 +110,7 @@ function get_partition(queue, name)
         match(redis.call('HGET', queue_key('overrides', queue.name), name) or ',', pattern.DECLARED)
       partition.declared = {weight = tonumber(declared_weight), max_running = tonumber(declared_max_running)}
     end
+    if #aside > 1 and byte(aside) == 48 then partition.has_customers = true end -- '0'
     if held_by ~= '' then partition.held_by = held_by end
     if parked ~= '' then
       local score, member = match(parked, pattern.SCORE_AND_MEMBER)
@@ -161,7 +164,7 @@ function partition_room(partition)
   return partition.max_running and max(0, partition.max_running - partition.running)
 end
 
-local function eligible(queue, partition)
+function is_eligible(queue, partition)
   if stopped(partition) or (partition.ordered and partition.running > 0) or partition_room(partition) == 0 then
     return false
   end
@@ -192,32 +195,40 @@ local function stamp(queue, partition)
   end
 end
 
+-- Record that the head of an order with customers may have to be lent or recalled.
+function customers.note_change(queue, order)
+  if order.is_changed_order then return end
+  order.is_changed_order, queue.changed_orders = true, queue.changed_orders or {}
+  queue.changed_orders[#queue.changed_orders + 1] = order
+end
+
 -- After a change to a partition, update whether it is in the serving order, and delete it if it is empty. `sync` writes
 -- its entry.
 function update_eligibility(queue, partition)
   if partition.plain and queue.flows == 0 then return end -- there are no partitions to take turns with
-  local is_eligible = eligible(queue, partition)
-  if not is_eligible then
+  if partition.has_customers then customers.note_change(queue, partition) end
+  local can_start = is_eligible(queue, partition)
+  if not can_start then
     partition.tag_priority = nil
   elseif queue.aging == 0 then
     stamp(queue, partition)
   end
-  if is_eligible and not partition.live then
+  if can_start and not partition.live then
     mark_live(queue)
     wake(queue.name, 1)
   end
-  if partition.live and not is_eligible and not (partition.ordered and partition.running > 0) then
+  if partition.live and not can_start and not (partition.ordered and partition.running > 0) then
     if queue.stopped == NONE then queue.stopped = {} end
     queue.stopped[#queue.stopped + 1] = partition
   end
   if partition.plain then
-    if partition.live ~= is_eligible then partition.live, queue.dirty = is_eligible, true end
+    if partition.live ~= can_start then partition.live, queue.dirty = can_start, true end
     return
   end
   tag_of(queue, partition)
-  partition.live = is_eligible
+  partition.live = can_start
   touch(queue, partition)
-  if not is_eligible and partition.running == 0 and partition.aside == 0 and not stopped(partition)
+  if not can_start and partition.running == 0 and partition.aside == 0 and not stopped(partition)
     and not partition.declared and not has_ready_tasks(queue, partition)
   then
     forget(partition)
@@ -245,7 +256,8 @@ function sync(queue)
     end
     partition.turn_set, partition.turn_member, partition.turn_score = set, member, score
     local needs_state = partition.exists and (not partition.live or partition.running > 0 or partition.aside > 0
-      or partition.weight ~= 1 or partition.max_running or partition.parked or partition.declared)
+      or partition.weight ~= 1 or partition.max_running or partition.parked or partition.declared
+      or partition.has_customers)
     queue.texts = queue.texts or {}
     if needs_state then
       tag_of(queue, partition)
@@ -337,7 +349,8 @@ ordered.STARTED_OFFSET = 2 ^ 53
 
 -- Return a task's score in its ready list.
 function ordered.score(queue, task)
-  return ready_score(queue, task) - (task.numbers.keeps_partition and ordered.STARTED_OFFSET or 0)
+  return ready_score(queue, task)
+    - (task.numbers.keeps_partition and not task.numbers.lent and ordered.STARTED_OFFSET or 0)
 end
 
 -- Return the ready_score of the task that has this score in its ready list.

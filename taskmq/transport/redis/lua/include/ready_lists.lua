@@ -19,6 +19,8 @@ local function ready_list_of(queue, task, partition)
   return partition.line
 end
 
+local function behind_set(queue, task) return zset(object_key('behind', queue.name, task.texts.customer)) end
+
 local function watch_expiry(queue, task)
   if task.numbers.expires_at then
     zadd(queue_set(queue, 'expiring'), due_member(task), task.numbers.expires_at)
@@ -46,6 +48,7 @@ function make_ready(queue, task, partition)
   zadd(ready_list_of(queue, task, partition), ready_member(task), ordered.score(queue, task))
   mark_live(queue)
   if not partition.ordered then wake(queue.name, 1) end
+  if task.texts.customer and partition.ordered then zadd(behind_set(queue, task), ready_member(task), 0) end
   in_place(queue, task)
 end
 
@@ -88,7 +91,11 @@ end
 -- Make a due task ready, or park it if its limit has no free slot.
 function enter(queue, task)
   local partition = partition_or_new(queue, partition_code(task))
-  if not partition.plain then partition_settings.declare(queue, partition, task.numbers) end
+  if task.texts.customer and partition.ordered then
+    partition.has_customers = true
+  elseif not partition.plain then
+    partition_settings.declare(queue, partition, task.numbers)
+  end
   if task.texts.limit then
     if not queue.limited then queue.limited, queue.dirty = true, true end
     if not partition.ordered and not limits.admits(queue, task) then
@@ -112,6 +119,7 @@ function leave(queue, task, partition)
   if task.numbers.expires_at then zrem(queue_set(queue, 'expiring'), due_member(task)) end
   if task.state == 'W' then
     zrem(ready_list_of(queue, task, partition), ready_member(task))
+    if task.texts.customer and partition.ordered then zrem(behind_set(queue, task), ready_member(task)) end
     out_of_place(queue, task)
   elseif task.state == 'P' then
     unpark(queue, task, partition)
@@ -131,6 +139,7 @@ function drop(queue, task, partition)
   leave(queue, task, partition)
   if state == 'W' then limits.revoke(queue, task) end
   if state == 'W' or state == 'P' then limits.advance_lane(queue, task, partition.weight, removed) end
+  if task.numbers.lent then customers.end_loan(queue, task) end
   -- the block was its delay
   if partition.ordered and partition.blocked_until and partition.blocked_seq == task.seq then
     unblock(queue, partition)

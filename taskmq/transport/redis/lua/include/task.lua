@@ -83,7 +83,9 @@ local function new_task(id, text)
 end
 
 local function available_at(task) return task.numbers.available_at or task.numbers.created_at end
-local function partition_code(task) return task.texts.partition or '' end
+-- Return the code of the partition that a task with these fields is in, which is its customer while it is lent.
+local function code_of(numbers, texts) return numbers.lent and texts.customer or texts.partition or '' end
+local function partition_code(task) return code_of(task.numbers, task.texts) end
 -- its key, and n or terms
 local function limit_of(task) return task.texts.limit, task.texts.terms or task.numbers.slots end
 

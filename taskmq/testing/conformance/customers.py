@@ -1,0 +1,145 @@
+"""Tasks that have both an order and a customer keep the order, and count toward the customer's share (§6, §10)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from taskmq.queue import Limit, Partition
+from taskmq.state import TaskState
+from taskmq.testing.conformance.kit import Kit, names, needs
+from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.markers import supports
+from taskmq.transport.purge import SupportsPurge
+
+SHOP = Partition("shop")
+
+
+def _open_orders(kit: Kit, prefix: str, count: int, customer: Partition = SHOP, **options: Any) -> None:
+    """Enqueue this many orders of one task each."""
+    kit.publish_all(
+        [kit.message(name, partition=f"!{name}", customer=customer, **options) for name in names(prefix, count)]
+    )
+
+
+@needs("customers")
+def customers_take_turns_whatever_their_number_of_orders(kit: Kit) -> None:
+    """All orders of a customer share its turns, which follow its weight (§6, §10)."""
+    _open_orders(kit, "b", 20, Partition("big"))
+    _open_orders(kit, "s", 4, Partition("small", weight=2))
+    assert kit.claim(6) == ["s1", "b1", "s2", "s3", "b2", "s4"]
+
+
+@needs("customers")
+def customer_s_order_runs_one_task_at_a_time(kit: Kit) -> None:
+    """An order keeps its sequence, whether or not its tasks name customers, and gives no runs (§6)."""
+    kit.publish("A", partition="!x")
+    kit.publish("B", "C", partition="!x", customer=SHOP)
+    kit.publish("D", partition="!x", customer=Partition("other"))
+    kit.publish("E", partition="!x")
+    for name in "ABCDE":
+        assert (kit.claim(9), kit.claim(9)) == ([name], [])
+        assert kit.delivery(name).partition == "!x"
+        kit.ack(name)
+    assert kit.store.partitions("q") == []
+    assert (kit.info("B").partition, kit.info("B").customer) == ("!x", "shop")
+
+
+@needs("customers")
+def customer_s_max_running_and_pause_cover_its_orders(kit: Kit) -> None:
+    """A customer's ``max_running`` counts its orders and its other tasks, and its pause stops both (§6)."""
+    _open_orders(kit, "o", 4, Partition("shop", max_running=2))
+    kit.publish("own", partition="shop")
+    assert kit.claim(9) == ["o1", "o2"]
+    kit.store.pause_partition("q", "shop", True)
+    kit.ack("o1", "o2")
+    assert kit.claim(9) == []
+    kit.store.pause_partition("q", "shop", False)
+    assert supports(kit.store, ControlsLimits)
+    assert kit.store.change_partition("q", "shop", None, 3)
+    assert kit.claim(9) == ["o3", "o4", "own"]
+
+
+@needs("customers")
+def customer_continues_while_one_order_is_stopped(kit: Kit) -> None:
+    """A retry, a hold or a pause stops only its own order (§6)."""
+    kit.configure(on_dead="hold")
+    for order in "rhpf":
+        kit.publish(*names(order, 2), partition=f"!{order}", customer=SHOP)
+    kit.store.pause_partition("q", "!p", True)
+    assert kit.claim(2) == ["r1", "h1"]
+    kit.retry("r1", 10)
+    kit.die("h1")
+    assert kit.work_off() == ["f1", "f2"]
+    kit.advance(10)
+    assert kit.store.release_partition("q", "!h")
+    kit.store.pause_partition("q", "!p", False)
+    assert kit.work_off() == ["r1", "r2", "h1", "h2", "p1", "p2"]
+
+
+@needs("customers")
+def customer_is_blocked_by_a_deferral_of_its_partition(kit: Kit) -> None:
+    """``Defer(partition=True)`` blocks all orders of the task's customer (§6)."""
+    _open_orders(kit, "o", 2)
+    assert kit.claim() == ["o1"]
+    kit.defer("o1", 10, partition=True)
+    assert kit.claim(9) == []
+    kit.advance(10)
+    assert kit.claim(9) == ["o1", "o2"]
+
+
+@needs("customers")
+def customer_s_order_lets_urgent_tasks_pass_only_before_the_start(kit: Kit) -> None:
+    """A more urgent task displaces the head of its order unless that head has started (§6, §10)."""
+    kit.publish("A", partition="!x", customer=SHOP)
+    kit.publish("urgent", partition="!x", priority=5)
+    assert kit.claim(9) == ["urgent"]
+    kit.ack("urgent")
+    assert kit.claim(9) == ["A"]
+    kit.retry("A")
+    kit.publish("later", partition="!x", priority=9, customer=SHOP)
+    assert kit.claim(9) == ["A"]
+    kit.lose_leases()
+    assert kit.work_off() == ["A", "later"]
+
+
+@needs("customers")
+def customer_s_order_continues_after_its_head_is_removed(kit: Kit) -> None:
+    """The next task of an order takes the place of a head that is cancelled, expires or is skipped (§6)."""
+    kit.publish("A", partition="!x", customer=SHOP)
+    kit.publish("B", partition="!x", customer=SHOP, expires=5)
+    kit.publish("C", "D", partition="!x", customer=SHOP)
+    kit.cancel("A")
+    order = kit.partition("!x")
+    assert order is not None
+    assert (order.waiting, order.running, order.head, order.customer) == (3, 0, kit.id("B"), "shop")
+    kit.advance(6)
+    assert kit.claim(9, handlers=[]) == []
+    assert kit.store.skip_head("q", "!x")
+    assert kit.work_off() == ["D"]
+    assert kit.states("A", "B", "C") == [TaskState.CANCELLED, TaskState.EXPIRED, TaskState.FAILED]
+
+
+@needs("customers")
+def customers_take_turns_at_a_limit_key(kit: Kit) -> None:
+    """All orders of a customer share its turns at a key (§8, §10)."""
+    kit.publish("first", limit=Limit("k", 1))
+    assert kit.claim() == ["first"]
+    _open_orders(kit, "b", 6, Partition("big"), limit=Limit("k", 1))
+    _open_orders(kit, "s", 2, Partition("small"), limit=Limit("k", 1))
+    kit.ack("first")
+    assert kit.work_off() == ["b1", "s1", "b2", "s2", "b3", "b4", "b5", "b6"]
+
+
+@needs("customers")
+def customer_s_tasks_are_found_and_purged_in_all_orders(kit: Kit) -> None:
+    """A search or a purge by a customer's code covers every task of its orders (§6)."""
+    kit.publish("done", "head", "behind", partition="!x", customer=SHOP)
+    kit.publish("delayed", partition="!y", customer=SHOP, delay=60)
+    kit.publish("other", partition="!x", customer=Partition("other"))
+    assert kit.claim() == ["done"]
+    kit.ack("done")
+    for look in (None, 100):
+        assert sorted(kit.find(queue="q", partition="shop", look=look)) == ["behind", "delayed", "done", "head"]
+    if supports(kit.store, SupportsPurge):
+        assert kit.store.cancel_waiting("q", "shop") == 3
+        assert kit.work_off() == ["other"]
