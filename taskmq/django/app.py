@@ -27,8 +27,12 @@ from taskmq.django.database import IN_MEMORY, store_url
 from taskmq.django.deferred import (
     DeferredHandle,
     DjangoHandle,
+    Freed,
     after_commit,
     find_deferred,
+    frees_any_key,
+    frees_key,
+    frees_room,
     must_defer,
     pending_messages,
     purge_pending,
@@ -43,7 +47,7 @@ from taskmq.django.task import options_of
 from taskmq.django.testing import running_tests
 from taskmq.django.transactions import AtomicTransaction
 from taskmq.django.zones import project_zone, zone_for
-from taskmq.errors import ConfigError, TaskNotFound
+from taskmq.errors import ConfigError, QueueFull, TaskNotFound
 from taskmq.handle import Handle, typed_by
 from taskmq.message import Message
 from taskmq.options import PublishOptions
@@ -212,9 +216,9 @@ class DjangoApp(App):
             return False
         return self._imitates_shared_store() or (connection.vendor != "sqlite" and self._shared_store() is not None)
 
-    def _after_commit(self, action: Callable[[], object]) -> None:
+    def _after_commit(self, action: Callable[[], object], freed: Iterable[Freed] = ()) -> None:
         if self._defers_changes():
-            after_commit(connections[self._database], action)
+            after_commit(connections[self._database], action).freed = set(freed)
         else:
             action()
 
@@ -239,23 +243,38 @@ class DjangoApp(App):
     def enqueue_many(self, messages: Iterable[Message], *, connection: Any = None) -> list[Handle[Any]]:
         """Enqueue as ``App.enqueue_many`` does. Inside ``atomic()``, the tasks exist only if the block commits."""
         batch = [self._matching_old_keys(message) for message in messages]
-        deferrable_messages = [
-            message for message in batch if isinstance(message, Message) and held_until_started(message)
-        ]
-        for message in deferrable_messages:
-            for_store(message)  # reject conflicting options now, and not after the commit
+        try:
+            return self._enqueue_batch(batch, connection)
+        except QueueFull:
+            if connection is not None or not frees_room(connections[self._database], batch):
+                raise
+        return self._defer_messages(batch, may_reject=False)
+
+    def _enqueue_batch(self, batch: list[Message], connection: Any) -> list[Handle[Any]]:
+        django_connection = connections[self._database]
+        for message in batch:
+            if isinstance(message, Message) and held_until_started(message):
+                for_store(message)  # reject conflicting options now, and not after the commit
         if connection is None and self.defers() and all(isinstance(message, Message) for message in batch):
             return self._defer_messages(batch)
-        if deferrable_messages and connection is None and must_defer(connections[self._database]):
-            # A waiting task could start before the commit and miss its changes, so these cannot join the transaction.
-            ids = {message.id for message in deferrable_messages}
-            joined = iter(self.enqueue_many([message for message in batch if getattr(message, "id", None) not in ids]))
-            deferred = iter(self._defer_messages(deferrable_messages))
+        late_messages = [message for message in batch if isinstance(message, Message) and self._follows_commit(message)]
+        if late_messages and connection is None and must_defer(django_connection):
+            ids = {message.id for message in late_messages}
+            joined = iter(self._enqueue_batch([item for item in batch if getattr(item, "id", None) not in ids], None))
+            deferred = iter(self._defer_messages(late_messages))
             return [next(deferred if message.id in ids else joined) for message in batch]
         handles = super().enqueue_many(
             batch, connection=self._driver_connection() if connection is None else connection
         )
         return self._following_transactions(handles)
+
+    def _follows_commit(self, message: Message) -> bool:
+        """Return whether a message cannot join a transaction, and is enqueued right after its commit.
+
+        A waiting task with the message's key could start before the commit and miss its changes, or the key is freed
+        only after the commit.
+        """
+        return held_until_started(message) or frees_key(connections[self._database], message)
 
     def _prepare_for_group(self, message: Message, carriers: ExitStack) -> Message:
         return super()._prepare_for_group(self._matching_old_keys(message), carriers)
@@ -265,7 +284,8 @@ class DjangoApp(App):
 
     def start(self, value: R, /, *also: object, **options: Unpack[PublishOptions]) -> Handle[R]:
         """Start a workflow as ``App.start`` does. Inside ``atomic()``, it exists only if the block commits."""
-        if options.get("connection") is None and self.defers():
+        may_need_change = "key" in options and frees_any_key(connections[self._database])
+        if options.get("connection") is None and (self.defers() or may_need_change):
             return self._defer_workflow(Plan(value, also), decoder(value), options)
         if options.get("connection") is None and (driver := self._driver_connection()) is not None:
             options["connection"] = driver
@@ -307,9 +327,9 @@ class DjangoApp(App):
         follower._app = self
         return follower
 
-    def _defer_messages(self, messages: list[Message]) -> list[Handle[Any]]:
+    def _defer_messages(self, messages: list[Message], *, may_reject: bool = True) -> list[Handle[Any]]:
         enqueue = super().enqueue_many
-        originals = self._find_duplicates(messages, lambda message: enqueue([message])[0].id)
+        originals = self._find_duplicates(messages, lambda message: enqueue([message])[0].id) if may_reject else {}
         new_messages = [message for message in messages if message.id not in originals]
 
         def store(purged_ids: Collection[str]) -> dict[str, Handle[Any]]:
@@ -366,7 +386,7 @@ class DjangoApp(App):
         """Return the originals of duplicate messages, if a test's store stands for one in Django's database."""
         if not self._imitates_shared_store():
             return {}
-        joined_messages = [message for message in messages if not held_until_started(message)]
+        joined_messages = [message for message in messages if not self._follows_commit(message)]
         return find_duplicates(self.store, joined_messages, pending_messages(connections[self._database]), enqueue)
 
     def _duplicate(self, task_id: str, typed: Callable[[TaskInfo], Any] | None = None) -> Handle[Any]:

@@ -2,13 +2,13 @@
 
 These changes need a queue's lock, for which workers must never wait on a caller. On a database server they are
 therefore made right after the commit. Each method checks its arguments and selects its tasks at the call, and returns
-the result that the current state implies.
+the result that the current state implies. A later enqueue that needs the freed key or room follows the change.
 On SQLite, the store's view joins the transaction instead (joined.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import fields
 from functools import partial
 from types import EllipsisType
@@ -27,6 +27,7 @@ from taskmq.control import (
     _target,
     task_query,
 )
+from taskmq.django.deferred import Freed
 from taskmq.options import refuse_unknown
 from taskmq.queue import Partition, QueueConfig
 from taskmq.state import TaskInfo, TaskState
@@ -43,7 +44,7 @@ class TransactionalApp(Protocol):
         """Return whether a change must now wait for the commit of the current transaction."""
         ...
 
-    def _after_commit(self, action: Callable[[], object]) -> None:
+    def _after_commit(self, action: Callable[[], object], freed: Iterable[Freed] = ()) -> None:
         """Run the action after the commit of the current transaction, or now if changes need not wait."""
         ...
 
@@ -62,7 +63,7 @@ class DjangoTaskQuery(TaskQuery):
     def cancel_all(self) -> int:
         if not self._app._defers_changes():
             return super().cancel_all()
-        return self._select_now(lambda task: not task.state.terminal, TaskQuery.cancel_all)
+        return self._select_now(lambda task: not task.state.terminal, TaskQuery.cancel_all, frees_tasks=True)
 
     def retry_all(self, queue: str | None = None, *, start_over: bool = False) -> int:
         if not self._app._defers_changes():
@@ -79,17 +80,24 @@ class DjangoTaskQuery(TaskQuery):
             return task.state.terminal and (task.state is not TaskState.SUCCEEDED or guard.user_of(task) is None)
 
         # After the commit, this also deletes the tasks that an earlier call in the transaction has cancelled.
-        task_ids, deletable_count = set(), 0
+        task_ids, freed, deletable_count = set(), set(), 0
         for task in self:
             task_ids.add(task.id)
+            if task.key is not None:
+                freed.add((task.queue, task.key))
             deletable_count += is_deletable(task)
-        self._app._after_commit(self._restricted_to(task_ids).purge_all)
+        self._app._after_commit(self._restricted_to(task_ids).purge_all, freed)
         return deletable_count
 
-    def _select_now(self, selects: Callable[[TaskInfo], bool], action: Callable[[TaskQuery], object]) -> int:
+    def _select_now(
+        self, selects: Callable[[TaskInfo], bool], action: Callable[[TaskQuery], object], *, frees_tasks: bool = False
+    ) -> int:
         """Apply the action after the commit, but not to tasks that match only by then. Return the number of tasks."""
-        task_ids = {task.id for task in self if selects(task)}
-        self._app._after_commit(partial(action, self._restricted_to(task_ids)))
+        task_ids, freed = set(), set()
+        for task in filter(selects, self):
+            task_ids.add(task.id)
+            freed.add((task.queue, task.key))
+        self._app._after_commit(partial(action, self._restricted_to(task_ids)), freed if frees_tasks else ())
         return len(task_ids)
 
     def _restricted_to(self, task_ids: Collection[str]) -> TaskQuery:
@@ -120,7 +128,8 @@ class DjangoQueueControl(QueueControl):
             return super().configure(**changes)
         refuse_unknown("queue setting", changes, (field.name for field in fields(QueueConfig)))
         config = change(StoredConfig(self.stats().config), changes).config
-        self._app._after_commit(partial(super().configure, **changes))
+        freed = [(self.name, None)] if "max_queued" in changes else []
+        self._app._after_commit(partial(super().configure, **changes), freed)
         return config
 
     def purge(self) -> int:

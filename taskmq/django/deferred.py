@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -23,6 +23,8 @@ from taskmq.transport.base import Store
 from taskmq.transport.checkpoints import joining_of
 
 R = TypeVar("R")
+Freed = tuple[str, str | None]
+"""A queue in which a change makes room, and the idempotency key that it frees, if any."""
 
 
 class Deferred:
@@ -34,6 +36,7 @@ class Deferred:
         self.messages = {message.id: message for message in messages}
         self.purged_ids: set[str] = set()
         """The messages that the transaction has purged again. This is known only at the commit."""
+        self.freed: set[Freed] = set()
         self.done = False
 
     @property
@@ -58,7 +61,7 @@ class FollowedApp(Protocol):
 
     def _defers_changes(self) -> bool: ...
 
-    def _after_commit(self, action: Callable[[], object]) -> None: ...
+    def _after_commit(self, action: Callable[[], object], freed: Iterable[Freed] = ()) -> None: ...
 
 
 class DjangoHandle(Handle[R]):
@@ -71,9 +74,9 @@ class DjangoHandle(Handle[R]):
         """Cancel the task, after the commit if a change has to wait for it."""
         if not self._app._defers_changes():
             return super().cancel()
-        state = self._committed_state("cancel")
-        self._app._after_commit(partial(cancel_tasks, self._app.store, [self.id]))
-        return state if state.terminal or state is TaskState.RUNNING else TaskState.CANCELLED
+        task = self._committed_task("cancel")
+        self._app._after_commit(partial(cancel_tasks, self._app.store, [self.id]), [(task.queue, task.key)])
+        return task.state if task.state.terminal or task.state is TaskState.RUNNING else TaskState.CANCELLED
 
     def run_now(self) -> bool:
         """Make the task due, after the commit if a change has to wait for it."""
@@ -93,11 +96,11 @@ class DjangoHandle(Handle[R]):
             self._app._after_commit(retry)
         return has_failed
 
-    def _committed_state(self, action: str) -> TaskState:
-        state = self.state()
+    def _committed_task(self, action: str) -> TaskInfo:
+        task = self.info()
         if self._app.store.get([self.id]) == [None]:
             raise uncommitted_error(self.id, action)
-        return state
+        return task
 
     def _send(self, outgoing: Outgoing, connection: Any) -> None:
         transaction = self._app._transaction() if connection is None else None
@@ -178,6 +181,24 @@ def after_commit(connection: Any, action: Callable[[], object], messages: Sequen
 def find_deferred(connection: Any, task_id: str) -> Deferred | None:
     """Return the callback that will enqueue this task when the connection's transaction commits."""
     return next((deferred for deferred in _pending_callbacks(connection) if task_id in deferred.messages), None)
+
+
+def frees_room(connection: Any, messages: Sequence[Message]) -> bool:
+    """Return whether a change that waits for the commit makes room in the queue of one of the messages."""
+    queues = {message.queue for message in messages}
+    return any(queue in queues for deferred in _pending_callbacks(connection) for queue, _ in deferred.freed)
+
+
+def frees_any_key(connection: Any) -> bool:
+    """Return whether a change that waits for the commit frees an idempotency key."""
+    return any(key is not None for deferred in _pending_callbacks(connection) for _, key in deferred.freed)
+
+
+def frees_key(connection: Any, message: Message) -> bool:
+    """Return whether a change that waits for the commit frees the message's idempotency key."""
+    return message.key is not None and any(
+        (message.queue, message.key) in deferred.freed for deferred in _pending_callbacks(connection)
+    )
 
 
 def pending_messages(connection: Any) -> Iterator[Message]:

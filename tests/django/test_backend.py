@@ -32,21 +32,6 @@ DJANGO = "examples.with_django"
 Settings = Callable[..., AbstractContextManager[App]]
 
 
-@pytest.fixture(scope="session")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """Set up the example with a separate database."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("DATABASE", str(tmp_path_factory.mktemp("site") / "shop.db"))
-        patch.delenv("TASKMQ_URL", raising=False)
-        example = import_module(DJANGO)
-        from django.core.management import call_command
-        from django.db import connections
-
-        call_command("migrate", verbosity=0)
-        yield example
-        connections.close_all()
-
-
 @pytest.fixture
 def tasks(site: Any) -> Any:
     return import_module("tests.django.django_tasks")
@@ -94,8 +79,10 @@ def test_example_project_runs(site: Any) -> None:
     check = client.post("/accounts", {"name": "Ada", "email": "ada@example.org"}).json()["check"]
     command = [sys.executable, "-m", DJANGO, "taskmq", "worker", "--pool", "processes", "--concurrency", "1"]
     with subprocess.Popen(command, cwd=ROOT) as worker:
-        assert site.check_account.get_backend().app.store.watch(check, 60)
-        worker.terminate()
+        try:
+            assert site.check_account.get_backend().app.store.watch(check, 60)
+        finally:
+            worker.terminate()
     assert worker.returncode == 0
     assert client.get(f"/checks/{check}").json() == {"status": "SUCCESSFUL", "errors": 0}
     assert site.User.objects.get(username="Ada").is_active

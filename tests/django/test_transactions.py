@@ -17,7 +17,7 @@ from tests.django import test_backend
 from tests.django.test_backend import add_database, django_test_run, mariadb, postgresql, sqlite
 from tests.transport.sql.helpers import claim, work_off
 
-site, tasks, backend = test_backend.site, test_backend.tasks, test_backend.backend
+tasks, backend = test_backend.tasks, test_backend.backend
 
 
 def url_of(settings):
@@ -240,3 +240,24 @@ def test_each_new_connection_asks_django_for_the_user_and_address(site, monkeypa
     assert Settings(url).password() == {}
     settings |= {"USER": "green", "HOST": "second"}
     assert Settings(url).password() == {"user": "green", "host": "second"}
+
+
+@pytest.mark.parametrize("remove", ["cancel", "purge"])
+@pytest.mark.parametrize("obstacle", ["same call", "other call", "full queue"])
+def test_task_can_be_cancelled_and_replaced_in_one_block(shop, remove, obstacle):
+    send = shop.send.using(key="reminder", key_until="finished")
+    if obstacle == "full queue":
+        send = shop.send
+        shop.app.queue("q").configure(max_queued=1)
+    old = send.enqueue(1)
+
+    def replace_task():
+        {"cancel": old.cancel, "purge": shop.app.queue("q").purge}[remove]()
+        return send.enqueue(2 if obstacle == "other call" else 1)
+
+    with shop.rolled_back():
+        replace_task()
+    assert [task.id for task in shop.app.tasks(state="queued")] == [old.id]
+    with shop.atomic():
+        new = replace_task()
+    assert (old.state(), new.state(), new.duplicate) == (TaskState.CANCELLED, TaskState.QUEUED, False)
