@@ -58,12 +58,13 @@ class RetryLater(Signal):
         self.extra_attempt = extra_attempt
 
 
-class RunAsLastAttempt(RetryLater):
-    """Internal: return a task that has not run, and make its next attempt its last, which never starts twice."""
+class ChangeAttempts(RetryLater):
+    """Internal: return a task that has not run, and give it this number of further attempts."""
 
-    def __init__(self) -> None:
+    def __init__(self, count: int) -> None:
         super().__init__(0)
-        self.args = ("the task has not run yet: it must not start twice, so its attempts were reduced to one",)
+        self.count = count
+        self.args = (f"the task has not run yet: the worker's code has changed its number of attempts to {count}",)
 
 
 class Defer(Signal):

@@ -12,14 +12,14 @@ import signal
 import socket
 import sys
 import time
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from taskmq.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
     from subprocess import Popen
 
 if sys.platform == "win32":
@@ -142,22 +142,23 @@ class Waker:
             else:
                 os.write(self.write_fd, b"\0")
 
-    def clear(self) -> None:
-        """Discard the pending wake-ups."""
+    def clear(self) -> bytes:
+        """Remove the pending wake-ups and return them. ``signal.set_wakeup_fd`` writes the numbers of signals."""
         with suppress(BlockingIOError):
             if sys.platform == "win32":
-                self._reader.recv(4096)
-            else:
-                os.read(self.read_fd, 4096)
+                return self._reader.recv(4096)
+            else:  # noqa: RET505  # for type checkers
+                return os.read(self.read_fd, 4096)
+        return b""
 
-    def wait(self, timeout: float | None) -> None:
-        """Wait for ``set`` or for ``timeout`` seconds, then clear the waker. Signal handlers run during the wait."""
+    def wait(self, timeout: float | None) -> bytes:
+        """Wait for ``set`` or for ``timeout`` seconds, then return ``clear()``. Signal handlers run during the wait."""
         watched = poller(self.read_fd)
         if sys.platform == "win32":
             wait_interruptibly(lambda seconds: bool(watched.poll(1000 * (seconds or 0))), timeout)
         else:
             watched.poll(None if timeout is None else 1000 * max(0.0, timeout))
-        self.clear()
+        return self.clear()
 
     def close(self) -> None:
         """Release both ends."""
@@ -321,9 +322,12 @@ def use_utf8_output() -> None:
 if sys.platform == "win32":
     SHUTDOWN_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
     QUIT_SIGNALS: tuple[int, ...] = ()
+    INTERRUPT_SIGNAL = 0
 else:
     SHUTDOWN_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     QUIT_SIGNALS: tuple[int, ...] = (signal.SIGQUIT,)
+    INTERRUPT_SIGNAL = signal.SIGUSR1
+    """The signal with which a worker interrupts a child's handler. It needs ``TIMER_SIGNALS``."""
 
 
 def register_at_fork(**hooks: Callable[[], object]) -> None:
@@ -339,22 +343,12 @@ def block_signals(signals: Iterable[int]) -> Callable[[], object]:
     return partial(signal.pthread_sigmask, signal.SIG_SETMASK, signal.pthread_sigmask(signal.SIG_BLOCK, signals))
 
 
-@contextmanager
-def timer_signal(seconds: float, callback: Callable[[], None]) -> Iterator[None]:
-    """Interrupt the main thread with ``callback`` if the block is still running after ``seconds``."""
-    TIMER_SIGNALS.require()
-    if sys.platform == "win32":  # rejected above; this branch is for type checkers
-        yield
-    else:
-        previous = signal.signal(signal.SIGALRM, lambda *_: callback())
-        try:
-            try:
-                signal.setitimer(signal.ITIMER_REAL, seconds)
-                yield
-            finally:
-                signal.setitimer(signal.ITIMER_REAL, 0)
-        finally:  # a separate block, because the callback may raise until the timer is stopped
-            signal.signal(signal.SIGALRM, previous)
+def dump_stacks_on_signal() -> None:
+    """Make SIGUSR1 print the stack of each thread instead of ending the process, unless the program handles it."""
+    if sys.platform != "win32" and signal.getsignal(signal.SIGUSR1) == signal.SIG_DFL:
+        import faulthandler
+
+        faulthandler.register(signal.SIGUSR1, 2)  # the program may have replaced sys.stderr
 
 
 def add_signal_handler(loop: Any, number: int, callback: Callable[[], object]) -> None:
@@ -547,6 +541,10 @@ class PoolChild:
             if pid and not os.WIFSTOPPED(status):
                 self.popen.returncode = os.waitstatus_to_exitcode(status)
             return pid != 0
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal unless the process has exited. On Windows, this ends the process."""
+        self.popen.send_signal(number)
 
     def resume(self) -> None:
         """Resume a suspended process."""

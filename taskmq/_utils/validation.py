@@ -38,6 +38,13 @@ def check_name(subject: str, value: Any) -> str:
     return value
 
 
+def check_worker_name(value: Any) -> str:
+    """Return a valid worker name, which may also have the form ``name@host``, or raise InvalidArgument."""
+    if not isinstance(value, str) or not _NAME.match(value.replace("@", "-", 1)):
+        raise InvalidArgument(f"worker name {short(value)} is not 1 to 128 characters of A-Za-z0-9_.:/{{}}- and one @")
+    return value
+
+
 def check_queues(value: Any) -> str:
     """Return a valid queue name or pattern, or raise InvalidArgument. ``*`` matches zero or more characters."""
     if not isinstance(value, str) or not _NAME.match(value.replace("*", "-")):

@@ -7,26 +7,24 @@ worker at a time runs its scheduler instead.
 from __future__ import annotations
 
 import logging
-import sys
 import threading
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from copy import deepcopy
-from datetime import UTC, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import celery
-from celery import beat, schedules, signals
-from kombu import serialization
+from celery import beat, schedules
 from kombu.utils.imports import symbol_by_name
 
 from taskmq._handlers.context import current
+from taskmq._handlers.control_flow import Dead
+from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.app import App
 from taskmq.celery.broker import queue_for
-from taskmq.celery.messages import CeleryMessage, TaskBuilder, valid_name
+from taskmq.celery.messages import priority_of, valid_name
 from taskmq.errors import InvalidArgument, TaskMQError
-from taskmq.message import Message
-from taskmq.policy.retry import Retry
 
 log = logging.getLogger("taskmq.schedule")
 
@@ -37,20 +35,6 @@ LEASE = 15_000_000
 POLL_INTERVAL = 2.0
 
 _DAYS, _WEEKDAYS = 31, 7
-_MESSAGE_OPTIONS = ("time_limit", "soft_time_limit", "shadow", "ignore_result", "argsrepr", "kwargsrepr")
-_NEEDS_CELERY = {
-    "countdown",
-    "eta",
-    "task_id",
-    "link",
-    "link_error",
-    "chain",
-    "chord",
-    "compression",
-    "key",
-    "exchange",
-}
-"""Options that only ``apply_async`` can apply at each tick."""
 
 
 def scheduler_kind(celery_app: Any) -> str:
@@ -78,43 +62,61 @@ def entries(celery_app: Any) -> dict[str, Mapping[str, Any]]:
 class Declarations:
     """The declared schedules for an app's ``beat_schedule``.
 
-    A tick normally enqueues the entry's task itself. If Celery has to send it, because the task overrides
-    ``apply_async``, the entry computes something at each tick, or other code observes what beat sends, the tick
-    enqueues a task that does so.
+    Each tick is a task that sends the entry's own task through Celery, as ``celery beat`` would have at that time.
+    It has the highest priority, so that the entry's task does not wait behind a backlog twice.
     """
 
     def __init__(self, celery_app: Any, app: App) -> None:
         self._celery = celery_app
         self._app = app
 
+    def register_handler(self) -> None:
+        """Register the handler of ticks. A worker that runs no schedules itself may serve the queue of one."""
+        if TICK_HANDLER not in self._app.handlers:
+            self._app.task(name=TICK_HANDLER, queue=self._celery.conf.task_default_queue)(self.send)
+
     def declare(self, name: str, entry: Mapping[str, Any]) -> None:
         """Declare the schedule for one entry. Raise TaskMQError if taskmq cannot run it."""
-        when = schedules.maybe_schedule(entry["schedule"], app=self._celery)
-        trigger = self._trigger(when)
-        options = self._options(entry)
-        route = self._celery.amqp.router.route(options, entry["task"], entry.get("args"), entry.get("kwargs"))
-        queue = route["queue"].name if "queue" in route else self._celery.conf.task_default_queue
-        if _filters_weekdays(when) or self._needs_celery(entry, route):
-            if TICK_HANDLER not in self._app.handlers:
-                self._app.task(name=TICK_HANDLER, queue=queue, retry=Retry(max_attempts=1))(self.send)
-            expires = route.get("expires")  # otherwise all ticks that have waited for a worker would send their tasks
-            expires = expires if isinstance(expires, int | float | timedelta) and expires else None
-            message = self._app.handlers[TICK_HANDLER].using(queue=queue, expires=expires).message(name)
-        else:
-            message = self._message(entry, route)
-        self._app.declare(valid_name(name), message, overlap="allow", **trigger)
+        trigger = self._trigger(schedules.maybe_schedule(entry["schedule"], app=self._celery))
+        route = self._route(entry)
+        queue = route.get("queue")
+        if queue is not None and queue.exchange and queue.exchange.type != "direct":
+            queue_for(self._celery, queue.exchange.name, queue.routing_key)  # rejects a broadcast
+        priority_of(entry["task"], route.get("priority"), self._celery.conf.get("taskmq_priorities"))
+        # The queue of a task that this app lacks may be served by another project, which does not know the entry.
+        own_queue = queue if entry["task"] in self._celery.tasks else None
+        tick = self._app.handlers[TICK_HANDLER].using(
+            queue=self._celery.conf.task_default_queue if own_queue is None else own_queue.name,
+            priority=MAX_PRIORITY,
+            expires=_as_timedelta(route.get("expires")) or None,
+        )
+        self._app.declare(valid_name(name), tick.message(name), overlap="allow", **trigger)
 
     def send(self, name: str) -> None:
         """Send the task of an entry through Celery, unless the tick is on another weekday."""
-        entry, tick = entries(self._celery)[name], current().tick
+        entry, tick = entries(self._celery).get(name), current().tick
+        if entry is None:
+            raise Dead(f"this worker's beat_schedule has no entry {name!r}: give all workers of the queue the same one")
         when = entry["schedule"]
         if tick is not None and _filters_weekdays(when) and tick.isoweekday() % _WEEKDAYS not in when.day_of_week:
             return
         scheduler = _TickScheduler(self._celery, lazy=True)
-        fields = {**entry, "options": deepcopy(dict(entry.get("options") or {}))}  # Sentry adds headers to them
+        fields = {**entry, "options": self._options_of_tick(entry, tick)}
         scheduler.apply_entry(scheduler.Entry(**fields, name=name, app=self._celery))
         if scheduler.error is not None:
             raise scheduler.error
+
+    def _options_of_tick(self, entry: Mapping[str, Any], tick: datetime | None) -> dict[str, Any]:
+        """Return an entry's options, with durations that count from the tick, however long that has waited."""
+        options = deepcopy(dict(entry.get("options") or {}))  # Sentry adds headers to them
+        route = self._route(entry)
+        if tick is not None and (lifetime := _as_timedelta(route.get("expires"))):
+            options["expires"] = tick.astimezone(UTC) + lifetime
+        if tick is not None and (countdown := _as_timedelta(route.get("countdown"))):
+            options["countdown"] = max(0.0, (tick + countdown).timestamp() - self._app.store.now() / 1e6)
+        if "key" not in route and self._app.store.capabilities.keys:  # a tick is repeated if its worker dies
+            options["key"] = f"beat:{current().task_id}"
+        return options
 
     def _trigger(self, when: Any) -> dict[str, Any]:
         if type(when) is schedules.schedule:
@@ -132,36 +134,19 @@ class Declarations:
             "tz": _zone_of(self._celery, when),
         }
 
-    def _options(self, entry: Mapping[str, Any]) -> dict[str, Any]:
+    def _route(self, entry: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the options that an entry's task gets from the entry, its own definition and the routes."""
         task = self._celery.tasks.get(entry["task"])
-        defaults = {} if task is None else {**task._get_exec_options(), "ignore_result": task.ignore_result}
-        return {
-            name: value for name, value in (defaults | dict(entry.get("options") or {})).items() if value is not None
-        }
+        options = ({} if task is None else task._get_exec_options()) | dict(entry.get("options") or {})
+        options = {name: value for name, value in options.items() if value is not None}
+        return dict(self._celery.amqp.router.route(options, entry["task"], entry.get("args"), entry.get("kwargs")))
 
-    def _needs_celery(self, entry: Mapping[str, Any], route: Mapping[str, Any]) -> bool:
-        task = self._celery.tasks.get(entry["task"])
-        values = [*(entry.get("args") or ()), *(entry.get("kwargs") or {}).values()]
-        return (
-            _is_observed()
-            or (task is not None and type(task).apply_async is not celery.Task.apply_async)
-            or any(isinstance(value, beat.BeatLazyFunc) for value in values)
-            or not _NEEDS_CELERY.isdisjoint(route)
-            or not isinstance(route.get("expires", 0), int | float | timedelta)
-            or route.get("serializer", self._celery.conf.task_serializer) != "json"  # other encodings can vary
-        )
 
-    def _message(self, entry: Mapping[str, Any], route: dict[str, Any]) -> Message:
-        """Build an entry's task. It must be the same on every worker, so it has no id, origin or absolute time."""
-        options = {name: route[name] for name in _MESSAGE_OPTIONS if name in route}
-        args, kwargs = entry.get("args"), entry.get("kwargs")
-        headers, _, body, _ = self._celery.amqp.as_task_v2(None, entry["task"], args, kwargs, origin="beat", **options)
-        content_type, encoding, data = serialization.dumps(body, "json")
-        queue, expires = route.pop("queue"), route.pop("expires", None)
-        if queue.exchange and queue.exchange.type != "direct":
-            queue_for(self._celery, queue.exchange.name, queue.routing_key)  # rejects a broadcast
-        message = CeleryMessage(data.encode(), content_type, encoding, headers | route.pop("headers", {}), route)
-        return TaskBuilder(self._celery, self._app).build(queue.name, message, expires=expires)
+def _as_timedelta(value: Any) -> timedelta | None:
+    """Convert an option that is a duration. Return None for a point in time."""
+    if isinstance(value, int | float):
+        return timedelta(seconds=value)
+    return value if isinstance(value, timedelta) else None
 
 
 def _filters_weekdays(when: Any) -> bool:
@@ -186,13 +171,6 @@ def _zone_of(celery_app: Any, crontab: Any) -> str:
     if name is None:
         raise InvalidArgument(f"its nowfun returns times in {zone!r}, which has no name: use a ZoneInfo")
     return str(name)
-
-
-def _is_observed() -> bool:
-    """Return whether other code must see each task that beat sends, as Sentry Crons and tracing do."""
-    return "sentry_sdk" in sys.modules or bool(
-        signals.before_task_publish.receivers or signals.after_task_publish.receivers
-    )
 
 
 class _TickScheduler(beat.Scheduler):  # type: ignore[misc]  # Celery has no types

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,8 +21,10 @@ from kombu.transport.virtual.exchange import TopicExchange
 from kombu.utils import json as kombu_json
 from msgspec.structs import replace
 
+from taskmq._handlers.running import current_context
 from taskmq._utils.envelope import decode
 from taskmq._utils.ids import new_id
+from taskmq._utils.validation import covers
 from taskmq.app import App
 from taskmq.celery import transactions
 from taskmq.celery.apps import app_for, uses_taskmq
@@ -30,6 +32,8 @@ from taskmq.celery.messages import CeleryMessage, TaskBuilder, decode_body
 from taskmq.errors import ConfigError, IdempotencyConflict, InvalidArgument, TransportError
 from taskmq.message import Message
 from taskmq.state import TaskInfo
+from taskmq.transport import external_ids
+from taskmq.transport.base import Publish, Receipt
 
 _PRODUCER_ARGUMENT = 7
 """The position of ``producer`` among the arguments of ``send_task``, counted from 1."""
@@ -151,6 +155,15 @@ def enqueue(app: App, task: Message, replaced: Retries | None = None) -> TaskInf
     return None
 
 
+def enqueue_outside_transaction(app: App, task: Message) -> str:
+    """Store a task without a key immediately, even if this thread has an open transaction, and return its id."""
+
+    def publish(messages: Sequence[Message]) -> list[Receipt]:
+        return app._open_store().publish(Publish(messages=messages))
+
+    return external_ids.resolve_collision(app._open_store(), task, publish([task])[0], publish).id
+
+
 def without_key(task: Message) -> Message:
     """Return a copy of a task that has no idempotency key."""
     return replace(task, key=None, key_ttl=None, key_until="retention")
@@ -181,7 +194,7 @@ def _fail_duplicate(call: _Call, message: CeleryMessage) -> None:
     backend = call.celery_app._tasks.get(name, call.celery_app).backend
     if isinstance(backend, DisabledBackend) or backend.get_state(task_id) != states.PENDING:
         return
-    args, kwargs, embed = decode_body(message, [message.content_type])
+    args, kwargs, embed = decode_body(call.celery_app, message, [message.content_type])
     request = Request({**message.headers, **embed, "args": args, "kwargs": kwargs})
     try:
         raise exceptions.TaskRevokedError(f"{name} was not sent, because its key belongs to task {call.original_id}")
@@ -274,8 +287,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
             delivery[transactions.PROPERTY] = "1"
         data = body.encode(encoding or "utf-8") if isinstance(body, str) else bytes(body)
         sent = CeleryMessage(data, message["content-type"], encoding, headers, message["properties"] | delivery)
-        task = builder.build(queue_for(call.celery_app, exchange, routing_key), sent)
         running = retries.get()
+        # Inside a worker, Celery builds messages from results: the rest of a chain, callbacks and a chord's body.
+        may_be_large = current_context.get(None) is not None
+        task = builder.build(queue_for(call.celery_app, exchange, routing_key), sent, may_be_large=may_be_large)
         if running is not None and (headers["id"], headers.get("retries")) == (running.task_id, running.count + 1):
             running.sent.append((sent, task))
         elif running is not None and running.is_replacing and in_transaction:
@@ -290,9 +305,16 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
         app = app_for(celery.current_app)
         return app.queue(queue).purge() if app.store.stats([queue]) else 0
 
-    def queue_declare(self, queue: str, passive: bool = False, **_: Any) -> Any:
-        """Return the queue's name, and for a passive declaration the number of its ready tasks."""
-        return virtual.base.queue_declare_ok_t(queue, self.client.llen(queue) if passive else 0, 0)
+    def _size(self, queue: str) -> int:
+        return self.client.llen(queue)
+
+    def queue_declare(self, queue: str, *_: Any, **__: Any) -> Any:
+        """Return the queue's name, the number of its ready tasks, and the number of workers that serve it."""
+        if _call.get() is not None:  # Celery declares a queue before it sends a task, and ignores the numbers
+            return virtual.base.queue_declare_ok_t(queue, 0, 0)
+        task_count = self._size(queue)
+        workers = app_for(celery.current_app).workers()
+        return virtual.base.queue_declare_ok_t(queue, task_count, sum(covers(item.queues, queue) for item in workers))
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]  # kombu has no types

@@ -5,8 +5,11 @@
 
 from __future__ import annotations
 
+import inspect
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import celery
@@ -20,7 +23,13 @@ from taskmq.app import App
 from taskmq.celery import beat
 from taskmq.celery.apps import BROKER_URL, reports_aborted, runs_schedules, uses_taskmq
 from taskmq.celery.broker import RPC_ADVICE
-from taskmq.celery.coverage import REPORTED_SETTINGS, UNSENT_SIGNALS, treatment_of_setting
+from taskmq.celery.coverage import (
+    IRRELEVANT_TRANSPORT_OPTIONS,
+    REPORTED_SETTINGS,
+    REPORTED_TRANSPORT_OPTIONS,
+    UNSENT_SIGNALS,
+    treatment_of_setting,
+)
 from taskmq.celery.handlers import default_queue
 from taskmq.celery.lifecycle import unsupported_steps
 from taskmq.celery.messages import PRIORITY_ADVICE, PRIORITY_ORDERS, accepted_types, may_repeat, rate_limit
@@ -32,6 +41,9 @@ OLDEST, NEWEST = (5, 3), (5, 7)
 KEEP_BEAT = "set taskmq_beat = False and keep running celery beat, which sends its tasks through taskmq"
 
 _MAX_NAMES = 5
+_UNKNOWN_SETTING = ("taskmq does not know it", "check whether the project needs it")
+_SETTINGS_MODULE = re.compile(r"settings|config|celery")
+_BROKER_TEST = re.compile(r"(?i)broker.*\.startswith\(|[\"'](redis|amqp)[^\"']*[\"'] in .*broker")
 _BROKER_FALLBACKS = {
     "celery_singleton": ("celery-singleton", "singleton_backend_url"),
     "redbeat": ("celery-redbeat", "redbeat_redis_url"),
@@ -102,8 +114,12 @@ def _settings(celery_app: Any) -> Iterator[Finding]:
             continue
         if name == "broker_read_url" and celery_app.conf.broker_read_url == celery_app.conf.broker_write_url:
             continue
-        effect, fix = REPORTED_SETTINGS.get(name, ("taskmq does not know it", "check whether the project needs it"))
+        effect, fix = REPORTED_SETTINGS.get(name, _UNKNOWN_SETTING)
         yield _make_warning("events" if "event" in name else "settings", f"{name} has no effect: {effect}", fix)
+    for name, value in (celery_app.conf.broker_transport_options or {}).items():
+        if name not in IRRELEVANT_TRANSPORT_OPTIONS and (name, value) != ("queue_order_strategy", "round_robin"):
+            effect, fix = REPORTED_TRANSPORT_OPTIONS.get(name, _UNKNOWN_SETTING)
+            yield _make_warning("settings", f"{name} in broker_transport_options has no effect: {effect}", fix)
 
 
 def _libraries(celery_app: Any) -> Iterator[Finding]:
@@ -164,6 +180,18 @@ def _priorities(celery_app: Any) -> Iterator[Finding]:
         yield error("priority", f"taskmq_priorities is {order!r}", PRIORITY_ADVICE)
     elif order is None and (names := _tasks(celery_app, lambda task: task.priority)):
         yield error("priority", f"brokers disagree on what the priorities of {names} mean", PRIORITY_ADVICE)
+    if modules := _names(_modules_that_test_the_broker()):
+        text = f"{modules} may choose settings by the broker's scheme, such as priorities, and taskmq:// matches none"
+        yield _make_warning("broker", text, "set those values yourself")
+
+
+def _modules_that_test_the_broker() -> Iterator[str]:
+    """Yield the loaded settings modules whose source compares a broker's URL with a scheme."""
+    for name, module in list(sys.modules.items()):
+        if _SETTINGS_MODULE.search(name) and not name.startswith(("celery.", "kombu.", "taskmq.")):
+            with suppress(OSError, TypeError):  # the module has no source
+                if _BROKER_TEST.search(inspect.getsource(module)):
+                    yield name
 
 
 def _schedules(celery_app: Any) -> Iterator[Finding]:
@@ -196,5 +224,5 @@ def _behaviour(celery_app: Any) -> Iterator[Finding]:
             "time limits", f"the time limits of {names} need the pool processes", "keep the default pool"
         )
     if names := _tasks(celery_app, lambda task: not may_repeat(celery_app, task)):
-        text = f"a stopping worker waits only for its grace period, and then fails the tasks without acks_late: {names}"
-        yield _make_warning("shutdown", text, "set --grace above the time of the longest task")
+        text = f"a stopping worker waits for the tasks without acks_late, and fails them only after --grace: {names}"
+        yield _make_warning("shutdown", text, "let your service manager wait longer than the longest task")

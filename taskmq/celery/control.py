@@ -7,7 +7,9 @@ for a marker only if its task is in another slot, is a retry or is redelivered.
 
 from __future__ import annotations
 
+import math
 import signal as os_signal
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from fnmatch import fnmatchcase
@@ -24,13 +26,13 @@ from taskmq._utils.validation import covers, short
 from taskmq.app import App
 from taskmq.celery import transactions
 from taskmq.celery.apps import app_for, uses_taskmq
-from taskmq.celery.broker import celery_id
-from taskmq.celery.messages import accepted_types, decode_body, from_task
+from taskmq.celery.beat import TICK_HANDLER
+from taskmq.celery.broker import celery_id, enqueue_outside_transaction
+from taskmq.celery.messages import accepted_types, decode_body, from_task, valid_name
 from taskmq.errors import ConfigError
 from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport import external_ids
-from taskmq.transport.base import Publish, WorkerInfo
+from taskmq.transport.base import WorkerInfo
 
 MARKER = "celery.revoked"
 MARKER_LIFETIME = "3h"
@@ -39,6 +41,8 @@ HEARTBEAT_MARGIN = 3.0
 """Seconds by which a heartbeat may be late before its worker no longer replies."""
 MAX_LISTED = 10_000
 """The maximum number of tasks in the reply to one inspect command."""
+ETA_TIMER_PRIORITY = 6
+"""The priority that Celery reports for each scheduled task. It is that of a timer, and not the task's."""
 
 _STOP_SIGNALS = (None, "TERM", "KILL", "SIGTERM", "SIGKILL", int(os_signal.SIGTERM), 9)
 _LISTINGS = {
@@ -143,12 +147,7 @@ def _marker(app: App, queue: str, task_id: str | None = None) -> Message:
 
 
 def _store_marker(app: App, queue: str, task_id: str) -> None:
-    marker, store = _marker(app, queue, task_id), app._open_store()
-
-    def publish(messages: Any) -> Any:
-        return store.publish(Publish(messages=messages))
-
-    cancel_tasks(store, [external_ids.resolve_collision(store, marker, publish([marker])[0], publish).id])
+    cancel_tasks(app._open_store(), [enqueue_outside_transaction(app, _marker(app, queue, task_id))])
 
 
 def is_revoked(app: App, task_id: str) -> bool:
@@ -164,10 +163,15 @@ def result_state(owner: Any, task_id: str) -> str | None:
 # ── inspect ──
 
 
+def node_name(worker_id: str) -> str:
+    """Return Celery's name for a worker."""
+    return worker_id if "@" in worker_id else f"celery@{worker_id}"
+
+
 def _addressed_workers(app: App, destinations: list[str] | None, pattern: str | None) -> dict[str, WorkerInfo]:
     """Return the workers that a command is for, by node name, except those that have missed a heartbeat.
 
-    ``NAME@HOST`` addresses a worker by its id or host.
+    ``NAME@HOST`` addresses the worker with that name, or one without such a name by its id or host.
     """
     now, heartbeat_interval = app.store.now(), app.config.lease_s / 3
     workers = [
@@ -176,13 +180,13 @@ def _addressed_workers(app: App, destinations: list[str] | None, pattern: str | 
         if (now - worker.seen_at) / 1e6 <= heartbeat_interval + worker.idle_poll + HEARTBEAT_MARGIN
     ]
     if not destinations:
-        workers_by_name = {f"celery@{worker.id}": worker for worker in workers}
+        workers_by_name = {node_name(worker.id): worker for worker in workers}
         return {name: worker for name, worker in workers_by_name.items() if fnmatchcase(name, pattern or "*")}
     return {
         name: worker
         for name in destinations
         for worker in workers
-        if name.rpartition("@")[2] in (worker.id, worker.host)
+        if name == worker.id or ("@" not in worker.id and name.rpartition("@")[2] in (worker.id, worker.host))
     }
 
 
@@ -202,19 +206,63 @@ def _reply_builder(
     builders: dict[str, Callable[[WorkerInfo], Any]] = {
         "ping": lambda _: {"ok": "pong"},
         "revoke": lambda _: {"ok": "tasks flagged as revoked"},
-        "registered": lambda worker: [name for name in worker.handlers if not name.startswith(("celery.", "taskmq."))],
-        "active_queues": lambda worker: [{"name": name, "routing_key": name} for name in worker.queues],
-        "stats": lambda worker: {
-            "pid": worker.pid,
-            "uptime": (worker.clock - worker.started_at) // 1_000_000,
-            "pool": {"implementation": worker.pool, "max-concurrency": worker.concurrency},
-            "total": {queue: t.succeeded + t.failed + t.dead for queue, t in worker.totals.items()},
-        },
+        "registered": lambda worker: _registered_tasks(celery_app, worker, arguments),
+        "active_queues": lambda worker: [_describe_queue(celery_app, name) for name in worker.queues],
+        "stats": lambda worker: _statistics(celery_app, worker),
     }
     if command not in builders:
         advice = _ALTERNATIVES.get(command, "use `taskmq status` or the dashboard, and restart workers to change them")
         raise ConfigError(f"the remote control command {command} is not available on taskmq: {advice}")
     return builders[command]
+
+
+def _registered_tasks(celery_app: Any, worker: WorkerInfo, arguments: dict[str, Any]) -> list[str]:
+    """Describe a worker's tasks. Their attributes come from this process, if it has their code."""
+    tasks = _tasks_by_handler(celery_app)
+    attributes = arguments.get("taskinfoitems") or ("exchange", "routing_key", "rate_limit")
+    hidden_prefixes = ("taskmq.", TICK_HANDLER) if arguments.get("builtins") else ("taskmq.", "celery.")
+    descriptions = []
+    for handler in worker.handlers:
+        task = tasks.get(handler)
+        values = {name: getattr(task, name, None) for name in attributes if not str(name).startswith("_")}
+        details = " ".join(f"{name}={value}" for name, value in values.items() if value is not None)
+        if not handler.startswith(hidden_prefixes):
+            descriptions.append(getattr(task, "name", handler) + (f" [{details}]" if details else ""))
+    return sorted(descriptions)
+
+
+def _tasks_by_handler(celery_app: Any) -> dict[str, Any]:
+    return {valid_name(name): task for name, task in celery_app.tasks.items()}
+
+
+def _describe_queue(celery_app: Any, name: str) -> dict[str, Any]:
+    queues = celery_app.amqp.queues
+    queue = queues[name] if name in queues else queues.new_missing(name)
+    return dict(queue.as_dict(recurse=True)) | {"no_ack": False}
+
+
+def _statistics(celery_app: Any, worker: WorkerInfo) -> dict[str, Any]:
+    tasks, conf = _tasks_by_handler(celery_app), celery_app.conf
+    return {
+        "pid": worker.pid,
+        "uptime": math.ceil((time.time_ns() // 1000 - worker.started_at) / 1e6),
+        "clock": "0",
+        "prefetch_count": worker.running + worker.held,
+        "broker": {"transport": "taskmq", "hostname": app_for(celery_app).config.safe_url},
+        "rusage": "N/A",
+        "pool": {
+            "implementation": worker.pool,
+            "max-concurrency": worker.concurrency,
+            "processes": list(worker.child_pids) or [worker.pid],
+            "max-tasks-per-child": conf.worker_max_tasks_per_child or "N/A",
+            "timeouts": [conf.task_soft_time_limit or 0, conf.task_time_limit or 0],
+        },
+        "total": {
+            getattr(tasks.get(handler), "name", handler): count
+            for handler, count in worker.attempts_by_handler.items()
+            if handler != TICK_HANDLER
+        },
+    }
 
 
 def _by_worker(tasks: Iterable[TaskInfo], workers: list[WorkerInfo]) -> Iterator[tuple[WorkerInfo, TaskInfo]]:
@@ -234,7 +282,7 @@ def _describe(celery_app: Any, task: TaskInfo, worker: WorkerInfo, *, safe: bool
     args, kwargs = headers.get("argsrepr"), headers.get("kwargsrepr")
     if not safe:
         try:
-            args, kwargs, _ = decode_body(message, accepted_types(celery_app))
+            args, kwargs, _ = decode_body(celery_app, message, accepted_types(celery_app))
         except Exception:  # accept_content may forbid the body in this process
             args, kwargs = task.args, task.kwargs
     return {
@@ -243,10 +291,10 @@ def _describe(celery_app: Any, task: TaskInfo, worker: WorkerInfo, *, safe: bool
         "type": headers.get("task", task.handler),
         "args": args,
         "kwargs": kwargs,
-        "hostname": f"celery@{worker.id}",
+        "hostname": node_name(worker.id),
         "time_start": task.started_at / 1e6 if task.started_at and task.state is TaskState.RUNNING else None,
         "acknowledged": task.state is TaskState.RUNNING,
-        "delivery_info": {"exchange": "", "routing_key": task.queue, "priority": priority, "redelivered": False},
+        "delivery_info": {"exchange": "", "routing_key": task.queue, "priority": priority or 0, "redelivered": False},
         "worker_pid": _process_id(task, worker),
     }
 
@@ -261,7 +309,7 @@ def _format_listing(command: str, entries: list[tuple[TaskInfo, dict[str, Any]]]
     if command == "query_task":
         return {info["id"]: ["active" if info["acknowledged"] else "reserved", info] for _, info in entries}
     if command == "scheduled":
-        return [{"eta": _eta(task), "priority": task.priority, "request": info} for task, info in entries]
+        return [{"eta": _eta(task), "priority": ETA_TIMER_PRIORITY, "request": info} for task, info in entries]
     return [info for _, info in entries]
 
 

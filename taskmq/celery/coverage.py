@@ -17,8 +17,6 @@ _RESULT_BACKEND_PREFIXES = (
     *("arangodb_", "mongodb_", "cosmosdbsql_", "elasticsearch_"),
 )
 """The result backend is Celery's own, and reads these settings itself."""
-_BROKER_PREFIXES = ("broker_", "control_", "event_")
-"""These settings tune connections and queues of the old broker. The store's URL has their equivalents."""
 
 _APPLIED_SETTINGS = frozenset(
     {
@@ -31,6 +29,7 @@ _APPLIED_SETTINGS = frozenset(
         *("task_track_started", "task_allow_error_cb_on_chord_header", "task_create_missing_queue_exchange_type"),
         "worker_deduplicate_successful_tasks",
         # taskmq applies these, or rejects the values that it cannot apply (checks.py).
+        "broker_transport_options",
         *("broker_url", "broker_write_url", "beat_schedule", "beat_scheduler", "task_acks_late", "task_queues"),
         *("task_acks_on_failure_or_timeout", "task_acks_on_timeout", "task_default_rate_limit", "task_protocol"),
         *("task_reject_on_worker_lost", "task_retry_on_worker_lost", "task_soft_time_limit", "task_time_limit"),
@@ -45,6 +44,30 @@ _IRRELEVANT_SETTINGS = frozenset(
         # The store is durable, has priorities, and retries its own calls.
         *("task_default_delivery_mode", "task_default_queue_type", "task_create_missing_queue_type"),
         *("task_queue_max_priority", "task_publish_retry", "task_publish_retry_policy", "worker_detect_quorum_queues"),
+        # These tune the connections to the old broker. The store's URL has their equivalents.
+        *("broker_connection_timeout", "broker_connection_retry", "broker_connection_retry_on_startup"),
+        *(
+            "broker_connection_max_retries",
+            "broker_channel_error_retry",
+            "broker_failover_strategy",
+            "broker_heartbeat",
+        ),
+        *("broker_heartbeat_checkrate", "broker_pool_limit", "broker_pool_acquire_timeout"),
+        # These tune the old broker's queues for delays, remote control and events.
+        *(
+            "broker_native_delayed_delivery_queue_type",
+            "control_queue_ttl",
+            "control_queue_expires",
+            "control_exchange",
+        ),
+        *(
+            "control_queue_exclusive",
+            "control_queue_durable",
+            "event_queue_expires",
+            "event_queue_ttl",
+            "event_exchange",
+        ),
+        *("event_queue_prefix", "event_queue_exclusive", "event_queue_durable", "event_serializer"),
         # A worker holds only the tasks that it is about to start, and keeps them when its connection is lost.
         *("worker_prefetch_multiplier", "worker_disable_prefetch", "worker_enable_prefetch_count_reduction"),
         *("worker_eta_task_limit", "worker_cancel_long_running_tasks_on_connection_loss"),
@@ -56,12 +79,17 @@ _IRRELEVANT_SETTINGS = frozenset(
         "task_acks_on_failure",
     }
 )
+_STORE_URL = ("only the store's URL has its address, login and TLS options", "put them in TASKMQ_URL")
+_SEPARATION = ("apps that share a store also share their queues", "give each its own TASKMQ_NAMESPACE")
 _EVENTS = ("there are no Celery events, so Flower shows nothing", "use `taskmq web`")
 _CUSTOM_PART = ("that part of Celery's worker does not exist", "move its code to signals or a bootstep")
 _SOFT_SHUTDOWN = ("running tasks get the worker's grace period instead", "set --grace")
 _BEAT_CONTROL = ("there is no beat process to control", "use `taskmq schedule` and `taskmq health`")
 REPORTED_SETTINGS: dict[str, tuple[str, str]] = {
     "broker_read_url": ("workers read only from the store", "remove it"),
+    **dict.fromkeys(("broker_transport", "broker_host", "broker_port", "broker_user", "broker_password"), _STORE_URL),
+    **dict.fromkeys(("broker_login_method", "broker_use_ssl"), _STORE_URL),
+    "broker_vhost": _SEPARATION,
     **dict.fromkeys(("worker_send_task_events", "task_send_sent_event"), _EVENTS),
     **dict.fromkeys(("worker_agent", "worker_consumer", "worker_timer"), _CUSTOM_PART),
     "worker_autoscaler": ("the number of children is fixed", "scale the number of workers instead"),
@@ -72,6 +100,26 @@ REPORTED_SETTINGS: dict[str, tuple[str, str]] = {
 }
 """The settings that have no effect, each with what happens instead and the alternative."""
 
+IRRELEVANT_TRANSPORT_OPTIONS = frozenset(
+    {
+        # The store is durable, has leases and ten priorities, and retries its own calls.
+        *("visibility_timeout", "confirm_publish", "confirm_timeout", "polling_interval", "priority_steps", "sep"),
+        *("max_retries", "interval_start", "interval_step", "interval_max", "retry_policy", "retry_on_timeout"),
+        *("fanout_prefix", "fanout_patterns", "ack_emulation", "health_check_interval", "max_connections"),
+        *("socket_timeout", "socket_connect_timeout", "socket_keepalive", "socket_keepalive_options"),
+        *("unacked_key", "unacked_index_key", "unacked_mutex_key", "unacked_mutex_expire", "unacked_restore_limit"),
+    }
+)
+REPORTED_TRANSPORT_OPTIONS: dict[str, tuple[str, str]] = {
+    "queue_order_strategy": (
+        "a worker's queues take turns",
+        "give the urgent queue a high weight, as in --queues urgent=1000,bulk, or give its tasks a priority",
+    ),
+    **dict.fromkeys(("global_keyprefix", "queue_name_prefix"), _SEPARATION),
+    **dict.fromkeys(("master_name", "sentinel_kwargs"), _STORE_URL),
+}
+"""The keys of ``broker_transport_options`` that have no effect. Any other that is not irrelevant is reported too."""
+
 
 def treatment_of_setting(name: str) -> Treatment | None:
     """Return what becomes of a setting, or None if it is unknown."""
@@ -79,7 +127,7 @@ def treatment_of_setting(name: str) -> Treatment | None:
         return "reported"
     if name in _APPLIED_SETTINGS or name.startswith((*_RESULT_BACKEND_PREFIXES, "security_")):
         return "applied"
-    return "irrelevant" if name in _IRRELEVANT_SETTINGS or name.startswith(_BROKER_PREFIXES) else None
+    return "irrelevant" if name in _IRRELEVANT_SETTINGS else None
 
 
 # ── task options ──

@@ -14,6 +14,7 @@ from typing import Any
 
 from taskmq._handlers.context import Context
 from taskmq.errors import TaskMQError, TransportError
+from taskmq.policy.lease import DIED
 from taskmq.state import TaskState
 from taskmq.transport.base import Store
 
@@ -37,7 +38,7 @@ class Fence:
         self._lease_until = 0
 
     def has_lost_task(self) -> bool:
-        """Return whether the store says that the task has ended or has passed to another attempt."""
+        """Return whether the store says that the task was cancelled or has passed to another attempt."""
         context = self._context
         is_leased = time.time_ns() // 1000 < max(self._lease_until, context._delivery.lease_until)
         if (is_leased and not context._cancelled) or not self._store().capabilities.records:
@@ -48,13 +49,14 @@ class Fence:
                 break
             except TaskMQError as error:
                 is_temporary = isinstance(error, TransportError) and error.retryable
-                if not (is_temporary and self._may_wait) or context._cancelled:
+                if not (is_temporary and (self._may_wait or context._cancelled)):
                     return False
                 time.sleep(RETRY_DELAY)
-        if task is None or task.state is not TaskState.RUNNING or task.epoch != context.epoch:
+        if task is None or task.epoch != context.epoch:
             return True
         self._lease_until = task.lease_until or 0
-        return False
+        # A task that has failed with its lease never runs again, so this attempt's result is the only one.
+        return task.state is not TaskState.RUNNING and (task.state, task.error) != (TaskState.FAILED, DIED)
 
 
 current_fence: ContextVar[Fence | None] = ContextVar("taskmq.celery.fence", default=None)

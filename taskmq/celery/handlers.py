@@ -7,28 +7,26 @@ the result backend. The hooks here report the outcomes that bypass the tracer, a
 from __future__ import annotations
 
 import logging
+import signal
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from functools import partial
 from typing import Any, NoReturn
 
 from billiard.einfo import ExceptionInfo
 from celery import exceptions, signals, states
 from celery.app import trace
 from celery.app.task import Context as Request
-from kombu.exceptions import ContentDisallowed, OperationalError
-from msgspec.structs import replace
+from kombu.exceptions import ContentDisallowed
 
 from taskmq._actions.endings import cancel_own_task
 from taskmq._actions.retries import retry_tasks
 from taskmq._handlers.context import Context, current
-from taskmq._handlers.control_flow import Dead, Defer, RetryLater, RunAsLastAttempt
+from taskmq._handlers.control_flow import ChangeAttempts, Dead, Defer, RetryLater
 from taskmq._utils.annotations import resolved_annotations
 from taskmq._utils.django_connections import close_django_connections
-from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import decode_value
 from taskmq._utils.field_types import has_encrypted_part
 from taskmq.app import App
@@ -40,22 +38,27 @@ from taskmq.celery.messages import (
     accepted_types,
     as_datetime,
     as_redelivered,
+    attempts_of,
     decode_body,
     from_task,
     may_repeat,
+    rate_limit,
     valid_name,
 )
-from taskmq.errors import ConfigError, TaskMQError
-from taskmq.message import Message
+from taskmq.celery.retries import RetryStore, is_superseded
+from taskmq.errors import ConfigError
 from taskmq.options import TaskOptions
 from taskmq.outcome import Dead as DeadOutcome
 from taskmq.policy.lease import DIED, MAX_BLAMED
 from taskmq.policy.retry import MAX_ATTEMPTS, Retry
-from taskmq.queue import Partition
+from taskmq.queue import Limit
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.external_ids import slot_id
 from taskmq.worker.core.failure import Interrupted
 from taskmq.worker.pools.processes.child_state import ProcessDied
+
+REQUEUE_DELAY = 0.01
+"""Seconds for which a rejected task waits. It keeps its position, and would otherwise block the tasks behind it."""
 
 _received_log = logging.getLogger("celery.worker.strategy")
 _reported: ContextVar[bool] = ContextVar("taskmq.celery.reported", default=False)
@@ -88,6 +91,8 @@ class Handlers:
         self.tasks: dict[str, Any] = {}
         """Celery's tasks, by the names of their handlers."""
         self._registered_options: dict[str, TaskOptions] = {}
+        self.exit_child: Callable[[], None] = lambda: None
+        """Ends this process if it is a child of the pool, as Celery does when a task raises SystemExit."""
         self._tracers: dict[str, Callable[..., Any]] = {}
         app.hooks.add("failed", lambda _, error: _error.set(error))
         app.hooks.add("dead", self._on_dead)
@@ -110,7 +115,9 @@ class Handlers:
             if options != self._registered_options.get(name):
                 if name in self.tasks:
                     self._app._registry.unregister(self._app.handlers[name])
-                self._app.task(**options)(self._handler(task)).names_from = task.run
+                handler = self._app.task(**options)(self._handler(task))
+                handler.names_from, handler._exits_on_sigterm = task.run, True
+                handler._runs_to_end = not may_repeat(self._celery, task)
                 self.tasks[name], self._registered_options[name] = task, options
 
     def _options(self, task: Any, time_limit: Any, soft_time_limit: Any) -> TaskOptions:
@@ -119,18 +126,28 @@ class Handlers:
             repeat_after.append(ProcessDied)
         if task.acks_late and not getattr(task, "acks_on_timeout", task.acks_on_failure_or_timeout):
             repeat_after.append(TimeoutError)
-        attempts = MAX_BLAMED if may_repeat(self._celery, task) else 1
         options: TaskOptions = {
             "name": valid_name(task.name),
             "queue": default_queue(self._celery, task),
-            "retry": Retry(max_attempts=attempts, backoff="fixed", base=0, on=tuple(repeat_after)),
+            "retry": Retry(
+                max_attempts=attempts_of(self._celery, task), backoff="fixed", base=0, on=tuple(repeat_after)
+            ),
             "soft_timeout_error": exceptions.SoftTimeLimitExceeded,
         }
+        if (limit := self._rate_limit(task)) is not None:
+            options["limit"] = limit
         if time_limit:
             options["timeout"] = time_limit
         if soft_time_limit:
             options["soft_timeout"] = soft_time_limit
         return options
+
+    def _rate_limit(self, task: Any) -> Limit | None:
+        if self._celery.conf.worker_disable_rate_limits:
+            return None
+        with suppress(ValueError, KeyError):  # checks.py reports an invalid value
+            return rate_limit(task.name, task.rate_limit)
+        return None
 
     def _handler(self, task: Any) -> Callable[..., None]:
         def run_celery_task(*args: Any, **kwargs: Any) -> None:
@@ -142,19 +159,20 @@ class Handlers:
 
     def _run(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         context = current()
-        if self._has_excess_attempts(task, context):
-            raise RunAsLastAttempt
+        self._apply_acks_late(task, context)
         message = from_task(args, kwargs, context.attachment)
         request = self._request(message, context)
         if context.attempt > context._envelope.extra_attempts + 1:
             request["delivery_info"]["redelivered"] = True
         try:
-            request["args"], request["kwargs"], embed = decode_body(message, self._accept)
+            request["args"], request["kwargs"], embed = decode_body(self._celery, message, self._accept)
         except ContentDisallowed as error:
             advice = f"{task.name} was sent as {message.content_type}: add that to accept_content if you trust senders"
             self._fail(task, request, ContentDisallowed(advice), "accept_content", cause=error)
+        except LookupError as error:
+            self._fail(task, request, error, "arguments")
         request.update(embed)
-        if self._discard(task, request, context):
+        if is_superseded(self._app, context) or self._discard(task, request, context):
             return
         _received_log.info("Task %s[%s] received", request.get("shadow") or task.name, request["id"])
         if signals.task_received.receivers:
@@ -162,8 +180,8 @@ class Handlers:
             signals.task_received.send(sender=self, request=Request(request, **aliases))
         if task.name not in self._tracers:
             self._tracers[task.name] = trace.build_tracer(task.name, task, hostname=self.hostname, app=self._celery)
-        store_early = partial(self._store_retries_early, context)
-        retries = broker.Retries(request["id"], request.get("retries") or 0, context.task_id, store_early)
+        retry_store = RetryStore(self._app, context, message)
+        retries = broker.Retries(request["id"], request.get("retries") or 0, context.task_id, retry_store.store_now)
         broker.retries.set(retries)
         has_time_limit = context._envelope.timeout or self._app.handlers[context.handler].timeout
         current_fence.set(Fence(lambda: self._app.store, context, request["id"], may_wait=not has_time_limit))
@@ -172,8 +190,10 @@ class Handlers:
         except exceptions.Reject as error:
             info = trace.TraceInfo(states.REJECTED, error)
         except Exception:  # the result backend has failed, but a broker would already have the retry
-            if retries.sent:
-                self._retry(context, message, retries.sent, None)
+            retry_store.finish(retries.sent, None)
+            raise
+        except (SystemExit, KeyboardInterrupt):
+            self.exit_child()
             raise
         finally:
             broker.retries.set(None)
@@ -181,27 +201,36 @@ class Handlers:
             for store_replacement in retries.replacements:
                 store_replacement()
         state = states.SUCCESS if info is None else info.state
-        if retries.sent:
-            self._retry(context, message, retries.sent, info.retval if state == states.RETRY else None)
+        retry_store.finish(retries.sent, info.retval if state == states.RETRY else None)
         if state == states.REJECTED:
             if info.retval.requeue and task.acks_late:
-                attachment = as_redelivered(context.attachment, request["delivery_info"])
-                raise RetryLater(0, attachment=attachment, extra_attempt=True) from info.retval
+                self._requeue(context, request, info.retval)
             self._fail(task, request, info.retval, "rejected")
         if state == states.FAILURE:
             _reported.set(True)
             raise Dead("failed") from info.retval
 
-    def _has_excess_attempts(self, task: Any, context: Context) -> bool:
-        """Return whether the store would run a task again after a crash, although the task lacks ``acks_late``.
+    def _requeue(self, context: Context, request: dict[str, Any], rejection: Exception) -> NoReturn:
+        """Return a task to its queue without using an attempt. The first time, also mark it as redelivered."""
+        attachment = as_redelivered(context.attachment, request["delivery_info"])
+        new_size = len(context._delivery.body) + len(attachment) - len(context.attachment or "")
+        is_marked = request["delivery_info"]["redelivered"]
+        if is_marked or new_size > self._app.config.max_payload or context._delivery.max_attempts >= MAX_ATTEMPTS:
+            raise Defer(REQUEUE_DELAY) from rejection
+        raise RetryLater(0, attachment=attachment, extra_attempt=True) from rejection
 
-        The attempts come from a sender with other settings, or from retries that preceded ``taskmq task retry``.
+    def _apply_acks_late(self, task: Any, context: Context) -> None:
+        """Correct a task's stored attempts unless they repeat it after a crash exactly as this worker's code says.
+
+        The sender only guesses them, which saves this step if it has the same code.
         """
-        return (
-            context.attempt < context._delivery.max_attempts
-            and not may_repeat(self._celery, task)
-            and self._app.store.capabilities.reruns
-        )
+        max_attempts = context._delivery.max_attempts
+        if may_repeat(self._celery, task):
+            is_wrong = max_attempts - context._envelope.extra_attempts <= 1 and max_attempts < MAX_ATTEMPTS
+        else:
+            is_wrong = context.attempt < max_attempts
+        if is_wrong and self._app.store.capabilities.reruns:
+            raise ChangeAttempts(attempts_of(self._celery, task))
 
     def _request(self, message: CeleryMessage, source: Context | TaskInfo) -> dict[str, Any]:
         """Return the fields of ``task.request`` that do not come from the message's body."""
@@ -255,53 +284,6 @@ class Handlers:
         (info,) = self._app.store.get([context.task_id])
         return info is None or not info.replays  # `taskmq task retry` overrides a revocation
 
-    def _retry(
-        self, context: Context, old: CeleryMessage, sent: list[tuple[CeleryMessage, Message]], reason: Any
-    ) -> None:
-        """Store the retries that a task has sent. The last one stays the same task unless it needs other options."""
-        message, new = sent[-1]
-        envelope, delivery = decode_envelope(new.body), context._delivery
-        same_task = (
-            reason is not None
-            and delivery.max_attempts < MAX_ATTEMPTS
-            and (new.handler, new.queue) == (context.handler, context.queue)
-            and (new.partition is None or new.partition.code == context.partition)
-            and (message.properties.get("priority") or 0) == (old.properties.get("priority") or 0)
-            and list(message.headers["timelimit"]) == list(old.headers.get("timelimit") or message.headers["timelimit"])
-        )
-        for _, task in sent[:-1] if same_task else sent:
-            broker.enqueue(self._app, self._as_successor(context, task))
-        if same_task:
-            due = 0.0 if new.run_after is None else new.run_after.us / 1e6 - datetime.now(UTC).timestamp()
-            args, kwargs = decode_value(envelope.args), decode_value(envelope.kwargs)
-            raise RetryLater(
-                max(0.0, due), args=args, kwargs=kwargs, attachment=envelope.attachment, extra_attempt=True
-            ) from (reason.exc if isinstance(reason.exc, BaseException) else reason)
-
-    def _store_retries_early(self, context: Context, sent: list[tuple[CeleryMessage, Message]]) -> None:
-        """Store the retries of a task that continues to run, and remove them from ``sent``.
-
-        They wait for the task's end if a rollback would undo them, or if they may have to keep its position or its key.
-        """
-        if transactions.open_transaction(self._app) is not None or (context.partition or "").startswith("!"):
-            return
-        with suppress(OperationalError, TaskMQError):  # the handler tries again when the task has returned
-            (info,) = self._app.store.get([context.task_id])
-            while sent and (info is None or info.key is None):
-                broker.enqueue(self._app, self._as_successor(context, sent[0][1]))
-                del sent[0]
-
-    def _as_successor(self, context: Context, retry: Message) -> Message:
-        """Give a retry the running task's partition and limit. Remove any key, which the running task may hold."""
-        partition, limit = retry.partition, retry.limit
-        if partition is None and context.partition is not None:
-            partition = Partition(context.partition)
-        if limit is None:
-            with suppress(TaskMQError):  # the worker may be unable to read tasks, which must not lose the retry
-                (info,) = self._app.store.get([context.task_id])
-                limit = None if info is None else info.limit
-        return broker.without_key(replace(retry, partition=partition, limit=limit))
-
     def _fail(
         self, task: Any, request: dict[str, Any], error: Exception, reason: str, cause: Exception | None = None
     ) -> NoReturn:
@@ -343,14 +325,14 @@ class Handlers:
             was_running = bool(info.attempts) and info.attempts[-1].ended_at == info.finished_at
             self._announce_revoked(task, request, terminated=was_running, expired=info.state is TaskState.EXPIRED)
         elif info.error == DIED and may_repeat(self._celery, task) and sent_as_once and info.replays < MAX_BLAMED:
-            retry_tasks(self._app.store, [info.id])  # the sender did not have the task's code, and so not its acks_late
+            retry_tasks(self._app.store, [info.id])  # the worker died before it could apply the task's acks_late
         else:
             self._announce_failure(task, request, exceptions.WorkerLostError(info.error))
 
     def _request_with_body(self, message: CeleryMessage, source: Context | TaskInfo) -> dict[str, Any]:
         request = self._request(message, source)
         try:
-            request["args"], request["kwargs"], embed = decode_body(message, self._accept)
+            request["args"], request["kwargs"], embed = decode_body(self._celery, message, self._accept)
         except Exception:  # the result backend needs the outcome even if the body is unreadable
             return request
         return request | embed
@@ -360,7 +342,8 @@ class Handlers:
         expired = expired or self._has_passed(request.expires)
         reason = "terminated" if terminated else "expired" if expired else "revoked"
         task.backend.mark_as_revoked(request.id, reason, request=request, store_result=_stores_errors(task, request))
-        signals.task_revoked.send(task, request=request, terminated=terminated, signum=None, expired=expired)
+        signum = signal.SIGTERM if terminated else None
+        signals.task_revoked.send(task, request=request, terminated=terminated, signum=signum, expired=expired)
 
     def _announce_failure(self, task: Any, fields: dict[str, Any], error: BaseException) -> None:
         request = Request({"args": (), "kwargs": {}, **fields, "called_directly": False})
@@ -376,7 +359,11 @@ class Handlers:
             task.on_failure(error, request.id, request.args, request.kwargs, info)
             task.after_return(states.FAILURE, error, request.id, request.args, request.kwargs, None)
         call = {"args": request.args, "kwargs": request.kwargs}
-        signals.task_failure.send(task, task_id=request.id, exception=error, traceback=info.tb, einfo=info, **call)
+        task.request_stack.push(request)
+        try:
+            signals.task_failure.send(task, task_id=request.id, exception=error, traceback=info.tb, einfo=info, **call)
+        finally:
+            task.request_stack.pop()
 
 
 def _stores_errors(task: Any, request: Any) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import multiprocessing
 import os
 import sys
@@ -74,7 +75,18 @@ class Lifecycle:
         )
         selected_before = set(selection.consume_from)
         trace.setup_worker_optimizations(celery_app, sender.hostname)
-        signals.celeryd_init.send(sender.hostname, instance=sender, conf=celery_app.conf, options={})
+        options = {
+            "queues": list(queues),
+            "hostname": sender.hostname,
+            "concurrency": sender.concurrency,
+            "pool": sender.pool_cls,
+            "pool_cls": sender.pool_cls,
+            "loglevel": logging.getLogger("taskmq").getEffectiveLevel(),
+            "logfile": None,
+            "max_tasks_per_child": celery_app.conf.worker_max_tasks_per_child,
+            "max_memory_per_child": celery_app.conf.worker_max_memory_per_child,
+        }
+        signals.celeryd_init.send(sender.hostname, instance=sender, conf=celery_app.conf, options=options)
         signals.worker_init.send(sender)
         set_up_logging(celery_app, sender.hostname, owns_process=owns_process)
         if self._blueprint.types:
@@ -100,9 +112,17 @@ class Lifecycle:
         self._celery.loader.init_worker_process()
         signals.worker_process_init.send(self._process_sender if index is not None else None)
 
-    def stop_process(self) -> None:
+    def exit_process(self) -> None:
+        """End a child whose task has raised SystemExit. The worker then treats the task as after a crash."""
+        try:
+            self.stop_process(exit_code=1)
+            sys.stdout.flush()
+        finally:
+            os._exit(1)
+
+    def stop_process(self, exit_code: int = 0) -> None:
         """Send the last signal of a child."""
-        signals.worker_process_shutdown.send(self._process_sender, pid=os.getpid(), exitcode=0)
+        signals.worker_process_shutdown.send(self._process_sender, pid=os.getpid(), exitcode=exit_code)
         if sentry := sys.modules.get("sentry_sdk"):  # its own hook for this is in Celery's pool
             sentry.flush()
 

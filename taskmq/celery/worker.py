@@ -13,6 +13,7 @@ from taskmq._utils.validation import covers
 from taskmq.app import App
 from taskmq.celery import beat, checks
 from taskmq.celery.apps import BROKER_URL, app_for, runs_schedules, uses_taskmq
+from taskmq.celery.control import node_name
 from taskmq.celery.handlers import Handlers
 from taskmq.celery.lifecycle import Lifecycle, WorkerSender
 from taskmq.errors import ConfigError, TaskMQError
@@ -48,10 +49,9 @@ class CeleryExtension:
         """Whether Celery's test worker runs this app. It sends the worker's signals itself."""
         try:
             self._handlers.register()
+            self._declare_schedules()
         except TaskMQError as problem:
             self._problems.append(checks.error("tasks", str(problem), "change the task's name, queue or time limit"))
-        if runs_schedules(celery_app) and beat.scheduler_kind(celery_app) == "default":
-            self._declare_schedules()
         app.hooks.add("worker_start", self._on_start)
         app.hooks.add("worker_stop", self._on_stop)
         app._extensions.append(self)
@@ -62,6 +62,9 @@ class CeleryExtension:
 
     def _declare_schedules(self) -> None:
         declarations = beat.Declarations(self._celery, self._app)
+        declarations.register_handler()
+        if not runs_schedules(self._celery) or beat.scheduler_kind(self._celery) != "default":
+            return
         for name, entry in beat.entries(self._celery).items():
             try:
                 declarations.declare(name, entry)
@@ -118,7 +121,7 @@ class CeleryExtension:
         self, name: str, pool: str, concurrency: int, queues: Sequence[str], *, owns_process: bool
     ) -> Sequence[str]:
         """Send the signals that set up a worker's process, and return the queues to serve."""
-        hostname = self._handlers.hostname = f"celery@{name}"
+        hostname = self._handlers.hostname = node_name(name)
         self._name = name
         self._lifecycle = None
         if not self.is_test_worker:
@@ -139,6 +142,9 @@ class CeleryExtension:
         if isinstance(worker, ChildWorker):
             if self._lifecycle is not None:
                 self._lifecycle.start_process(worker.index)
+                self._handlers.exit_child = self._lifecycle.exit_process
+            return
+        if not hasattr(worker, "options"):  # a sandbox
             return
         routed = {self._app.handlers[name].queue for name in self._handlers.tasks}
         if unserved := sorted(queue for queue in routed if not covers(worker.options.queues, queue)):

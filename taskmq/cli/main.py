@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import sys
 from typing import Any
 
 import click
@@ -102,5 +103,9 @@ def main() -> None:
     from taskmq._utils.system import use_utf8_output
 
     use_utf8_output()
+    if "worker" in sys.argv[1:3]:
+        from taskmq._utils.containers import fork_init
+
+        fork_init()  # only here is it certain that none of the user's code has run
     # On Windows, click would otherwise expand wildcards and variables in arguments, including those in JSON.
     cli(prog_name="taskmq", obj=OWN_PROCESS, windows_expand_args=False)

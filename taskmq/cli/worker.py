@@ -8,7 +8,6 @@ import click
 
 from taskmq._config.sources import LOG_FORMATS, LOG_LEVELS, configured_value
 from taskmq._utils import system
-from taskmq._utils.containers import fork_init
 from taskmq._utils.urls import address_of
 from taskmq.cli.errors import OWN_PROCESS, USAGE, CliError
 from taskmq.cli.target import app_option, find_app, load_app
@@ -100,7 +99,6 @@ def command(
     from taskmq.worker.lifecycle.logs import log_to_stderr
     from taskmq.worker.lifecycle.process_exit import leave_by  # imported lazily to keep --help fast
 
-    fork_init()  # before the app is imported, which may start threads
     system.accept_stop_requests()
     spec = find_app(module_app or app)
     loaded = load_app(spec)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import importlib
+import sys
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -94,8 +96,7 @@ def test_doctor_lists_differences_before_the_move_without_opening_a_store(app: A
         load(app).worker()
 
 
-def test_interval_entry_enqueues_one_task_for_each_tick(app: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("taskmq.celery.beat._is_observed", lambda: False)  # another test may have imported Sentry
+def test_interval_entry_enqueues_one_task_for_each_tick(app: Any) -> None:
     runs: list[tuple[str, str]] = []
     greet = define(app, "greet", lambda self, text: runs.append((self.request.id, text)), bind=True)
     app.add_periodic_task(1.0, greet.s("hi"), expires=60)
@@ -103,7 +104,7 @@ def test_interval_entry_enqueues_one_task_for_each_tick(app: Any, monkeypatch: p
         until(lambda: len(runs) >= 2)
     assert len(dict(runs)) == len(runs)
     assert app.AsyncResult(runs[0][0]).state == "SUCCESS"
-    assert {(task.handler, *task.args) for task in app_for(app).tasks()} == {("greet", "hi")}
+    assert {task.args[0] for task in app_for(app).tasks(handler="greet")} == {"hi"}
 
 
 def test_crontab_entries_follow_celerys_rules(app: Any) -> None:
@@ -139,3 +140,37 @@ def test_entry_that_celery_sends_expires_while_no_worker_runs(app):
     entry = {"task": "note", "schedule": 60, "args": [BeatLazyFunc(str, "tick")], "options": {"expires": 30}}
     app.conf.beat_schedule = {"lazy": entry}
     assert load(app).declared["lazy"]().task.expires.us == 30_000_000
+
+
+def test_expiry_of_an_entry_counts_from_its_tick(app):
+    requests = []
+    define(app, "report", lambda self: requests.append(self.request), bind=True, expires=7200)
+    app.conf.beat_schedule = {"reports": {"task": "report", "schedule": 60, "options": {"countdown": 5}}}
+    with Sandbox(load(app)) as sandbox:
+        sandbox.run("3m")
+    first, second, *_ = (datetime.fromisoformat(request.expires) for request in requests)
+    assert (first.second, first.microsecond, second - first) == (0, 0, timedelta(minutes=1))
+
+
+def test_tick_that_runs_twice_sends_its_task_once(app):
+    define(app, "report", lambda: None)
+    app.conf.beat_schedule = {"reports": {"task": "report", "schedule": 86400}}
+    loaded = load(app)
+    tick = loaded.handlers["celery.beat"]
+    send = tick.function
+    tick.function = lambda name: [send(name) for _ in range(2)]
+    handle = tick.enqueue("reports")
+    with loaded.worker():
+        handle.result(30)
+    assert len(list(loaded.tasks(handler="report"))) == 1
+
+
+def test_doctor_names_code_that_tests_the_scheme_of_the_broker(app, tmp_path, monkeypatch):
+    source = 'BROKER_URL = "taskmq://"\nPRIORITY = 9 if BROKER_URL.startswith("redis") else 0\n'
+    (tmp_path / "ticket_settings.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    importlib.import_module("ticket_settings")
+    try:
+        assert any("ticket_settings may choose settings" in finding.text for finding in load(app).doctor())
+    finally:
+        del sys.modules["ticket_settings"]

@@ -63,3 +63,11 @@ def test_doctor_reports_a_library_that_falls_back_to_the_broker(app, monkeypatch
     assert f"set {setting}" in reported_texts(app)
     app.conf[setting] = "redis://locks"
     assert setting not in reported_texts(app)
+
+
+@pytest.mark.parametrize("name", [*coverage.REPORTED_TRANSPORT_OPTIONS, "region"])
+def test_doctor_reports_a_transport_option_without_effect(app, name):
+    app.conf.broker_transport_options = {name: "priority", "visibility_timeout": 60}
+    texts = reported_texts(app)
+    assert f"{name} in broker_transport_options has no effect" in texts
+    assert "visibility_timeout" not in texts

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from taskmq import App, TaskState
 from tests.celery.project import Project
 from tests.support.waiting import until
 
@@ -48,6 +49,12 @@ def crash_again(name):
     crash(name)
 
 @app.task
+def wait_for_release():
+    note("waiting")
+    while not os.path.exists("release"):
+        time.sleep(0.02)
+
+@app.task
 def on_error(request, error, traceback):
     note(f"{request.args[0]}: {type(error).__name__}")
 
@@ -56,8 +63,12 @@ def outcome(result):
 """
 
 
+def store_url(folder: Path) -> str:
+    return f"sqlite:///{folder}/q.db"
+
+
 def plain(folder: Path) -> Project:
-    return Project(folder, {"proj": PLAIN, "notes": NOTE}, TASKMQ_URL=f"sqlite:///{folder}/q.db", TASKMQ_LEASE="3")
+    return Project(folder, {"proj": PLAIN, "notes": NOTE}, TASKMQ_URL=store_url(folder), TASKMQ_LEASE="3")
 
 
 def test_time_limits_crashes_and_terminate_behave_as_in_celery(tmp_path: Path) -> None:
@@ -179,6 +190,23 @@ def test_task_that_outlasts_the_grace_period_fails_in_the_result_backend(tmp_pat
         until(lambda: "long" in project.lines(), timeout=60)
     assert project.script(f"from proj import *; print(outcome(app.AsyncResult({task_id!r})))") == "WorkerLostError"
     assert "long: WorkerLostError" in project.lines()
+
+
+def test_default_grace_period_interrupts_only_the_tasks_that_can_run_again(tmp_path):
+    project = plain(tmp_path)
+    script = "from proj import *; sleep_again.delay('late'); print(wait_for_release.delay().id)"
+    task_id = project.script(script)
+    short_default = (
+        "import taskmq._config.sources as s; s.DEFAULT_GRACE = 0.1; s.SETTINGS['grace'] = s.Setting(float, 0.1)"
+    )
+    command = f"{short_default}; from taskmq.cli.main import main; main()"
+    with project.process("-c", command, *WORKER[2:], "--concurrency", "2") as worker, App(store_url(tmp_path)) as app:
+        until(lambda: {"late", "waiting"} <= set(project.lines()), timeout=60)
+        worker.terminate()
+        until(lambda: [task.handler for task in app.tasks(state="running")] == ["proj.wait_for_release"], timeout=60)
+        (tmp_path / "release").touch()
+        assert worker.wait(60) == 0
+        assert app.get(task_id).state is TaskState.SUCCEEDED
 
 
 def test_celery_purge_cancels_the_waiting_tasks(tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,10 +15,14 @@ import pytest
 from celery import Task, chord, exceptions, group, signals
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
+from msgspec.structs import replace
 
-from taskmq import App, ConfigError, IdempotencyConflict, InvalidArgument, Limit, PayloadTooLarge, TaskState
-from taskmq.celery import app_for
+from taskmq import App, ConfigError, IdempotencyConflict, InvalidArgument, Limit, PayloadTooLarge, TaskState, current
+from taskmq.celery import app_for, large_bodies
 from taskmq.celery.worker import load
+from taskmq.policy.lease import MAX_BLAMED
+from taskmq.transport.base import Extend, Renewal, Reserve
+from taskmq.worker.claiming.fetch import LONG_LEASE_FACTOR
 from tests.celery.project import define
 from tests.support.waiting import until
 
@@ -377,7 +382,8 @@ def test_retry_runs_if_the_result_backend_fails(app, monkeypatch):
         assert finished.wait(30)
 
 
-def test_retry_without_throw_survives_the_loss_of_its_task(app):
+@pytest.mark.parametrize("options", [{}, {"key": "k"}, {"ordered_by": "account"}])
+def test_retry_without_throw_survives_the_loss_of_its_task(app, options):
     retry_counts = []
 
     @app.task(bind=True)
@@ -387,7 +393,7 @@ def test_retry_without_throw_survives_the_loss_of_its_task(app):
             self.retry(countdown=0, throw=False)
             raise SystemExit
 
-    result = job.delay()
+    result = job.apply_async(**options)
     with load(app).worker():
         until(lambda: len(retry_counts) == 2)
     assert (retry_counts, len(app_for(app).by_external_id(result.id))) == ([0, 1], 2)
@@ -404,23 +410,22 @@ def test_retry_without_throw_keeps_its_position_if_it_is_raised(app):
 
     job.apply_async(["first"], ordered_by="account")
     result = job.apply_async(["second"], ordered_by="account")
-    with load(app).worker():
+    with load(app).worker() as worker:
         get(result)
+        worker.drain(30)
     assert runs == ["first", "first", "second"]
 
 
-@pytest.mark.parametrize("obstacle", ["key", "full queue"])
-def test_retry_without_throw_stays_the_same_task_if_it_cannot_be_a_new_one(app, obstacle):
+def test_retry_without_throw_stays_the_same_task_if_its_queue_is_full(app):
     @app.task(bind=True)
     def job(self):
         if not self.request.retries:
             raise self.retry(countdown=0, throw=False)
         return "retried"
 
-    result = job.apply_async(key="k" if obstacle == "key" else None)
-    if obstacle == "full queue":
-        job.apply_async(countdown=3600)
-        app_for(app).queue("celery").configure(max_queued=1)
+    result = job.delay()
+    job.apply_async(countdown=3600)
+    app_for(app).queue("celery").configure(max_queued=1)
     with load(app).worker():
         assert get(result) == "retried"
     assert app_for(app).get(UUID(result.id).hex).attempt == 2
@@ -525,3 +530,83 @@ def test_redelivered_task_does_not_repeat_a_replacement_that_has_a_key(app, add)
     with load(app).worker():
         until(lambda: app_for(app).store.get([UUID(result.id).hex])[0].state is TaskState.SUCCEEDED)
     assert (len(runs), len(app_for(app).by_external_id(result.id))) == (2, 2)
+
+
+def test_requeueing_uses_no_attempts_and_blocks_no_other_task(app, add):
+    redelivered_flags = []
+
+    @app.task(bind=True, acks_late=True)
+    def book(self):
+        redelivered_flags.append(self.request.delivery_info["redelivered"])
+        if len(redelivered_flags) < 20 or not other.ready():
+            raise exceptions.Reject("the ledger is down", requeue=True)
+
+    result, other = book.delay(), add.delay(1)
+    with load(app).worker(concurrency=1) as worker:
+        get(result)
+        worker.drain(30)
+    assert (redelivered_flags[0], all(redelivered_flags[1:]), stored(app, result).attempt) == (False, True, 2)
+
+
+def test_worker_applies_its_acks_late_to_a_task_that_was_sent_by_name(app):
+    result = app.send_task("job")
+    define(app, "job", lambda: stored(app, result).max_attempts - stored(app, result).attempt, acks_late=True)
+    with load(app).worker():
+        assert get(result) == MAX_BLAMED
+
+
+@pytest.mark.parametrize("is_in_backend", [False, True])
+def test_messages_that_celery_builds_from_results_may_exceed_max_payload(app, monkeypatch, is_in_backend):
+    if is_in_backend:
+        monkeypatch.setitem(large_bodies._MAX_SIZES_IN_STORE, "memory", 0)
+    page = define(app, "page", lambda size: "x" * size)
+
+    @app.task(bind=True, acks_late=True)
+    def measure(self, pages):
+        if not self.request.retries:
+            raise self.retry(countdown=0)
+        return sum(map(len, pages))
+
+    with load(app).worker():
+        assert get(chord([page.s(400_000) for _ in range(5)], measure.s()).delay()) == 2_000_000
+        assert get((page.s(1_000_000) | measure.s()).delay()) == 1_000_000
+        assert get((page.s(1) | measure.si(["x" * 300_000])).delay()) == 300_000
+
+
+def test_declaring_a_queue_returns_its_tasks_and_workers(app, add):
+    add.apply_async((1,), queue="slow")
+    with load(app).worker(), app.connection() as connection:
+        declare = connection.default_channel.queue_declare
+        assert [declare(queue=name, durable=True)[1:] for name in ("slow", "celery")] == [(1, 0), (0, 1)]
+
+
+def test_worker_can_have_a_node_name(app):
+    describe = define(app, "describe", lambda self: self.request.hostname, bind=True)
+    with received(signals.celeryd_init) as calls, load(app).worker(name="mail@%h", queues="celery,gpu"):
+        node_name = f"mail@{socket.gethostname()}"
+        assert get(describe.delay()) == node_name
+        assert app.control.ping([node_name, f"other@{socket.gethostname()}"]) == [{node_name: {"ok": "pong"}}]
+    assert calls[0]["options"]["queues"] == ["celery", "gpu"]
+
+
+def test_task_without_acks_late_survives_the_loss_of_its_lease(app, add):
+    @app.task(bind=True)
+    def encode(self):
+        context, store = current(), app_for(app).store
+        if not self.request.retries:
+            assert context._delivery.lease == LONG_LEASE_FACTOR * 30_000_000
+            store.extend(Extend(items=[Renewal(replace(context._delivery, lease=1), started=True)]))
+            until(lambda: store.reserve(Reserve(queues=["celery"], limit=1, worker="other", lease=10**6)) and is_lost())
+            worker._heartbeat._renew(list(worker._settling.ledger), 0.0, {})
+            context._delivery.lease_until = 0
+            assert not context.cancelled
+            raise self.retry(countdown=0)
+        return 1
+
+    def is_lost():
+        return app_for(app).get(result.parent.id).state is TaskState.FAILED
+
+    result = (encode.s() | add.s(1)).delay()
+    worker = load(app).worker(concurrency=1)
+    with worker:
+        until(lambda: app.backend.get_task_meta(result.id, cache=False)["result"] == 2)

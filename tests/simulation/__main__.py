@@ -15,7 +15,6 @@ import os
 import random
 import sys
 import time
-from collections import Counter
 from collections.abc import Iterator
 
 from tests.simulation import instrumentation
@@ -79,10 +78,9 @@ def main() -> int:
     else:
         scenarios = (scenario_of(seed, options.store, options.conditions, features) for seed in select_seeds(options))
         runs = ((f"{focus}--seeds {scenario.seed}", run(scenario)) for scenario in scenarios)
-    results, expected_counts = [], Counter()
+    results = []
     for arguments, result in runs:
         results.append(result)
-        expected_counts.update({violation.promise for violation in result.expected_violations})
         if options.digests:
             print(arguments, result.digest)
         if result.violations:
@@ -91,8 +89,6 @@ def main() -> int:
                 break
     failed_count = sum(bool(result.violations) for result in results)
     cpu_times = [result.cpu_seconds for result in results] or [0.0]
-    for promise, count in expected_counts.items():
-        print(f"expected failure in {count} runs: {promise}")
     print(
         f"{len(results)} runs on {options.store}, {failed_count} with a broken promise; "
         f"{sum(result.simulated_seconds for result in results):,.0f} simulated seconds; "

@@ -12,6 +12,7 @@ from celery import Celery
 from taskmq import App, TaskInfo, TaskState, current
 from taskmq.celery.broker import celery_id
 from taskmq.celery.handlers import Handlers
+from taskmq.policy.lease import DIED
 from tests.simulation.operators import persist
 
 if TYPE_CHECKING:
@@ -50,7 +51,8 @@ class CeleryProgram:
             context = current()
             time.sleep(seconds)
             task = run.read_record(context.task_id)
-            if task is not None and (task.state, task.epoch) == (TaskState.RUNNING, context.epoch):
+            is_last_run = task is not None and task.epoch == context.epoch
+            if is_last_run and (task.state is TaskState.RUNNING or (task.error == DIED and task.max_attempts == 1)):
                 run.history.observe("celery outcome", task.id, "FAILURE" if fails else context.epoch)
             if fails:
                 raise ValueError("declined")

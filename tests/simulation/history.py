@@ -114,10 +114,6 @@ class Attempt:
         """The time until which the handler ran, in a live process and with a valid lease."""
         return min(self.ended_at, self.worker.ended_at, self.lease_until)
 
-    def is_abandoned_at(self, time: float, history: History) -> bool:
-        """Return whether the handler's worker had stopped waiting for it, at the end of a shutdown's grace period."""
-        return time > self.worker.stop_requested_at + history.grace
-
     def __str__(self) -> str:
         return f"{self.spec.name} (epoch {self.context.epoch} on {self.worker.name} at {self.started_at:.3f})"
 

@@ -22,8 +22,8 @@ from typing import Any
 import pytest
 
 from taskmq._long_tasks import runtime as long_task_runtime
-from taskmq._utils import ids, system
-from taskmq.worker.execution import eager
+from taskmq._utils import containers, ids, system
+from taskmq.worker.execution import abandoned_threads, eager
 from tests.simulation.runtime import EPOCH, EventLoop, Lock, World
 
 UPTIME = 1000.0
@@ -98,6 +98,8 @@ _REPLACEMENTS = {
         _replace(time.time_ns, lambda world: EPOCH * 10**9 + round(world.now * 1e9)),
         _replace(os.urandom, lambda world, size: world.entropy.randbytes(size)),
         _replace(system.FileWatcher, _refuse_file_events),
+        _replace(abandoned_threads.raise_in_thread, World.raise_in_thread),
+        _replace(containers.kill_subprocesses, lambda world, started_after: 0),
         _replace(asyncio.new_event_loop, lambda world: EventLoop()),
     )
 }

@@ -111,6 +111,7 @@ class Run:
                 self._start_worker(delay=1)
                 record.ended_at = history.now
                 self.world.kill_current_process()
+            worker._shutdown.owns_process = True  # as under `taskmq worker`
             record.started_at = history.now
             self._live_workers[name] = self.world.current.process, worker
             history.observe("worker started", name, f"release {record.release}, {pool}, prefetch {record.prefetch}")

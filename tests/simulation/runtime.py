@@ -54,6 +54,7 @@ class SimulatedThread:
         """Identifies the current wait, so that the timeout of an earlier wait is ignored."""
         self.is_finished = False
         self.joiners = Waiters()
+        self.pending_error: type[BaseException] | None = None
 
 
 class World:
@@ -120,6 +121,15 @@ class World:
         if self._stall is not None:
             stall, self._stall = self._stall, None
             raise SimulationStalled(stall)
+        if thread.pending_error is not None:
+            error_class, thread.pending_error = thread.pending_error, None
+            raise error_class
+
+    def raise_in_thread(self, ident: int, error_class: type[BaseException]) -> None:
+        """Make a thread raise an exception instead of running any more of its code."""
+        thread = self._threads[ident]
+        thread.pending_error = error_class
+        self.wake(thread, thread.wake_count)
 
     def preempt(self) -> None:
         """Count a statement, and sometimes let other threads run."""

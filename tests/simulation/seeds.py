@@ -23,7 +23,6 @@ import taskmq
 from taskmq.testing.servers import redis_server
 from taskmq.testing.sql_servers import postgres_server
 from tests.simulation import promises
-from tests.simulation.expected_failures import is_expected
 from tests.simulation.history import History, Observation
 from tests.simulation.patches import simulate
 from tests.simulation.promises import Violation
@@ -49,7 +48,6 @@ _PRELOADED = {
 @dataclass
 class Result:
     violations: list[Violation] = field(default_factory=list)
-    expected_violations: list[Violation] = field(default_factory=list)
     report: str = ""
     """The violations, and the part of the history that concerns the first."""
     digest: str = ""
@@ -126,8 +124,7 @@ def _run(scenario: Scenario, url: str, only_promise: str | None, verbose: bool) 
     violations = [violation for violation in violations if only_promise in (None, violation.promise)]
     lines = [_format(item) for item in history.observations]
     result = Result(
-        violations=[violation for violation in violations if not is_expected(violation)],
-        expected_violations=[violation for violation in violations if is_expected(violation)],
+        violations=violations,
         digest=hashlib.sha256("\n".join(lines).encode()).hexdigest()[:12],
         failed_call=run.network.failed_call,
         simulated_seconds=world.now,

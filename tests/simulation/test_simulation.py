@@ -19,6 +19,7 @@ from tests.sizes import extended, size
 SERVERS = {"redis": redis_server, "postgresql": postgres_server}
 REGRESSION_SEEDS = {
     159939179: "with prefetch=0, a batch takes the slot for which an urgent task was claimed",
+    68028332: "an interrupted Celery task finishes while the store does not respond",
 }
 
 

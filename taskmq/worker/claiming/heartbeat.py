@@ -163,10 +163,13 @@ class Heartbeat:
             return
         job.lost = True
         job.usable_until = NEVER
-        circumstances = "while it ran; requesting that it stop" if job.started else "before it was started"
+        must_stop = job.started and not self._pool.runs_to_end(job)
+        circumstances = "before it was started"
+        if job.started:
+            circumstances = f"while it ran; {'requesting that it stop' if must_stop else 'it continues'}"
         delivery = job.delivery
         log.warning(
             "task %s (%s, epoch %d): LeaseLost %s", delivery.id, delivery.handler, delivery.epoch, circumstances
         )
-        if job.started:
+        if must_stop:
             self._pool.cancel(job.call or job)

@@ -42,6 +42,7 @@ class OutcomeBuffer:
     * ``batcher``: The tasks of batch handlers, whose outcomes come from the calls that they share.
     * ``isolation``: The tasks that must run alone.
     * ``meter``: The outcome counters.
+    * ``has_dropped_outcomes``: Whether the worker has given up storing an outcome.
     * ``store_reruns``, ``store_pauses_limits``: Whether the store supports the outcomes ``Rerun`` and ``DeferLimit``.
     """
 
@@ -58,6 +59,7 @@ class OutcomeBuffer:
         self._last_ended_at = 0.0
         self._local_queue = queue
         self._stats = stats
+        self.has_dropped_outcomes = False
         self.store_reruns = self.store_pauses_limits = True
 
     @property
@@ -153,6 +155,7 @@ class OutcomeBuffer:
         job = self.pending.pop(0)
         self.ledger.pop(job, None)
         self._local_queue.forget_stopped([job])
+        self.has_dropped_outcomes = True
         self._stats.lost += 1
         self.meter.count_ended([job], LOST)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from math import inf
 from typing import TYPE_CHECKING
 
 from taskmq._handlers.running import current_context
@@ -45,12 +46,17 @@ class Shutdown:
         self._outcome_buffer = outcome_buffer
         self._pool = pool
         self._grace = grace
-        self._grace_end = float("inf")
+        self.grace_end = inf
+        """The monotonic time at which running handlers are asked to stop."""
+        self.has_default_grace = False
+        """Whether the user has chosen no grace period, so that it does not apply to handlers that run to their end."""
+        self._waited_until = -inf
         self._begun = False
 
     def request(self, grace: float | None = None) -> None:
         """Start the shutdown, or shorten its grace period. Safe to call from any thread or a signal handler."""
-        self._grace_end = min(self._grace_end, monotonic() + (self._grace if grace is None else grace))
+        self.grace_end = min(self.grace_end, monotonic() + (self._grace if grace is None else grace))
+        self.has_default_grace &= grace is None
         self._queue.closed = True  # nothing starts from now on, even the results of a claim in progress
         self.requested = self._runtime.draining = True
         self._queue.wake()
@@ -58,7 +64,16 @@ class Shutdown:
     @property
     def latest_end(self) -> float:
         """The monotonic time by which the shutdown ends, unless a store call hangs."""
-        return self._grace_end + STOP_DELAY + SETTLE_TIMEOUT
+        return self._give_up_at() + SETTLE_TIMEOUT
+
+    def _give_up_at(self) -> float:
+        """Return the monotonic time at which running jobs are abandoned. It moves while an exempt job runs."""
+        if self.requested and any(map(self._is_exempt, list(self._queue.running))):
+            self._waited_until = monotonic() + STOP_DELAY
+        return max(self.grace_end + STOP_DELAY, self._waited_until if self.has_default_grace else -inf)
+
+    def _is_exempt(self, job: Job | None) -> bool:
+        return job is not None and self.has_default_grace and self._pool.runs_to_end(job)
 
     def step(self, now: float) -> None:
         """Hand back unstarted jobs. After the grace period, cancel running jobs, and shortly after abandon them."""
@@ -69,15 +84,17 @@ class Shutdown:
                 self._count_running(),
                 self._queue.available_count(),
             )
+            if any(map(self._is_exempt, self._queue.running)):
+                log.info("tasks that cannot run again may finish; a second signal or --grace would interrupt them")
             self._queue.close()
             self._pool.withdraw()
         self._outcome_buffer.give_back(self._queue.take_back_all())
         self._outcome_buffer.give_back(self._outcome_buffer.batcher.release())
         self._outcome_buffer.give_back(self._outcome_buffer.isolation.release_all())
         self._reject_unmarked()
-        if now >= self._grace_end:
+        if now >= self.grace_end:
             self._cancel()
-        if now >= self._grace_end + STOP_DELAY:
+        if now >= self._give_up_at():
             self._give_up()
 
     def is_finished(self, now: float, store_failed: bool) -> bool:
@@ -93,11 +110,12 @@ class Shutdown:
             "%d outcomes could not be settled because the store is failing. Their leases will expire",
             len(self._outcome_buffer.ledger),
         )
+        self._outcome_buffer.has_dropped_outcomes |= any(job.started for job in self._outcome_buffer.ledger)
         return True
 
     def next_time(self, now: float) -> float:
         """Return the next time at which ``step`` or ``is_finished`` may act without any other event."""
-        times = (self._grace_end, self._grace_end + STOP_DELAY, self.latest_end)
+        times = (self.grace_end, self._give_up_at(), self.latest_end)
         return min((time for time in times if time > now), default=now + SETTLE_TIMEOUT)
 
     def _count_running(self) -> int:
@@ -112,7 +130,7 @@ class Shutdown:
 
     def _cancel(self) -> None:
         for job in self._queue.running:
-            if job is not None:
+            if job is not None and not self._is_exempt(job):
                 self._pool.cancel(job, Stop.SHUTDOWN)
 
     def _give_up(self) -> None:
@@ -121,7 +139,8 @@ class Shutdown:
         self._pool.abandon()
         self._outcome_buffer.give_up(running)
         if running and self.owns_process and self._pool.runs_in_process:
-            # The subprocesses would otherwise keep running alongside the next attempts.
+            # The handlers and their subprocesses would otherwise keep running alongside the next attempts.
+            self._pool.stop_threads()
             _forbid_subprocesses(running, self._pool)
             count = kill_subprocesses(started_after=min(job.started for job in running))
             if count:

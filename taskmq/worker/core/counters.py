@@ -10,7 +10,7 @@ for the time that a task waited before it started, in microseconds.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from itertools import pairwise
 from math import inf
@@ -114,6 +114,13 @@ class AttemptCounters:
             if attempts.total:
                 by_handler[handler] = by_handler.get(handler, Attempts()) + attempts
         return by_handler
+
+    def attempts_by_handler(self) -> dict[str, int]:
+        """Return the number of attempts that have succeeded or failed, for each handler."""
+        attempt_counts: Counter[str] = Counter()
+        for (_, handler), counts in self.handlers.copy().items():
+            attempt_counts[handler] += counts.ends[SUCCEEDED] + counts.ends[FAILED] + counts.ends[DEAD]
+        return dict(+attempt_counts)
 
     def totals(self) -> dict[str, Totals]:
         """Return the current totals for each queue."""

@@ -12,7 +12,7 @@ from typing import Any
 from taskmq._utils import system
 from taskmq._utils.containers import usable_cpu_count
 from taskmq._utils.durations import Duration, seconds
-from taskmq._utils.validation import check_int, check_name, check_queues, covers
+from taskmq._utils.validation import check_int, check_queues, check_worker_name, covers
 from taskmq.errors import InvalidArgument
 
 POOLS = ("threads", "solo", "asyncio", "processes")
@@ -99,7 +99,7 @@ def check_options(
         system.PRELOAD.require()
     names, weights = _queues(queues, default_queues)
     return Options(
-        name=_default_name() if name is None else check_name("worker name", name),
+        name=_default_name() if name is None else check_worker_name(_with_host_name(name)),
         queues=names,
         weights=weights,
         concurrency=_concurrency(concurrency, pool),
@@ -173,6 +173,17 @@ def _prefetch(value: Any) -> int | None:
     return value
 
 
+def _host_name() -> str:
+    return "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "-" for c in socket.gethostname())[:80]
+
+
 def _default_name() -> str:
-    host = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "-" for c in socket.gethostname())
-    return f"{host[:80]}-{os.getpid()}-{secrets.token_hex(3)}"
+    return f"{_host_name()}-{os.getpid()}-{secrets.token_hex(3)}"
+
+
+def _with_host_name(name: Any) -> Any:
+    """Replace ``%h``, ``%n`` and ``%d`` by the host name, its first part and its domain, as Celery does."""
+    if not isinstance(name, str):
+        return name
+    short_name, _, domain = _host_name().partition(".")
+    return name.replace("%h", _host_name()).replace("%n", short_name).replace("%d", domain)

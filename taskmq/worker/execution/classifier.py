@@ -29,6 +29,7 @@ from taskmq.worker.core.attempt import Execution, Stop
 from taskmq.worker.core.failure import Interrupted, describe, interruption_error, timed_out, trace
 from taskmq.worker.core.unhandled import version_for_others
 from taskmq.worker.execution import long_tasks
+from taskmq.worker.execution.abandoned_threads import Abandoned
 from taskmq.worker.execution.retries import retry_later, retry_or_dead
 
 if TYPE_CHECKING:
@@ -211,7 +212,7 @@ def has_stopped_early(attempt: Execution, error: BaseException | None) -> bool:
         return False
     if error is None and attempt.context._keeps_result:
         return False
-    return attempt.context._cancel_seen or isinstance(error, Interrupted)
+    return attempt.context._cancel_seen or isinstance(error, Interrupted | Abandoned)
 
 
 def _policy(attempt: Execution) -> Retry:

@@ -47,6 +47,7 @@ from taskmq.task import Publisher, Task
 from taskmq.worker.core.attempt import AttemptSteps, AwaitResult, Execution, Pause, Steps, Stop
 from taskmq.worker.core.failure import describe, trace, write_trace
 from taskmq.worker.execution import batch_calls, long_tasks, soft_timeout, workflows
+from taskmq.worker.execution.abandoned_threads import stop_threads_inside
 from taskmq.worker.execution.classifier import INTERNAL_ERROR_DELAY, Classifier, has_stopped_early, invalid_result
 from taskmq.worker.execution.deaths import DeathContexts
 from taskmq.worker.execution.retries import retry_or_dead
@@ -106,6 +107,8 @@ class Executor:
         pool: str | None = None,
     ) -> None:
         self._pool = pool
+        self.interrupt_at: Callable[[float], None] = lambda time: None
+        """Has this process signalled at a monotonic time, for a soft timeout. A child of the process pool sets it."""
         self._app = app
         self._handlers = app.handlers
         self._root: Task[..., Any] = Task(app, workflows.root, {"name": ROOT})
@@ -191,6 +194,10 @@ class Executor:
     def is_running(self, delivery: Delivery) -> bool:
         """Return whether the delivery's handler is running. The hooks around the handler do not count."""
         return id(delivery) in self._running
+
+    def stop_threads(self) -> None:
+        """Raise Abandoned in the threads that are running handlers."""
+        stop_threads_inside(Executor._call_handler.__code__, self)
 
     def _run_steps(self, steps: AttemptSteps) -> Outcome:
         """Run steps in a copy of the current context, until they have an outcome."""
@@ -379,7 +386,7 @@ class Executor:
             return call()
         if problem := soft_timeout.problem_with(self._pool):
             raise control_flow.Dead("soft_timeout") from ConfigError(f"the task has a soft_timeout, but {problem}")
-        return soft_timeout.call_within(seconds, task.soft_timeout_error, call)
+        return soft_timeout.call_within(seconds, task.soft_timeout_error, call, self.interrupt_at)
 
     def _attempt_of_dead_child(
         self, delivery: Delivery, error: BaseException, stop: Stop | None, started: float

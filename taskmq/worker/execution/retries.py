@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from taskmq._handlers.control_flow import RetryLater, RunAsLastAttempt
+from taskmq._handlers.control_flow import ChangeAttempts, RetryLater
 from taskmq._utils import envelope
 from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery
@@ -27,9 +27,9 @@ def retry_later(attempt: Execution, signal: RetryLater, max_payload: int) -> Out
     """Return the outcome of a handler that raised ``RetryLater``."""
     delivery, cause = attempt.delivery, signal.__cause__ or signal
     error, traceback = describe(cause), trace(cause)
-    if isinstance(signal, RunAsLastAttempt):
+    if isinstance(signal, ChangeAttempts):
         body = envelope.encode(replace(attempt.envelope, extra_attempts=delivery.attempt, misfit=None))
-        return Rerun(0, error, traceback, False, body, delivery.attempt + 1)
+        return Rerun(0, error, traceback, False, body, min(delivery.attempt + signal.count, MAX_ATTEMPTS))
     extra = int(signal.extra_attempt and delivery.max_attempts < MAX_ATTEMPTS)
     unchanged = signal.call is None and signal.attachment is None and not extra
     if unchanged or delivery.attempt >= delivery.max_attempts + extra:

@@ -1,16 +1,20 @@
 """Raise an exception inside a handler when its ``soft_timeout`` has passed.
 
-A function is interrupted by a timer signal, which reaches only the main thread and so needs the ``processes`` pool. A
-coroutine is interrupted at its current ``await``, in every pool.
+A function is interrupted by a signal, which reaches only the main thread and so needs the ``processes`` pool. The
+worker keeps the time and sends the signal, because the handler may use the child's only alarm timer. A coroutine is
+interrupted at its current ``await``, in every pool.
 """
 
 from __future__ import annotations
 
+import signal
 import types
 from collections.abc import Awaitable, Callable, Generator
+from math import inf
 from typing import Any
 
 from taskmq._utils import system
+from taskmq._utils.clock import monotonic
 
 
 def problem_with(pool: str) -> str | None:
@@ -24,14 +28,30 @@ def _message(seconds: float) -> str:
     return f"the attempt took longer than its soft_timeout of {seconds:g} s"
 
 
-def call_within(seconds: float, error: type[Exception], function: Callable[[], Any]) -> Any:
+def call_within(
+    seconds: float, error: type[Exception], function: Callable[[], Any], interrupt_at: Callable[[float], None]
+) -> Any:
     """Call a function on the main thread, and raise ``error`` inside it after ``seconds``."""
+    deadline = monotonic() + seconds
 
-    def interrupt() -> None:
-        raise error(_message(seconds))
+    def interrupt(number: int, frame: types.FrameType | None) -> None:
+        nonlocal deadline
+        if monotonic() >= deadline:
+            deadline = inf
+            raise error(_message(seconds))
+        if callable(previous_handler):  # the signal is from an operator, or was meant for an earlier task
+            previous_handler(number, frame)
 
-    with system.timer_signal(seconds, interrupt):
-        return function()
+    previous_handler = signal.getsignal(system.INTERRUPT_SIGNAL)
+    signal.signal(system.INTERRUPT_SIGNAL, interrupt)
+    try:
+        try:
+            interrupt_at(deadline)
+            return function()
+        finally:
+            deadline = inf
+    finally:  # a separate block, because the signal may raise until the deadline is removed
+        signal.signal(system.INTERRUPT_SIGNAL, previous_handler)
 
 
 async def await_within(seconds: float, error: type[Exception], start: Callable[[], Awaitable[Any]]) -> Any:

@@ -70,6 +70,12 @@ def ignore_signals() -> None:
     _install(_do_nothing)
 
 
+def ignore_interrupt_signal() -> None:
+    """Keep a late signal for a soft timeout from ending this process. Call this in the main thread."""
+    if system.TIMER_SIGNALS.available and signal.getsignal(system.INTERRUPT_SIGNAL) == signal.SIG_DFL:
+        signal.signal(system.INTERRUPT_SIGNAL, _do_nothing)
+
+
 def _restore_all() -> None:
     """Restore the previous signal handlers."""
     while _before:
@@ -143,10 +149,13 @@ class SignalWaiter:
         if waker is not None:
             waker.close()
 
-    def wait(self, timeout: float | None = None) -> None:
-        """Sleep until a signal arrives, ``signal`` is called, or the timeout (in seconds) passes."""
+    def wait(self, timeout: float | None = None) -> bool:
+        """Sleep until a signal arrives, ``signal`` is called, or the timeout (in seconds) passes.
+
+        Return whether a shutdown signal has arrived, even if the main thread has not been able to handle it yet.
+        """
         assert self._waker is not None
-        self._waker.wait(timeout)
+        return any(number in _before for number in self._waker.wait(timeout))
 
     def signal(self) -> None:
         """Wake the waiting thread. Safe to call from any thread, even after the block has ended."""

@@ -10,7 +10,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from taskmq._utils.containers import fork_init, is_process_one
+from taskmq._utils import system
+from taskmq._utils.containers import thread_count
 from taskmq._utils.validation import check_queues
 from taskmq.worker.core.options import Options
 from taskmq.worker.lifecycle.interpreter import print_by_line
@@ -26,18 +27,17 @@ POLL_INTERVAL = 0.005
 
 def take_over_process() -> None:
     """Prepare a process that is only a worker."""
-    fork_init()
-    if is_process_one():
-        log.warning("the worker is process 1 and cannot reap orphans, as it already has threads: use docker run --init")
+    system.dump_stacks_on_signal()
     print_by_line()
     keep_loggers_enabled()
 
 
 def can_fork(*, owns_process: bool) -> bool:
     """Return whether ``preload`` can fork this process, and log the threads that children will lack."""
-    names = ", ".join(
-        sorted(thread.name for thread in threading.enumerate() if thread is not threading.current_thread())
-    )
+    thread_names = sorted(thread.name for thread in threading.enumerate() if thread is not threading.current_thread())
+    if (native_count := thread_count() - 1 - len(thread_names)) > 0:
+        thread_names.append(f"{native_count} of native libraries")
+    names = ", ".join(thread_names)
     if names and not owns_process:
         log.info("preload is not used, because this program has other threads (%s): each child imports the app", names)
         return False

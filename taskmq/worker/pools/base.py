@@ -44,7 +44,7 @@ class Pool:
         self._queue = queue
         self._executor = executor
 
-    def preload(self, app: RunnableApp, before_fork: Callable[[], None]) -> None:
+    def preload(self, app: RunnableApp, before_fork: Callable[[], None], *, owns_process: bool) -> None:
         """Prepare to fork child processes that already have the app, if the pool has child processes."""
 
     def start(self, services: ThreadSupervisor, fetch: FetchLoop, ended: Callable[[], None]) -> None:
@@ -66,6 +66,11 @@ class Pool:
         """Ask a running job to stop, after a cancel request, a lost lease or a shutdown. Safe from any thread."""
         self._executor.cancel(job.delivery, stop)
 
+    def runs_to_end(self, job: Job) -> bool:
+        """Return whether only a cancellation, a timeout or an explicit grace period may interrupt the job."""
+        task = self._executor.handler(job.delivery)
+        return task is not None and task._runs_to_end
+
     def overdue(self, now: float) -> None:
         """Notify threaded handlers whose timeout has passed at ``now``. Called on the heartbeat thread."""
         self._executor.overdue(now)
@@ -83,8 +88,16 @@ class Pool:
         """Drop what was kept for the ``dead`` hooks of an attempt that has not made its task FAILED."""
         self._executor.deaths.forget(delivery.id, delivery.epoch)
 
+    def has_started(self) -> bool:
+        """Return whether the pool has been able to run a task since the worker started. Safe from any thread."""
+        return True
+
     def hook_problems(self) -> list[str]:
         """Describe the ``worker_start`` hooks that have raised in child processes."""
+        return []
+
+    def child_pids(self) -> list[int]:
+        """Return the ids of the child processes that can run tasks."""
         return []
 
     def process_ids(self) -> dict[str, int]:
@@ -109,6 +122,10 @@ class Pool:
 
     def abandon(self) -> None:
         """Kill the running jobs if possible. Called after the grace period, just before they are handed back."""
+
+    def stop_threads(self) -> None:
+        """End the handlers that still run in this process's threads. Called only if the process is about to exit."""
+        self._executor.stop_threads()
 
     def is_handler_running(self, job: Job) -> bool:
         """Return whether the job's handler is running in this process."""

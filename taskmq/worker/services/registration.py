@@ -70,6 +70,10 @@ class Registration:
             except FAILURES as error:
                 pause = outage.failed(error, at_most=self._interval / 2)
 
+    def renew_soon(self) -> None:
+        """Have ``run`` store the record at its next poll."""
+        self._due_at = monotonic()
+
     def stop(self) -> None:
         """Make ``run`` return."""
         self._stopped.set()

@@ -52,6 +52,4 @@ def _excess(history: History, name: str, attempts: list[Attempt], limit: int) ->
         time = attempt.started_at
         running = [other for other in attempts if other.started_at <= time < other.held_until]
         if len(running) > limit:
-            abandoned_count = sum(other.is_abandoned_at(time, history) for other in running)
-            suffix = ", which its worker had abandoned" if len(running) - abandoned_count <= limit else ""
-            yield f"{name} allows {limit} tasks, but {attempt} has started beside {running[0]}{suffix}"
+            yield f"{name} allows {limit} tasks, but {attempt} has started beside {running[0]}"

@@ -31,8 +31,7 @@ def an_ordered_partition_runs_one_task(history: History) -> Iterator[str]:
     for first, second in permutations(attempts, 2):
         is_same_partition = first.context.queue == second.context.queue
         if is_same_partition and first.started_at <= second.started_at < min(first.held_until, second.held_until):
-            suffix = ", which its worker had abandoned" if first.is_abandoned_at(second.started_at, history) else ""
-            yield f"{second} has started beside {first}{suffix}"
+            yield f"{second} has started beside {first}"
 
 
 def a_failure_holds_its_partition(history: History) -> Iterator[str]:

@@ -16,7 +16,8 @@ from tests.support.processes import is_running
 from tests.support.waiting import until
 
 PROJECT = """
-import ctypes, os, random, subprocess, sys, threading, time
+import atexit, ctypes, os, random, shutil, signal, subprocess, sys, tempfile, threading, time
+from multiprocessing.util import register_after_fork
 from taskmq import App, Retry
 from taskmq.worker.core import problems
 from taskmq.worker.execution import executor
@@ -27,7 +28,14 @@ executor.DEAD_CHILD_HOOK_TIMEOUT = 0.1 if os.path.exists("short-hook-timeout") e
 termination.UNRESPONSIVE_TIMEOUT = 0.5 if os.path.exists("short-unresponsive-timeout") else 600.0
 if os.path.exists("short-start-timeout"):
     supervisor.START_TIMEOUT, supervisor.START_TIME_FACTOR = 1.0, 1
+if os.path.exists("short-suspension-timeout"):
+    termination.SUSPENSION_CHECK_INTERVAL, termination.MAX_SUSPENDED_CHECKS = 0.0, 2
 app = App()
+HERE = os.getcwd()
+register_after_fork(app, lambda _: open(f"{HERE}/after-fork-{os.getpid()}", "w").close())
+managed_folder, plain_folder = tempfile.TemporaryDirectory(dir=HERE), tempfile.mkdtemp(dir=HERE)
+atexit.register(shutil.rmtree, plain_folder)
+atexit.register(lambda: open(f"{HERE}/exit-{os.getpid()}", "w").close())
 with open("imports", "a") as imports:
     print(os.getpid(), file=imports)
 index = None
@@ -51,6 +59,20 @@ def hang():
 @app.task(name="crash", retry=Retry(max_attempts=1))
 def crash():
     os._exit(7)
+
+@app.task(name="count_temporary_folders")
+def count_temporary_folders():
+    return os.path.exists(managed_folder.name) + os.path.exists(plain_folder)
+
+@app.task(name="use_alarm", soft_timeout=0.3, retry=Retry(max_attempts=1))
+def use_alarm():
+    signal.alarm(30)
+    signal.alarm(0)
+    time.sleep(100)
+
+@app.task(name="freeze", retry=Retry(max_attempts=1))
+def freeze():
+    os.kill(os.getpid(), signal.SIGSTOP)
 
 @app.task(name="spawn")
 def spawn():
@@ -141,10 +163,44 @@ def test_timeouts_and_exit_codes_are_reported(app, tmp_path):
         assert call(app, "describe")["index"] == 0
 
 
-def test_children_import_the_app_after_the_fork_server_has_died(app, tmp_path):
+def test_fork_server_that_has_died_is_replaced(app, tmp_path):
     with run_worker(tmp_path, "--concurrency", "1", "--max-tasks-per-child", "1") as worker:
-        os.kill(call(app, "describe")["parent"], signal.SIGKILL)
-        until(lambda: call(app, "describe")["parent"] == worker.pid, timeout=60)
+        for _ in range(3):
+            call(app, "describe")  # a child that was forked before the last kill has lost its parent
+            pid = call(app, "describe")["parent"]
+            assert pid not in (1, worker.pid)
+            os.kill(pid, signal.SIGKILL)
+        call(app, "describe")
+    assert (tmp_path / "imports").read_text().split() == [str(worker.pid)]
+
+
+def test_forked_child_runs_after_fork_hooks_and_exit_functions_but_deletes_no_shared_file(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "1", "--max-tasks-per-child", "1"):
+        pid = call(app, "describe")["pid"]
+        until((tmp_path / f"exit-{pid}").exists, timeout=60)
+        assert (tmp_path / f"after-fork-{pid}").exists()
+        assert call(app, "count_temporary_folders") == 2
+
+
+def test_soft_timeout_interrupts_a_handler_that_has_used_the_alarm_timer(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "1"), pytest.raises(TaskFailed, match="soft_timeout"):
+        call(app, "use_alarm")
+
+
+def test_child_that_freezes_during_its_task_is_replaced(app, tmp_path):
+    (tmp_path / "short-suspension-timeout").touch()
+    with run_worker(tmp_path, "--concurrency", "1"):
+        with pytest.raises(TaskFailed, match="killed by SIGKILL"):
+            call(app, "freeze")
+        assert call(app, "describe")["index"] == 0
+
+
+def test_sigusr1_does_not_stop_the_worker(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "1") as worker:
+        child_pid = call(app, "describe")["pid"]
+        for pid in (worker.pid, child_pid):
+            os.kill(pid, signal.SIGUSR1)
+        assert call(app, "describe")["pid"] == child_pid
 
 
 def test_no_process_outlives_a_killed_worker(app, tmp_path):

@@ -7,13 +7,14 @@ return it. ``async def`` handlers run on the child's own event loop thread.
 If the socket closes, the worker is gone. The child then exits immediately, even during a task, because its outcome
 cannot be settled and another worker will run the task. That needs the GIL, so on Linux the kernel also kills the child
 (``system.OrphanGuard``). The child ignores SIGINT and SIGTERM, since a service manager may signal every process of the
-unit and the worker must control the shutdown.
+unit and the worker must control the shutdown. Only a SIGTERM that the worker has announced raises SystemExit.
 """
 
 from __future__ import annotations
 
 import faulthandler
 import os
+import signal
 import socket
 import sys
 from _thread import start_new_thread
@@ -42,7 +43,7 @@ from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
 from taskmq.worker.lifecycle.interpreter import SWITCH_INTERVAL, print_by_line
 from taskmq.worker.lifecycle.logs import log_to_stderr
-from taskmq.worker.lifecycle.os_signals import ignore_signals
+from taskmq.worker.lifecycle.os_signals import ignore_interrupt_signal, ignore_signals
 from taskmq.worker.pools.processes import protocol
 from taskmq.worker.pools.processes.app_loader import import_app, mark_as_child
 from taskmq.worker.pools.processes.shared_status import SharedStatus
@@ -75,6 +76,7 @@ class ChildWorker:
 def main(socket_fd: int, memory_fd: int, loaded_app: Any = None) -> int:
     """Serve the worker at the other end of this socket, and return the exit code. A forked child has its app."""
     ignore_signals()
+    ignore_interrupt_signal()
     faulthandler.enable(2)  # the app may have replaced sys.stderr
     system.use_utf8_output()
     print_by_line()
@@ -134,6 +136,7 @@ class ChildMain:
         hello = next(messages)
         assert isinstance(hello, protocol.Hello)
         self._max_memory = hello.max_memory
+        signal.signal(signal.SIGTERM, self._exit_if_terminated)
         mark_as_child()
         try:
             app = loaded_app or _import(hello)
@@ -152,6 +155,7 @@ class ChildMain:
         self._executor = Executor(app, self._loop, report=self._report, host=guard, pool="processes")
         self._executor.runtime.on_reported_cost = self._note_cost
         me = ChildWorker(app, hello.worker, os.getpid(), hello.index)
+        self._executor.interrupt_at = self._interrupt_at
         hook_problems = app.hooks.fire_worker_start(me, self._loop.run)
         # Imported before the app, so this starts a native thread even after gevent's monkey patching.
         start_new_thread(self._read, (messages,))
@@ -225,6 +229,14 @@ class ChildMain:
                     return
             if self._kept_since is None:
                 self._kept_since = ended.ended
+
+    def _interrupt_at(self, time: float) -> None:
+        assert self._running is not None
+        self._send(protocol.frame(protocol.InterruptAt(self._running[0], time)))
+
+    def _exit_if_terminated(self, number: int, frame: object) -> None:
+        if self._running is not None and self._box.is_terminated(self._running[0]):
+            raise SystemExit(128 + number)  # the code with which a shell reports a signal
 
     def _check_memory(self, now: float) -> None:
         if self._max_memory is None and now - self._memory_checked_at > MEMORY_CHECK_INTERVAL:

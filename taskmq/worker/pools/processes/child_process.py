@@ -111,6 +111,10 @@ class Process:
         """Resume the process."""
         self._child.resume()
 
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the process alone."""
+        self._child.send_signal(number)
+
     def kill(self) -> None:
         """Kill the process and its subprocesses."""
         self._child.kill()

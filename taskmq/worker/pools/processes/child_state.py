@@ -13,6 +13,7 @@ from taskmq.worker.core.attempt import Stop
 from taskmq.worker.core.jobs import Job
 from taskmq.worker.core.problems import Problem
 from taskmq.worker.pools.processes.child_process import Process
+from taskmq.worker.pools.processes.protocol import InterruptAt
 from taskmq.worker.pools.processes.shared_status import ProgressReport
 
 
@@ -61,6 +62,12 @@ class ChildState:
         self.kill_reason: KillReason | None = None
         self.killed = False
         """Whether the process was killed because of ``kill_reason``, or because it did not become ready."""
+        self.terminated_number = 0
+        """The number of the job for which the process has been sent SIGTERM, or 0."""
+        self.interruption: InterruptAt | None = None
+        """When to signal the process for a soft timeout."""
+        self.suspended_count = 0
+        """The number of consecutive checks that have found the process suspended during a job."""
         self.unresponsive_checked_at = 0.0
         """When the worker last tried to kill the process for not starting its job."""
         self.count = 0

@@ -6,6 +6,8 @@ process's memory until they write to it, and start within milliseconds.
 
 The fork server is the children's parent, so only it can read their exit codes. It does so only when the worker asks,
 which keeps each process id reserved for as long as the worker may signal it.
+
+A second such process stands by. If the first dies, the second takes over and forks the next standby.
 """
 
 from __future__ import annotations
@@ -22,12 +24,14 @@ import time
 import traceback
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
 from taskmq._utils import system
 from taskmq._utils.clock import monotonic
 from taskmq.worker.lifecycle.os_signals import ignore_signals
+from taskmq.worker.pools.processes.fork_hooks import drop_exit_functions, run_after_fork_hooks
 
 log = logging.getLogger("taskmq.worker")
 
@@ -36,7 +40,8 @@ REPLY_TIMEOUT = 30.0
 POLL_INTERVAL = 0.0005
 
 _NUMBER = struct.Struct("!q")
-"""A request or a reply. The request 0 forks a child and returns its id, and a child's id returns its exit code."""
+"""A request or a reply. A child's id requests its exit code, and the other requests return the id of a new process."""
+_FORK_CHILD, _FORK_STANDBY = 0, -1
 
 # The modules without types, because type checkers hide their Linux functions on other platforms.
 _linux_os: Any = os
@@ -48,25 +53,63 @@ ChildMain = Callable[[int, int], int]
 
 
 class ForkServer:
-    """The worker's handle on its fork server. ``before_fork`` is called there before each fork."""
+    """The worker's handle on its fork server and the standby. ``before_fork`` is called there before each fork."""
 
-    def __init__(self, child_main: ChildMain, before_fork: Callable[[], None]) -> None:
-        self._socket, server_socket = socket.socketpair()
+    def __init__(self, child_main: ChildMain, before_fork: Callable[[], None], *, owns_process: bool) -> None:
+        worker_socket, server_socket = socket.socketpair()
         _flush_output()
-        self.pid: int = _linux_os.fork()
-        if not self.pid:
-            self._socket.close()
-            _exit_after(lambda: _serve(server_socket, child_main, before_fork))
+        pid: int = _linux_os.fork()
+        if not pid:
+            worker_socket.close()
+            _exit_after(lambda: _serve(server_socket, child_main, before_fork, owns_process=owns_process))
         server_socket.close()
-        self._socket.settimeout(REPLY_TIMEOUT)
-        self.is_alive = True
+        self._active = _ServerProcess(pid, worker_socket)
+        self._standby = self._active.fork_standby()
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether a child can be forked, as far as the worker knows."""
+        return self._active.is_alive or (self._standby is not None and self._standby.is_alive)
 
     def fork(self, connection: socket.socket, memory_fd: int) -> ForkedChild | None:
-        """Start a child. Return None if the fork server is gone, and raise OSError if it cannot fork."""
-        pid = self.request(0, [connection.fileno(), memory_fd])
-        if pid is not None and pid < 0:
+        """Start a child. Return None if both processes are gone, and raise OSError if the fork fails."""
+        while (pid := self._active.request(_FORK_CHILD, [connection.fileno(), memory_fd])) is None:
+            if self._standby is None:
+                return None
+            self._active, self._standby = self._standby, self._standby.fork_standby()
+            consequence = "its standby takes over" if self.is_alive else "each new child imports the app again"
+            log.error("the process that forks the children is gone, so %s", consequence)
+        if pid < 0:
             raise OSError(-pid, os.strerror(-pid))
-        return None if pid is None else ForkedChild(self, pid)
+        return ForkedChild(self._active, pid)
+
+    def close(self) -> None:
+        """End both processes."""
+        if self._standby is not None:
+            self._standby.close()
+            if self._active.is_alive:
+                self._active.request(self._standby.pid)  # reap the standby
+        self._active.close()
+
+
+class _ServerProcess:
+    """One process that can fork children."""
+
+    def __init__(self, pid: int, connection: socket.socket) -> None:
+        self.pid = pid
+        self.is_alive = True
+        self._socket = connection
+        self._socket.settimeout(REPLY_TIMEOUT)
+
+    def fork_standby(self) -> _ServerProcess | None:
+        """Return a copy of this process, or None if it is gone or cannot fork."""
+        worker_socket, server_socket = socket.socketpair()
+        with server_socket:
+            pid = self.request(_FORK_STANDBY, [server_socket.fileno()])
+        if pid is None or pid < 0:
+            worker_socket.close()
+            return None
+        return _ServerProcess(pid, worker_socket)
 
     def request(self, number: int, fds: Sequence[int] = ()) -> int | None:
         """Send a request and return the reply, or None if the fork server is gone."""
@@ -74,25 +117,27 @@ class ForkServer:
             try:
                 _linux_socket.send_fds(self._socket, [_NUMBER.pack(number)], fds)
                 return int(_NUMBER.unpack(self._socket.recv(_NUMBER.size))[0])
-            except (OSError, struct.error):
-                log.error("the process that forks the children is gone, so each new child imports the app again")
+            except TimeoutError:
                 self.close()
+            except (OSError, struct.error):  # the process has exited, so its id may belong to another by now
+                self.close(has_exited=True)
         return None
 
-    def close(self) -> None:
-        """End the fork server."""
+    def close(self, *, has_exited: bool = False) -> None:
+        """End the process."""
         if self.is_alive:
             self.is_alive = False
             self._socket.close()
-            with suppress(OSError):  # another part of the program has already reaped it
-                os.kill(self.pid, _linux_signal.SIGKILL)
+            with suppress(OSError):  # it is not a child of this process, or has already been reaped
+                if not has_exited:
+                    os.kill(self.pid, _linux_signal.SIGKILL)
                 os.waitpid(self.pid, 0)
 
 
 class ForkedChild:
     """A child of the fork server, with the methods of ``system.PoolChild``."""
 
-    def __init__(self, server: ForkServer, pid: int) -> None:
+    def __init__(self, server: _ServerProcess, pid: int) -> None:
         self._server = server
         self.pid = pid
         self._exit_code: int | None = None
@@ -112,20 +157,21 @@ class ForkedChild:
 
     def suspend(self, timeout: float) -> bool:
         """Suspend the process. Return False unless it has stopped or exited within ``timeout`` seconds."""
-        self._signal(_linux_signal.SIGSTOP)
+        self.send_signal(_linux_signal.SIGSTOP)
         return self._exit_code is not None or self._reaches_state("TZX", timeout, in_all_threads=True)
 
     def resume(self) -> None:
         """Resume a suspended process."""
-        self._signal(_linux_signal.SIGCONT)
+        self.send_signal(_linux_signal.SIGCONT)
 
     def kill(self) -> None:
         """Kill the process and its subprocesses."""
         with suppress(OSError):
             _linux_os.killpg(self.pid, _linux_signal.SIGKILL)
-        self._signal(_linux_signal.SIGKILL)  # a handler may have moved the process to another group
+        self.send_signal(_linux_signal.SIGKILL)  # a handler may have moved the process to another group
 
-    def _signal(self, number: int) -> None:
+    def send_signal(self, number: int) -> None:
+        """Send a signal unless the process has exited."""
         if self._exit_code is None:
             with suppress(OSError):
                 os.kill(self.pid, number)
@@ -152,45 +198,57 @@ class ForkedChild:
 # ── in the fork server ──
 
 
-def _serve(connection: socket.socket, child_main: ChildMain, before_fork: Callable[[], None]) -> int:
+def _serve(
+    connection: socket.socket, child_main: ChildMain, before_fork: Callable[[], None], *, owns_process: bool
+) -> int:
     """Reply to the worker's requests until its socket closes."""
     ignore_signals()
     _linux_os.setpgid(0, 0)
     signal.signal(_linux_signal.SIGCHLD, signal.SIG_DFL)
     with open(os.devnull, "rb") as empty_input:
         os.dup2(empty_input.fileno(), 0)
-    atexit._clear()  # the exit functions of the worker's process must not run in its children
+    drop_exit_functions(owns_process=owns_process)
     gc.freeze()  # a garbage collection in a child would otherwise copy every page that has an object
     while True:
         data, fds, _, _ = _linux_socket.recv_fds(connection, _NUMBER.size, 2)
         if not data:
             return 0
-        (pid,) = _NUMBER.unpack(data)
-        if pid:
-            reply = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-        else:
+        (request,) = _NUMBER.unpack(data)
+        if request > 0:
+            connection.sendall(_NUMBER.pack(os.waitstatus_to_exitcode(os.waitpid(request, 0)[1])))
+            continue
+        if request == _FORK_CHILD:
             before_fork()
-            reply = _fork(connection, child_main, fds)
-        connection.sendall(_NUMBER.pack(reply))
+        if pid := _fork(fds):
+            connection.sendall(_NUMBER.pack(pid))
+            continue
+        connection.close()
+        if request == _FORK_CHILD:
+            _exit_after(partial(_run_child, child_main, fds))
+        connection = socket.socket(fileno=fds[0])  # this process is the new standby
 
 
-def _fork(connection: socket.socket, child_main: ChildMain, fds: list[int]) -> int:
-    """Fork a child that leads its own process group. Return its id, or the negated error number."""
+def _fork(fds: list[int]) -> int:
+    """Fork a process that leads its own group and keeps ``fds``. Return 0 in it, its id, or a negated error number."""
     _flush_output()
     try:
         pid: int = _linux_os.fork()
     except OSError as error:
         pid = -(error.errno or 1)
-    if not pid:
-        connection.close()
-        _linux_os.setpgid(0, 0)
-        _exit_after(lambda: child_main(*fds))
-    if pid > 0:
-        with suppress(OSError):  # the child does the same, but the worker may signal the group before that
+    if pid >= 0:
+        with suppress(OSError):  # both processes do this, because the worker may signal the group immediately
             _linux_os.setpgid(pid, pid)
-    for fd in fds:
+    for fd in fds if pid else ():
         os.close(fd)
     return pid
+
+
+def _run_child(child_main: ChildMain, fds: list[int]) -> int:
+    run_after_fork_hooks()
+    code = child_main(*fds)
+    atexit._run_exitfuncs()
+    logging.shutdown()
+    return code
 
 
 def _exit_after(main: Callable[[], int]) -> NoReturn:
@@ -198,8 +256,6 @@ def _exit_after(main: Callable[[], int]) -> NoReturn:
     code = 1
     try:
         code = main()
-        atexit._run_exitfuncs()
-        logging.shutdown()
     except BaseException:
         traceback.print_exc()
     finally:

@@ -34,7 +34,7 @@ start its next one. The child is therefore frozen with SIGSTOP, inspected, and t
 stop within 50 ms because it hangs in the kernel, it is resumed and tried again shortly. A coroutine gets one extra
 second so that its own event loop can cancel it with a traceback, and is killed only if it blocks. A cancel request
 notifies the handler first (``current().cancelled``, CancelledError) and kills it 0.2 s later. Each child leads its own
-process group, so a kill or a crash also ends the programs that its handler started.
+process group, so a kill or a crash also ends the programs that its handler started. A Celery task gets SIGTERM first.
 
 Recycling. A child that has run ``max_tasks`` tasks, or that uses more than ``max_memory`` after a task, starts no
 further task and is replaced. With ``max_tasks`` the successor starts when half of the tasks are left, so there is no
@@ -72,7 +72,7 @@ from taskmq.worker.core.mailbox import Mailbox
 from taskmq.worker.core.prefetch import BATCH_WINDOW, MAX_HOLD
 from taskmq.worker.core.problems import Problem
 from taskmq.worker.pools.base import FetchLoop, Pool
-from taskmq.worker.pools.processes import protocol
+from taskmq.worker.pools.processes import protocol, termination
 from taskmq.worker.pools.processes.child_state import ChildState, Slot
 from taskmq.worker.pools.processes.death_relay import DeathRelay
 from taskmq.worker.pools.processes.dispatch import Dispatch
@@ -134,18 +134,28 @@ class ProcessesPool(Pool):
         self._is_finished = False
         self._thread: Thread | None = None
         self._exit_deadline = 0.0
+        self._check_suspensions_at = 0.0
 
-    def preload(self, app: RunnableApp, before_fork: Callable[[], None]) -> None:
+    def preload(self, app: RunnableApp, before_fork: Callable[[], None], *, owns_process: bool) -> None:
         """Fork the process from which the children are forked. Call this before any thread is started."""
         from taskmq.worker.pools.processes.child_main import main
 
-        self._supervisor.fork_server = ForkServer(partial(main, loaded_app=app), before_fork)
+        self._supervisor.fork_server = ForkServer(partial(main, loaded_app=app), before_fork, owns_process=owns_process)
+
+    def has_started(self) -> bool:
+        """Return whether a child has imported the app and opened its resources."""
+        return self._supervisor.has_started
 
     def hook_problems(self) -> list[str]:
         """Describe the ``worker_start`` hooks that have raised in the latest child of each worker slot."""
         return [
             problem for slot in self._supervisor.slots for problem in self._supervisor.hook_problems.get(slot.index, ())
         ]
+
+    def child_pids(self) -> list[int]:
+        """Return the ids of the active children."""
+        children = [slot.child for slot in self._supervisor.slots]
+        return [child.process.pid for child in children if child is not None]
 
     def process_ids(self) -> dict[str, int]:
         """Return the ids of the children by the ids of the tasks that they have been running for a while."""
@@ -176,6 +186,9 @@ class ProcessesPool(Pool):
 
     def overdue(self, now: float) -> None:
         """Update the start times and progress of running jobs for the heartbeat. Timeouts are enforced elsewhere."""
+        if now >= self._check_suspensions_at and any(self._queue.running):
+            self._check_suspensions_at = now + termination.SUSPENSION_CHECK_INTERVAL
+            self._mail.put(self._kill_suspended_children)
         for slot in self._supervisor.slots:
             child = slot.child
             if child is None:
@@ -188,6 +201,11 @@ class ProcessesPool(Pool):
             if not job.started:
                 job.started = started_at
             self._record_progress(child, number, job, child.process.box.latest_progress())
+
+    def _kill_suspended_children(self) -> None:
+        for slot in self._supervisor.slots:
+            if slot.child is not None:
+                self._enforcement.kill_if_suspended(slot.child)
 
     def _record_progress(self, child: ChildState, number: int, job: Job, report: ProgressReport | None) -> None:
         """Record a progress report if it is new and belongs to the job with this number."""
@@ -302,6 +320,8 @@ class ProcessesPool(Pool):
                 times.append(now + EXIT_POLL_INTERVAL)
             if child.deadline is not None:
                 times.append(child.deadline)
+            if child.interruption is not None and child.in_flight:
+                times.append(child.interruption.time)
             if len(child.in_flight) > 1 or (child.in_flight and child.running not in child.in_flight):
                 times.append(now + POLL_INTERVAL)
         return max(0.0, min(times) - now) if times else None
@@ -315,6 +335,7 @@ class ProcessesPool(Pool):
         number, started_at = child.process.box.started()
         if number != child.running and number in child.in_flight:
             self._record_start(slot, child, number, started_at)
+        self._enforcement.interrupt_if_due(child, now)
         if child.deadline is not None and now >= child.deadline:
             self._handle_messages(slot, child, self._enforcement.end(child))
             return
@@ -381,6 +402,8 @@ class ProcessesPool(Pool):
                 if run_time is not None:
                     run_count += 1
                     total_run_time += run_time
+            elif type(message) is protocol.InterruptAt:
+                child.interruption = message
             elif type(message) is protocol.Returned:
                 self._on_returned(child, message.numbers)
             elif type(message) is protocol.DeathReported:

@@ -162,7 +162,14 @@ class DeathReported(msgspec.Struct, array_like=True, tag=4):
     epoch: int
 
 
-ToWorker = Ready | Failed | Ended | Returned | DeathReported
+class InterruptAt(msgspec.Struct, array_like=True, tag=5):
+    """A request to signal the child at this monotonic time, if this delivery is still running."""
+
+    number: int
+    time: float
+
+
+ToWorker = Ready | Failed | Ended | Returned | DeathReported | InterruptAt
 
 _encoder = msgspec.msgpack.Encoder()
 to_child: msgspec.msgpack.Decoder[ToChild] = msgspec.msgpack.Decoder(ToChild)
@@ -179,19 +186,23 @@ class Frames:
     """A parser that splits a byte stream into frames."""
 
     def __init__(self) -> None:
-        self._partial_message = b""
+        self._partial_message = bytearray()
 
     def feed(self, data: bytes) -> Iterator[memoryview]:
         """Add received data and yield the encoded messages that are now complete."""
-        buffer = self._partial_message + data if self._partial_message else data
-        view, at, end = memoryview(buffer), 0, len(buffer)
+        buffer: bytes | bytearray = data
+        if self._partial_message:
+            buffer = self._partial_message
+            buffer += data  # in place, so that a large message is not copied for each of its parts
+        at, end = 0, len(buffer)
         while end - at >= 4:
             (length,) = LENGTH.unpack_from(buffer, at)
             if end - at - 4 < length:
                 break
-            yield view[at + 4 : at + 4 + length]
+            yield memoryview(buffer)[at + 4 : at + 4 + length]
             at += 4 + length
-        self._partial_message = buffer[at:]
+        if at or buffer is data:
+            self._partial_message = bytearray(buffer[at:])
 
 
 def work(number: int, usable_until: float, delivery: Delivery) -> Work:

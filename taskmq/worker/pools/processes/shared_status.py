@@ -28,9 +28,11 @@ _NOTE = Layout("<qII")
 _STARTED, _STARTED_AT, _LENGTH, _MEMORY, _COST_OF, _COST, _PROGRESS = 0, 8, 16, 24, 32, 40, 48
 """Byte offsets: the latest job's number, its start time, the size of the unsent outcomes, memory use, the number of
 the job that has reported a cost, that cost, and progress."""
+_TERMINATED = SIZE - _NUMBER.size
+"""The byte offset of the number of the job that the worker has ended with SIGTERM."""
 _OUTCOMES = 4096
 """The byte offset of the unsent outcomes."""
-ROOM = SIZE - _OUTCOMES
+ROOM = _TERMINATED - _OUTCOMES
 """The space for outcomes, in bytes."""
 
 _progress = msgspec.msgpack.Decoder(Progress)
@@ -53,6 +55,16 @@ class SharedStatus:
 
     def __init__(self, fd: int) -> None:
         self._map = mmap.mmap(fd, SIZE)
+
+    # ── the worker writes, and the child reads ──
+
+    def mark_terminated(self, number: int) -> None:
+        """Record that the next SIGTERM is from the worker, and is meant for the job with this number."""
+        _NUMBER.pack_into(self._map, _TERMINATED, number)
+
+    def is_terminated(self, number: int) -> bool:
+        """Return whether the worker has sent SIGTERM for this job."""
+        return bool(_NUMBER.unpack_from(self._map, _TERMINATED)[0] == number)
 
     # ── the child writes ──
 

@@ -84,7 +84,8 @@ class Supervisor:
         """The children that have been replaced, each with the monotonic time at which it is killed."""
         self._empty_since = monotonic()
         """When the last active child was removed."""
-        self._any_started = False
+        self.has_started = False
+        """Whether any child has ever become ready."""
         self._longest_start_time = 0.0
 
     def open(self) -> None:
@@ -160,7 +161,7 @@ class Supervisor:
     def start_deadline(self, slot: Slot) -> float | None:
         """Return when to kill the slot's starting child. There is no deadline until one child has become ready."""
         child = slot.next
-        if child is None or child.ready or child.killed or not self._any_started:
+        if child is None or child.ready or child.killed or not self.has_started:
             return None
         return child.process.started_at + max(START_TIMEOUT, START_TIME_FACTOR * self._longest_start_time)
 
@@ -229,8 +230,8 @@ class Supervisor:
         took = monotonic() - child.process.started_at
         self._longest_start_time = max(self._longest_start_time, took)
         log.debug("child %d is ready after %.2f s", child.process.pid, took)
-        if not self._any_started:
-            self._any_started = True
+        if not self.has_started:
+            self.has_started = True
             self._check_first_child(message)
         self._promote(slot)
 
@@ -264,7 +265,7 @@ class Supervisor:
         slot.failures += 1
         self.startup_error = self.startup_error or f"each {exit_description}"
         failures = [other_slot.failures for other_slot in self.slots]
-        if not self._any_started and all(failures) and sum(failures) >= MAX_START_FAILURES:
+        if not self.has_started and all(failures) and sum(failures) >= MAX_START_FAILURES:
             raise ConfigError(f"no child process could be started: {self.startup_error}")
         seconds = pause(slot.failures, MIN_RESTART_DELAY, MAX_RESTART_DELAY)
         slot.not_before = monotonic() + seconds

@@ -10,9 +10,12 @@ identified by their numbers, and ``child.running`` is that of the current one.
 from __future__ import annotations
 
 import logging
+import signal
 from typing import TYPE_CHECKING, Any
 
+from taskmq._utils import system
 from taskmq._utils.clock import monotonic
+from taskmq._utils.containers import is_suspended
 from taskmq.outcome import Outcome
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.core.failure import interruption_error, timed_out
@@ -33,6 +36,12 @@ COROUTINE_GRACE = 1.0
 """Extra seconds after its timeout in which a coroutine's own event loop can cancel it."""
 UNRESPONSIVE_TIMEOUT = 20.0
 """Seconds after which a child that has a job but does not start it is killed."""
+SUSPENSION_CHECK_INTERVAL = 5.0
+MAX_SUSPENDED_CHECKS = 4
+"""A child that so many consecutive checks find suspended during a job is killed."""
+CLEANUP_TIME = 10.0
+CLEANUP_TIME_AFTER_TIMEOUT = 1.0
+"""Seconds between SIGTERM and SIGKILL, for a handler that exits on SIGTERM."""
 
 
 class Enforcement:
@@ -62,12 +71,15 @@ class Enforcement:
         """Ask the child's running job to stop, once, and schedule the kill of its process."""
         if child.kill_reason is None or child.kill_reason.stop is Stop.TIMEOUT:
             child.process.send(protocol.frame(protocol.Cancel(child.running, stop)))
-            child.deadline = monotonic() + STOP_DELAY
+            child.deadline = monotonic() + (0.0 if self._needs_sigterm(child) else STOP_DELAY)
             child.kill_reason = KillReason(child.running, interruption_error("its process was ended"), stop)
 
     def end(self, child: ChildState) -> list[Any]:
         """Kill the process if it is still running the job whose deadline has passed. Return the messages received."""
         process = child.process
+        if self._needs_sigterm(child):
+            self._terminate(child)
+            return []
         if not process.freeze():  # unless frozen, it could start the next task between the check and the kill
             process.resume()
             child.deadline = monotonic() + FREEZE_RETRY_DELAY
@@ -80,6 +92,36 @@ class Enforcement:
         else:
             process.resume()
         return messages
+
+    def _needs_sigterm(self, child: ChildState) -> bool:
+        """Return whether the running job's handler exits on SIGTERM, and has not been sent that signal yet."""
+        task = self._executor.handler(child.in_flight[child.running].job.delivery)
+        is_wanted = task is not None and task._exits_on_sigterm and not system.WINDOWS
+        return is_wanted and child.terminated_number != child.running
+
+    def _terminate(self, child: ChildState) -> None:
+        """Send SIGTERM, which only the marked job heeds. In a frozen process, it might not reach the main thread."""
+        assert child.kill_reason is not None
+        child.terminated_number, child.retiring = child.running, True
+        child.process.box.mark_terminated(child.running)
+        child.process.send_signal(signal.SIGTERM)
+        is_timeout = child.kill_reason.stop is Stop.TIMEOUT
+        child.deadline = monotonic() + (CLEANUP_TIME_AFTER_TIMEOUT if is_timeout else CLEANUP_TIME)
+
+    def interrupt_if_due(self, child: ChildState, now: float) -> None:
+        """Signal a child whose running job has reached its soft timeout."""
+        if child.interruption is not None and now >= child.interruption.time:
+            if child.interruption.number in child.in_flight:
+                child.process.send_signal(system.INTERRUPT_SIGNAL)
+            child.interruption = None
+
+    def kill_if_suspended(self, child: ChildState) -> None:
+        """Kill a child that has stayed suspended during a job, which then fails as after a crash."""
+        is_frozen = child.running in child.in_flight and is_suspended(child.process.pid)
+        child.suspended_count = child.suspended_count + 1 if is_frozen else 0
+        if child.suspended_count >= MAX_SUSPENDED_CHECKS:
+            log.error("child %d has been suspended by a signal during its task, and is killed", child.process.pid)
+            child.process.kill()
 
     def kill_if_unresponsive(self, child: ChildState, now: float) -> None:
         """Kill a child that has not started its job in time. Its jobs return to the queue and lose no attempt."""
@@ -112,7 +154,9 @@ class Enforcement:
         if self.abandoned:
             if kill_reason is None or kill_reason.stop is not Stop.CANCEL:
                 kill_reason = KillReason(number, interruption_error("its process was ended"), Stop.SHUTDOWN)
-        elif kill_reason is None or not child.killed or not child.process.was_killed:
+        elif kill_reason is None or not (
+            child.terminated_number == number or (child.killed and child.process.was_killed)
+        ):
             kill_reason = KillReason(number, ProcessDied(f"the process that ran it {exit_description}"), None)
         if kill_reason.stop is not Stop.SHUTDOWN:
             log.error(
