@@ -14,6 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from fnmatch import fnmatchcase
 from itertools import islice
+from types import SimpleNamespace
 from typing import Any
 
 from celery import states
@@ -223,11 +224,11 @@ def _registered_tasks(celery_app: Any, worker: WorkerInfo, arguments: dict[str, 
     hidden_prefixes = ("taskmq.", TICK_HANDLER) if arguments.get("builtins") else ("taskmq.", "celery.")
     descriptions = []
     for handler in worker.handlers:
-        task = tasks.get(handler)
+        task = tasks.get(handler) or SimpleNamespace(name=handler)
         values = {name: getattr(task, name, None) for name in attributes if not str(name).startswith("_")}
         details = " ".join(f"{name}={value}" for name, value in values.items() if value is not None)
         if not handler.startswith(hidden_prefixes):
-            descriptions.append(getattr(task, "name", handler) + (f" [{details}]" if details else ""))
+            descriptions.append(task.name + (f" [{details}]" if details else ""))
     return sorted(descriptions)
 
 

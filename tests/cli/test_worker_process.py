@@ -120,6 +120,18 @@ def test_process_one_reaps_orphans_and_keeps_exit_codes(app):
         assert container.wait(60) == 0
 
 
+def test_script_as_process_one_does_not_fork_and_still_reaps_orphans(app):
+    unshare = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc", *["--map-root-user"] * bool(os.geteuid())]
+    module = WORKER[-1].partition(":")[0]
+    script = f"import {module}, taskmq._utils.containers as c; c.OrphanReaper.INTERVAL = 0.1; {module}.app.run_worker()"
+    with running(*unshare, sys.executable, "-c", script) as container:
+        assert app.ref("shell").enqueue("sleep 0.05 & sleep 600 & exit $((PPID + 2))").result(timeout=60) == 3
+        (process_one,) = process_states(container.pid)
+        until(lambda: list(process_states(process_one).values()) == ["S"])
+        os.kill(process_one, signal.SIGTERM)
+        assert container.wait(60) == 0
+
+
 def test_periodic_checks_do_not_read_the_project_again(project, monkeypatch):
     with App("memory://") as app:
         monkeypatch.setenv("TASKMQ_LEASE", "not a duration")
