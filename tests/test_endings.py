@@ -291,6 +291,7 @@ def test_children_of_a_running_parent_follow_its_record(app, succeeds):
 
 
 @on_memory
+@pytest.mark.simulated
 def test_outcomes_of_children_share_their_store_calls(app):
     child = app.task(name="child", queue="children")(lambda number: number)
 

@@ -66,7 +66,7 @@ log = logging.getLogger("taskmq.worker")
 log.addFilter(write_trace)
 
 DEAD_CHILD_HOOK_TIMEOUT = 10.0
-"""Seconds that the process pool waits for the hooks of an attempt whose child process has died."""
+"""Seconds that an attempt whose child process has died waits for its hooks."""
 
 _NOTHING = outcome.Ack()
 """The outcome of a handler that has returned None."""
@@ -490,7 +490,7 @@ class Executor:
             yield Pause(awaitable)
 
     def _run_with_timeout(self, hooks: AttemptSteps, delivery: Delivery) -> None:
-        """Call the hooks of a dead child's attempt in a new thread, because the whole pool waits for this thread."""
+        """Call the hooks of a dead child's attempt in a new thread, so that the attempt can end even if they hang."""
 
         def call_hooks() -> None:
             self._run_steps(hooks)

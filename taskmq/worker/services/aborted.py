@@ -19,7 +19,7 @@ from taskmq.transport.markers import supports
 from taskmq.transport.named_leases import lease_name
 from taskmq.worker.services.hook_threads import HookCall, HookThreads
 
-BATCH_SIZE = 20
+BATCH_SIZE = 200
 LEASE = DEATH_LEASE
 """The lease on a queue, in microseconds. Each poll renews it while hooks are running."""
 

@@ -228,6 +228,17 @@ def test_worker_that_waits_for_the_hook_of_a_crashed_task_is_not_ready(app, tmp_
         until(lambda: health.ask(worker.pid, "ready") == "ready", timeout=60)
 
 
+def test_hook_of_a_crashed_task_delays_no_other_worker_slot(app, tmp_path):
+    (tmp_path / "block-hook").touch()
+    handle = app.ref("crash").enqueue()
+    with run_worker(tmp_path, "--concurrency", "2") as worker:
+        try:
+            until(lambda: f"waits for the hooks of task {handle.id}" in health.ask(worker.pid, "ready"), timeout=60)
+            assert call(app, "describe")["index"] in (0, 1)
+        finally:
+            (tmp_path / "block-hook").unlink()
+
+
 def test_worker_whose_child_is_frozen_is_not_ready(app, tmp_path):
     with run_worker(tmp_path, "--concurrency", "1") as worker:
         pid = call(app, "describe")["pid"]

@@ -218,7 +218,7 @@ class ProcessesPool(Pool):
         children = [slot.child for slot in self._supervisor.slots]
         child_problems = filter(None, (child.problem() for child in children if child is not None))
         oldest_problem = min(child_problems, key=lambda problem: problem.since, default=None)
-        return self._enforcement.problem or self._supervisor.problem() or oldest_problem
+        return self._enforcement.problem() or self._supervisor.problem() or oldest_problem
 
     def withdraw(self) -> None:
         """Ask all children to return their unstarted jobs."""
@@ -506,7 +506,7 @@ class ProcessesPool(Pool):
             job.started, job.ended = started_at, monotonic()
             job.delivery.reported_cost = child.process.box.reported_cost(number)
             self._record_progress(child, number, job, child.process.box.latest_progress())
-            self._queue.done(job, self._enforcement.outcome(child, number, job, exit_description))
+            self._enforcement.conclude(child, number, job, exit_description, self._queue.done)
         if self._withdrawing:
             self._withdrawn_jobs |= remaining_jobs
             if not self._withdrawing_from:

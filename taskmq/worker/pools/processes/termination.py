@@ -1,7 +1,7 @@
 """Kill child processes on timeouts and cancel requests, and decide the outcome of the affected task.
 
 ``pool.py`` explains why a process is frozen before it is killed. Everything here runs on the children thread, except
-that the fetch thread sets ``abandoned``.
+that the fetch thread sets ``abandoned``, and that the hooks of a dead child's job have their own thread.
 
 A child's ``deadline`` is when to kill it, and its ``kill_reason`` says for which job and why (child_state.py). Jobs are
 identified by their numbers, and ``child.running`` is that of the current one.
@@ -11,6 +11,10 @@ from __future__ import annotations
 
 import logging
 import signal
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from threading import Thread
 from typing import TYPE_CHECKING, Any
 
 from taskmq._utils import system
@@ -43,6 +47,8 @@ CLEANUP_TIME = 10.0
 CLEANUP_TIME_AFTER_TIMEOUT = 1.0
 """Seconds between SIGTERM and SIGKILL, for a handler that exits on SIGTERM."""
 
+Done = Callable[[Job, Outcome], None]
+
 
 class Enforcement:
     """The deadlines of the children's running jobs, and their enforcement.
@@ -54,8 +60,7 @@ class Enforcement:
     def __init__(self, executor: Executor) -> None:
         self.abandoned = False
         self._executor = executor
-        self.problem: Problem | None = None
-        """Set while the hooks of a dead child's job run, because the children thread does nothing else meanwhile."""
+        self._hook_problems: dict[Job, Problem] = {}
 
     def begun(self, child: ChildState, job: Job, at: float) -> None:
         """Set the deadline for a job that a child has just started, if it has a timeout."""
@@ -146,8 +151,11 @@ class Enforcement:
             for message in (*messages, *child.process.unsent())
         )
 
-    def outcome(self, child: ChildState, number: int, job: Job, exit_description: str) -> Outcome:
-        """Return the outcome of the job that was running when its process died."""
+    def conclude(self, child: ChildState, number: int, job: Job, exit_description: str, done: Done) -> None:
+        """Pass ``done`` the outcome of the job that was running when its process died.
+
+        The attempt's hooks are called first, in a new thread, so that the other children continue meanwhile.
+        """
         kill_reason = (
             child.kill_reason if child.kill_reason is not None and child.kill_reason.number == number else None
         )
@@ -166,10 +174,21 @@ class Enforcement:
                 job.delivery.id,
                 job.delivery.handler,
             )
-        self.problem = Problem(
-            f"cannot run tasks: it waits for the hooks of task {job.delivery.id}, whose process has died", monotonic()
-        )
-        try:
-            return self._executor.on_child_died(job.delivery, kill_reason.error, kill_reason.stop, job.started)
-        finally:
-            self.problem = None
+        conclude = partial(self._conclude_attempt, job, kill_reason, done)
+        if not self.abandoned:  # otherwise the worker is about to exit, and must wait for the hooks
+            with suppress(RuntimeError):  # the process has reached its limit of threads
+                Thread(target=conclude, name="taskmq-dead-child", daemon=True).start()
+                return
+        conclude()
+
+    def _conclude_attempt(self, job: Job, kill_reason: KillReason, done: Done) -> None:
+        text = f"cannot use a worker slot: it waits for the hooks of task {job.delivery.id}, whose process has died"
+        self._hook_problems[job] = Problem(text, monotonic())
+        outcome = self._executor.on_child_died(job.delivery, kill_reason.error, kill_reason.stop, job.started)
+        self._executor.runtime.release_thread()
+        del self._hook_problems[job]
+        done(job, outcome)
+
+    def problem(self) -> Problem | None:
+        """Return the oldest wait for the hooks of a dead child's job, if any. Safe from any thread."""
+        return next(iter(self._hook_problems.copy().values()), None)
