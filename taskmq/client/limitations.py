@@ -55,4 +55,5 @@ LIMITATIONS: Mapping[str, str] = {
     "budgets": _BUDGETS,
     "key_rate_with_a_lower_count_gets_its_turn": _BUDGETS,
     "limit_control": _BUDGETS,
+    "customers": "on a server, a task has a partition or an order, but not both",
 }

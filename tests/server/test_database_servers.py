@@ -279,8 +279,14 @@ def test_hanging_claims_do_not_block_other_applications(tenant: Running, monkeyp
                 assert other.ask("start", **token(task))["type"] == "started"
         hanging[0].ref = 20
         assert hanging[0].ask("finish", outcome="success", **token(leased))["type"] == "finished"
+        # The claims that timed out have run by now, or will run, and their tasks are handed back.
         (redelivered,) = hanging[0].claim(1, "C0")
-        assert redelivered["epoch"] <= 2  # tasks claimed for closed connections were handed back
+        hanging[0].ask("start", **token(redelivered))
+        assert stuck.task(redelivered["task_id"])["attempt"] == 1
+        deadline = time.monotonic() + node.settings.reserve_ms / 2000  # before the claims would expire
+        while (running_count := stuck.store.stats([queue_id])[0].running) != 1 and time.monotonic() < deadline:
+            time.sleep(0.05)
+        assert running_count == 1
 
 
 # ── the example ──

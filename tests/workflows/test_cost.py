@@ -49,7 +49,7 @@ def test_workflows_add_no_sql_to_ordinary_tasks(server: str | None, tmp_path: Pa
     for _ in range(2):
         sent.clear()
         life(app.store)
-        counts.append(len(sent))
+        counts.append(sum("pg_notify" not in statement for statement in sent))  # notifications depend on the time
         assert [statement for statement in sent if "taskmq_stages" in statement] == []
         start_workflow(app)
     assert counts[0] == counts[1] > 0

@@ -37,7 +37,7 @@ def heartbeat_shows_a_worker(kit: Kit) -> None:
     kit.store.heartbeat(info, TTL)
     (listed,) = kit.store.workers()
     listed = replace(listed, queues=list(listed.queues), handlers=list(listed.handlers), seen_at=0)
-    assert replace(listed, problems=tuple(listed.problems)) == info
+    assert replace(listed, problems=tuple(listed.problems), child_pids=tuple(listed.child_pids)) == info
 
 
 def heartbeat_sets_the_time_it_was_seen(kit: Kit) -> None:
