@@ -331,12 +331,15 @@ def broken_start(fault_setup: FaultSetup) -> None:
     plan = Plan([step(number) for number in range(PUBLISH_BATCH + 1)])
     start = store.start_steps
 
+    def die(params: Start, connection: Any = None) -> Any:
+        raise SystemExit
+
     def start_once(params: Start, connection: Any = None) -> Any:
-        store.start_steps = None
+        store.start_steps = die
         return start(params, connection)
 
     store.start_steps = start_once
-    with pytest.raises(TypeError):
+    with pytest.raises(SystemExit):
         plan.start(store, {"key": "k"}, Hooks())
     fault_setup.work(fault_setup.store(), handlers=("shop.send", ROOT))
 
@@ -455,7 +458,7 @@ FAULTS = [
         "warning",
         "partitions",
         "!x of queue mail is blocked .* up to 3,[56][0-9]{2} s",
-        "partition skip",
+        "task run ID",
     ),
     Fault(
         spent_rate,
