@@ -16,12 +16,22 @@ class Defaults(NamedTuple):
     * ``failed_tasks_take_messages``: A FAILED task accepts messages, which it reads if it is retried.
     * ``pipes_show_waits``: In a pipe, listings have the state names and the column order of 1.1.
     * ``celery_serves_routed_queues``: A Celery worker without ``--queues`` also serves the queues of ``task_routes``.
+    * ``storage_errors_end_task``: A step's result that cannot be stored fails the task even if the error is caught.
+    * ``keeps_caught_failures``: A retry gets a step's failure again if the handler has gone on after it.
+    * ``failures_are_final``: That also holds for the failure with which the attempt ends. Only new work is going on.
+    * ``copies_errors``: The handler gets the stored copy of a step's exception in the first run too.
+    * ``batches_children``: ``spawn`` may return before the child is stored, and stores several children together.
     """
 
     steps_inherit: bool = True
     failed_tasks_take_messages: bool = True
     pipes_show_waits: bool = True
     celery_serves_routed_queues: bool = False
+    storage_errors_end_task: bool = True
+    keeps_caught_failures: bool = True
+    failures_are_final: bool = False
+    copies_errors: bool = False
+    batches_children: bool = False
 
 
 BY_VERSION = {
@@ -30,9 +40,11 @@ BY_VERSION = {
         failed_tasks_take_messages=False,
         pipes_show_waits=False,
         celery_serves_routed_queues=True,
+        storage_errors_end_task=False,
+        keeps_caught_failures=False,
     ),
     "1.1": Defaults(),
-    "1.2": Defaults(),
+    "1.2": Defaults(failures_are_final=True, copies_errors=True, batches_children=True),
 }
 DEFAULT_VERSION = "1.1"
 """The value of an app that does not have the setting. It never changes."""

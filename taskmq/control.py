@@ -12,13 +12,12 @@ from re import Pattern
 from types import EllipsisType
 from typing import Any
 
-from taskmq._actions import retries
+from taskmq._actions import early_start, retries
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
 from taskmq._actions.replays import replay
 from taskmq._async import StoreUser, async_iterator_variant, async_variant
-from taskmq._long_tasks import early_start
 from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.redaction import HIDE

@@ -5,13 +5,14 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast
 from uuid import UUID
 
 from msgspec.structs import replace
 
+from taskmq._actions import early_start
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.replays import replay
 from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
@@ -21,7 +22,7 @@ from taskmq._diagnostics.explain import why
 from taskmq._handlers import stored_log
 from taskmq._handlers.encryption import NO_KEYS, Keyring
 from taskmq._handlers.running import about_to_block, about_to_wait
-from taskmq._long_tasks import early_start, messages, streams
+from taskmq._long_tasks import messages, streams
 from taskmq._long_tasks.listing import list_checkpoints, status_of
 from taskmq._long_tasks.messages import Outgoing
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
@@ -258,24 +259,30 @@ class Handle(StoreUser, Generic[R]):
         """Return the task's checkpoints, cursors, sleeps and messages, in the order in which the task reached them."""
         return list_checkpoints(self._store, self.info())
 
-    def retry(self, *, start_over: bool = False, from_checkpoint: str | None = None) -> bool:
+    def retry(
+        self, *, start_over: bool = False, from_checkpoint: str | None = None, try_again: Sequence[str] = ()
+    ) -> bool:
         """Enqueue a FAILED task again with a new retry budget.
 
-        For a workflow, the failed steps are enqueued again, and the steps that depend on them continue.
+        For a workflow, the failed steps are enqueued again, and the steps that depend on them continue. The
+        children whose failures have made the task fail are retried too.
 
         Args:
             start_over: Whether to discard the task's checkpoints and messages. By default it resumes from them.
             from_checkpoint: The name of a checkpoint, wait or child to discard, together with all later ones and the
                 messages that they have received.
+            try_again: The names of failed steps to call again, although other steps have followed them.
 
         Returns:
             False if the task was not FAILED, or is a step of a cancelled or expired workflow. It is then not enqueued.
 
         Raises:
-            InvalidArgument: The task has no value with the name in ``from_checkpoint``.
+            InvalidArgument: The task has no value with one of these names, or a child to discard is unfinished.
 
         """
-        return replay(self._store, [self.id], None, start_over=start_over, from_checkpoint=from_checkpoint)[0]
+        return replay(
+            self._store, [self.id], None, start_over=start_over, from_checkpoint=from_checkpoint, try_again=try_again
+        )[0]
 
     def steps(self) -> Iterator[TaskInfo]:
         """Iterate in order over the steps of the workflow, or the steps that the handler returned, if any."""

@@ -4,26 +4,31 @@ A long task stores a *value* for each call that has finished, such as a checkpoi
 is a prefix for the kind of call, followed by the call's name.
 
 A retried task normally keeps its stored values and skips the calls that have finished. This module discards the values
-of the calls that must run again. The ``position`` of an entry is the order in which the handler wrote it.
+of the calls that must run again, as ``_long_tasks/rewinding.py`` chooses them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, cast
 
 from taskmq._actions.retries import retry_tasks
-from taskmq._long_tasks.entries import OWN_PREFIXES, RECEIVE, Entry, name_of, parse_entry
-from taskmq._long_tasks.streams import unseal
-from taskmq._utils.validation import check_text
+from taskmq._long_tasks.child_outcomes import child_ids_in
+from taskmq._long_tasks.entries import RESULTS, call_key_of, name_of
+from taskmq._long_tasks.rewinding import discarded_entries, failed_names, values_before, without_failures
+from taskmq._utils.validation import check_text, short
 from taskmq._workflows.runtime import steps_of
 from taskmq.errors import InvalidArgument, TaskNotFound
-from taskmq.policy.checkpoints import MAX_NAME_BYTES, MESSAGE, REJECTED
+from taskmq.policy.checkpoints import MAX_NAME_BYTES
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store, Workflows
-from taskmq.transport.checkpoints import Checkpoints, checkpoints_of, has_checkpoints, is_remote
+from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, is_remote, stored_values
 from taskmq.transport.markers import supports
+
+_Values = dict[str, dict[str, str]]
+"""The stored values of tasks, by task id."""
+MAX_NAMES = 1000
 
 
 def replay(
@@ -33,49 +38,82 @@ def replay(
     *,
     start_over: bool = False,
     from_checkpoint: str | None = None,
+    try_again: Sequence[str] = (),
 ) -> list[bool]:
     """Replay dead letters as ``Store.replay`` does, after discarding the values that the options name."""
+    if isinstance(try_again, str) or not isinstance(try_again, Sequence) or len(try_again) > MAX_NAMES:
+        raise InvalidArgument(f'try_again {short(try_again)} is not a list of up to {MAX_NAMES:,} names, e.g. ["ship"]')
+    if start_over + (from_checkpoint is not None) + bool(try_again) > 1:
+        raise InvalidArgument("start_over, from_checkpoint and try_again are mutually exclusive: pass only one of them")
     if from_checkpoint is not None:
-        if start_over:
-            raise InvalidArgument("start_over and from_checkpoint are mutually exclusive: pass only one of them")
         discard(store, task_ids, check_text("from_checkpoint", from_checkpoint, MAX_NAME_BYTES))
+    elif try_again:
+        discard(store, task_ids, None, [check_text("a name in try_again", name, MAX_NAME_BYTES) for name in try_again])
     elif start_over and has_checkpoints(store):
         discard(store, task_ids, None)
     return retry_tasks(store, task_ids, queue)
 
 
-def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None) -> None:
-    """Discard all values of failed tasks and of their failed steps, or those from a checkpoint on.
+def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None, try_again: Sequence[str] = ()) -> None:
+    """Discard values of failed tasks and of their failed steps: all, those from a checkpoint on, or some failures.
 
-    Raises InvalidArgument, and changes nothing, if a failed task has no value of that name.
+    Raises InvalidArgument, and changes nothing, if a task has no such value or a discarded child is unfinished.
     """
-    checkpoints = checkpoints_of(store, "from_checkpoint")
+    checkpoints = checkpoints_of(store, "try_again" if try_again else "from_checkpoint")
     if is_remote(store):
-        cast(Any, store).clear_checkpoints(task_ids, from_checkpoint)
+        cast(Any, store).clear_checkpoints(task_ids, from_checkpoint, try_again)
         return
-    kept_by_task: dict[str, Mapping[str, str]] = {}
+    kept_by_task: _Values = {}
     for task in store.get(task_ids):
-        failed_ids = [] if task is None else list(_failed_ids(store, task))
-        if from_checkpoint is None:
-            kept_by_task |= {task_id: {} for task_id in failed_ids}
-        elif failed_ids:
-            kept_by_task |= _rewind(checkpoints, failed_ids, from_checkpoint)
+        if failed_ids := [] if task is None else list(_failed_ids(store, task)):
+            values_by_task = dict(zip(failed_ids, checkpoints.load_checkpoints(failed_ids), strict=True))
+            if from_checkpoint is not None and not try_again:
+                kept_values = _rewind(values_by_task, from_checkpoint)
+            else:
+                kept_values = _reopen(values_by_task, try_again) if try_again else {key: {} for key in failed_ids}
+            for task_id, kept in kept_values.items():
+                _reject_unfinished_children(store, task_id, values_by_task[task_id], kept)
+            kept_by_task |= kept_values
     checkpoints.replace_checkpoints("", kept_by_task)
 
 
-def _rewind(checkpoints: Checkpoints, failed_ids: Sequence[str], name: str) -> dict[str, dict[str, str]]:
+def discarded_names(store: Store, task_id: str, from_checkpoint: str) -> list[str]:
+    """Return the names of the calls that a retry from this checkpoint discards, in the order in which they began."""
+    entries = discarded_entries(stored_values(store, [task_id])[0], from_checkpoint)
+    return list(dict.fromkeys(name_of(key) for key in entries if not call_key_of(key).startswith(RESULTS)))
+
+
+def _rewind(values_by_task: _Values, name: str) -> _Values:
     """Return the values to keep for each of these tasks that has a value of this name. Raise if none has."""
-    kept_by_task = {}
-    for task_id, values in zip(failed_ids, checkpoints.load_checkpoints(failed_ids), strict=True):
-        kept_values = _values_before(values, name)
-        if kept_values is not None:
-            kept_by_task[task_id] = kept_values
-    if not kept_by_task:
+    rewound = {task_id: values_before(values, name) for task_id, values in values_by_task.items()}
+    if not (kept_by_task := {task_id: values for task_id, values in rewound.items() if values is not None}):
+        task_id = next(iter(values_by_task))
         raise InvalidArgument(
-            f"task {failed_ids[0]} has no checkpoint, wait, child or message named {name!r}: "
-            f"taskmq task show {failed_ids[0]} lists them"
+            f"task {task_id} has no checkpoint, wait, child or message named {name!r}: "
+            f"taskmq task show {task_id} lists them"
         )
     return kept_by_task
+
+
+def _reopen(values_by_task: _Values, names: Sequence[str]) -> _Values:
+    """Return the values of these tasks without the named failures. Raise if no task has one of them."""
+    if unknown_names := set(names).difference(*map(failed_names, values_by_task.values())):
+        task_id = next(iter(values_by_task))
+        raise InvalidArgument(
+            f"task {task_id} has no stored failure named {min(unknown_names)!r}: taskmq task show {task_id} lists them"
+        )
+    return {task_id: without_failures(values, names) for task_id, values in values_by_task.items()}
+
+
+def _reject_unfinished_children(store: Store, task_id: str, values: Mapping[str, str], kept: Container[str]) -> None:
+    """Raise InvalidArgument if a child that is to be discarded could still run beside its replacement."""
+    child_ids = child_ids_in({key: text for key, text in values.items() if key not in kept})
+    for child in store.get(child_ids) if child_ids else ():
+        if child is not None and not child.state.terminal:
+            raise InvalidArgument(
+                f"the retry of task {task_id} would spawn child {child.id} again, which is {child.state}: "
+                f"let it finish, or run taskmq task cancel {child.id} and wait until it is cancelled"
+            )
 
 
 def _failed_ids(store: Store, task: TaskInfo) -> Iterator[str]:
@@ -87,29 +125,3 @@ def _failed_ids(store: Store, task: TaskInfo) -> Iterator[str]:
             yield task.id
             with suppress(TaskNotFound):  # the retry reports a missing step
                 unvisited += steps_of(store, task) if supports(store, Workflows) else ()
-
-
-def _values_before(values: Mapping[str, str], name: str) -> dict[str, str] | None:
-    """Return the values without the named one and all later ones, or None if there is no such value."""
-    handler_entries = {key: parse_entry(text) for key, text in values.items() if key.startswith(OWN_PREFIXES)}
-    named_positions = [entry.position for key, entry in handler_entries.items() if name_of(key) == name]
-    discarded_entries: dict[str, Entry] = {}
-    if named_positions:
-        first_position = min(named_positions)
-        discarded_entries = {key: entry for key, entry in handler_entries.items() if entry.position >= first_position}
-    elif MESSAGE + name not in values:
-        return None
-
-    deleted_keys = discarded_entries.keys() | _message_keys(name, discarded_entries)
-    kept_values = {key: text for key, text in values.items() if key not in deleted_keys}
-    # The later messages of a topic keep their indexes, so a marker replaces each one that a discarded call received.
-    markers = {entry.message: Entry(timed_out=True).text() for entry in discarded_entries.values() if entry.message}
-    # The events that follow a discarded call must not be skipped as duplicates when the call is made again.
-    stream_changes = unseal(values, discarded_entries)
-    return kept_values | markers | stream_changes
-
-
-def _message_keys(name: str, discarded_keys: Iterable[str]) -> set[str]:
-    """Return the keys of the messages sent to ``name`` or to a discarded wait, so that the task waits for new ones."""
-    message_names = {name, *(name_of(key) for key in discarded_keys if key.startswith(RECEIVE))}
-    return {prefix + message_name for message_name in message_names for prefix in (MESSAGE, REJECTED)}

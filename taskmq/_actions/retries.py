@@ -1,6 +1,7 @@
 """Retry finished tasks, and let an ordered partition continue.
 
-A step of a cancelled or expired workflow is never retried, and a retried step reopens its failed workflow.
+A step of a cancelled or expired workflow is never retried, and a retried step reopens its failed workflow. A
+retried parent takes the children with it whose failures it has not handled.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Sequence
 import msgspec
 
 from taskmq._actions.endings import cancel_own_task, react_to
+from taskmq._long_tasks.child_outcomes import failed_children_of
 from taskmq._long_tasks.entries import Entry
 from taskmq._utils.ids import is_step, number_of, workflow_of
 from taskmq._workflows.runtime import STEPS, stopped_steps
@@ -31,6 +33,7 @@ def retry_tasks(store: Inspect, task_ids: Sequence[str], queue: str | None = Non
     A step of a workflow that was cancelled or has expired is not retried.
     """
     stopped_ids = stopped_steps(store, task_ids)
+    _retry_failed_children(store, [task_id for task_id in task_ids if task_id not in stopped_ids])
     replayed = iter(store.replay([task_id for task_id in task_ids if task_id not in stopped_ids], queue))
     retried = [task_id not in stopped_ids and next(replayed) for task_id in task_ids]
     reopen_workflows(store, [task_id for task_id, was_retried in zip(task_ids, retried, strict=True) if was_retried])
@@ -40,6 +43,7 @@ def retry_tasks(store: Inspect, task_ids: Sequence[str], queue: str | None = Non
 def revive_tasks(store: ServingStore, revivals: Sequence[Revival]) -> list[TaskInfo | None]:
     """Retry tasks as ``retry_tasks`` does, but also cancelled and expired ones. Return the new records."""
     stopped_ids = stopped_steps(store, [revival.task_id for revival in revivals])
+    _retry_failed_children(store, [revival.task_id for revival in revivals if revival.task_id not in stopped_ids])
     tasks = [None if revival.task_id in stopped_ids else store.revive(revival) for revival in revivals]
     reopen_workflows(store, [task.id for task in tasks if task is not None])
     return tasks
@@ -47,7 +51,15 @@ def revive_tasks(store: ServingStore, revivals: Sequence[Revival]) -> list[TaskI
 
 def retry_for_workflow(store: Inspect, task_ids: Sequence[str]) -> None:
     """Retry the failed ones among a workflow's tasks on behalf of that workflow, which needs no reopening."""
+    _retry_failed_children(store, task_ids)
     store.replay(task_ids)
+
+
+def _retry_failed_children(store: Inspect, task_ids: Sequence[str]) -> None:
+    """Retry the children that have made these tasks fail. They go first, so that no parent sees their old failures."""
+    is_local = has_checkpoints(store) and not is_remote(store)  # a server does this itself
+    if is_local and (children := failed_children_of(store, task_ids)):
+        store.replay([child.id for child in children])
 
 
 def release_partition(store: Inspect, queue: str, code: str) -> bool:
@@ -62,6 +74,7 @@ def release_partition(store: Inspect, queue: str, code: str) -> bool:
     )
     if stopped_steps(store, holder_ids):
         return store.skip_head(queue, code)
+    _retry_failed_children(store, holder_ids)
     is_released = store.release_partition(queue, code)
     if is_released:
         reopen_workflows(store, holder_ids)

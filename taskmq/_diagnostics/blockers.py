@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice, starmap
 from typing import NamedTuple
 
+from taskmq._long_tasks.child_outcomes import awaited_children
 from taskmq._utils.ids import number_of, step_id
 from taskmq.policy.workflow import Review, Stage, StepStatus, When, fulfils, parents_of, review, stages_to_review
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
@@ -247,10 +248,16 @@ def in_ordered_partition(task: TaskInfo) -> bool:
 
 
 def partition_holder(store: Inspect, queue: str, code: str) -> TaskInfo | None:
-    """Return the task that blocks an ordered partition while it waits for the steps that it returned."""
+    """Return the task that blocks an ordered partition while it waits for its steps or children."""
     for partition in store.partitions(queue, [code]):
         if (partition.blocked_until or 0) < UNKNOWN:
-            break
+            (first,) = store.get([partition.head]) if partition.head else [None]
+            running = (
+                store.line(Line(queue=queue, state=TaskState.RUNNING, partition=code)).tasks
+                if partition.running
+                else []
+            )
+            return next((task for task in (*running, first) if task and awaited_children(store, task)), None)
         for head in store.get([partition.head] if partition.head else []):
             if head is not None and head.state is TaskState.WAITING:
                 return head
@@ -262,14 +269,14 @@ def partition_holder(store: Inspect, queue: str, code: str) -> TaskInfo | None:
 
 
 class Wait(NamedTuple):
-    """One link of a deadlock: a task, and the step of it that cannot finish."""
+    """One link of a deadlock: a task, and the step or child of it that cannot finish."""
 
     task: TaskInfo
     step: TaskInfo
 
 
 def find_deadlock(store: Inspect, task: TaskInfo) -> list[Wait]:
-    """Return the chain of waits by which a task's steps wait for the task's own ordered partition, or ``[]``."""
+    """Return the chain of waits by which a task's steps or children wait for its own ordered partition, or ``[]``."""
     if not in_ordered_partition(task):
         return []
     reached_by: dict[str, Wait | None] = {task.id: None}
@@ -277,11 +284,15 @@ def find_deadlock(store: Inspect, task: TaskInfo) -> list[Wait]:
     unvisited_tasks = [task]
     while unvisited_tasks:
         waiter = unvisited_tasks.pop()
-        for step in WorkflowView(store, waiter.returned.workflow).active_steps() if waiter.returned else ():
+        for step in (
+            WorkflowView(store, waiter.returned.workflow).active_steps()
+            if waiter.returned
+            else awaited_children(store, waiter)
+        ):
             if step.id == task.id:  # the task is itself a step of a task that its steps wait for
                 return _chain(Wait(waiter, step), reached_by)
             following: TaskInfo | None = step
-            if step.state is not TaskState.WAITING:
+            if step.state is not TaskState.WAITING and not awaited_children(store, step):
                 if step.state is TaskState.RUNNING or not in_ordered_partition(step):
                     continue
                 key = (step.queue, step.partition or "")
@@ -314,5 +325,6 @@ def describe_deadlock(cycle: Sequence[Wait]) -> str:
     for task, step in cycle:
         holds = f" blocks partition {task.partition} of queue {task.queue} and" if in_ordered_partition(task) else ""
         location = f" in partition {step.partition} of queue {step.queue}" if in_ordered_partition(step) else ""
-        links.append(f"task {task.id} ({task.handler}){holds} waits for its step {step.handler}{location}")
+        kind = "child" if step.parent == task.id else "step"
+        links.append(f"task {task.id} ({task.handler}){holds} waits for its {kind} {step.handler}{location}")
     return "; ".join(links)

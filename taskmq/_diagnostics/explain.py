@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
 from taskmq._diagnostics.state_names import is_deferred
-from taskmq._long_tasks.listing import list_checkpoints
+from taskmq._long_tasks.listing import list_checkpoints, warning_of
 from taskmq._utils.ids import number_of
 from taskmq._utils.text import counted
 from taskmq._utils.validation import covers
@@ -107,7 +107,7 @@ def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
 
 def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if task.state.terminal:
-        yield Reason("state", _describe_end(task), "ended")
+        yield Reason("state", _describe_end(task) + _warning(store, task), "ended")
         return
     checkpoints = list_checkpoints(store, task) if task.epoch else []
     finished = finished_text(checkpoints)
@@ -120,7 +120,11 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     due = _time(task.available_at)
     suspension = _awaited_checkpoint(checkpoints)
     if suspension is not None:
-        yield _suspension_reason(task, suspension, finished)
+        cycle = find_deadlock(store, task) if suspension.kind == "child" else []
+        errors = [item.value for item in checkpoints if (item.kind, item.name) == ("failure", suspension.name)]
+        details = f"; {IN_DEADLOCK}: {describe_deadlock(cycle)}" if cycle else ""
+        details += f"; its last try has raised {errors[-1]}" if errors and suspension.kind == "backoff" else ""
+        yield _suspension_reason(task, suspension, details + finished + _warning(store, task))
     elif task.state is TaskState.SCHEDULED:
         yield Reason("due", f"it is not due before {due}", "not_due", task.available_at)
     elif task.state is TaskState.QUEUED:
@@ -177,6 +181,11 @@ def _hidden_partition(
         f"and no worker of its queue knows that task's handler {head.handler}"
     )
     return Reason("turn", text, "behind")
+
+
+def _warning(store: Store, task: TaskInfo) -> str:
+    text = warning_of(store, task)
+    return "" if text is None else f"; warning: {text}"
 
 
 def _waits(store: Store, task: TaskInfo) -> str:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+from taskmq._long_tasks.listing import AWAITS_LIMIT
 from taskmq.state import TaskInfo, TaskState
-
-AWAITS_LIMIT = "waiting for a limit"
 
 
 def state_name(state: TaskState) -> str:

@@ -71,7 +71,7 @@ class Context(LongTaskMethods):
         self._log: _Adapter | None = None
         self._report = report
         self._host = host
-        self._cancelled = self._cancel_seen = self._keeps_result = False
+        self._cancelled = self._cancel_seen = self._keeps_result = self._saw_last_attempt = False
 
     @property
     def cancelled(self) -> bool:
@@ -113,7 +113,11 @@ class Context(LongTaskMethods):
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, starting at 1. A long task's progress sets it back for the next attempt."""
+        """The number of this attempt, starting at 1. A long task's progress sets it back for the next attempt.
+
+        If the handler reads it and finds the last attempt, that attempt stays the last.
+        """
+        self._saw_last_attempt = self._delivery.attempt >= self._delivery.max_attempts
         return self._delivery.attempt
 
     @property
@@ -249,7 +253,7 @@ class Context(LongTaskMethods):
                 "queue": self.queue,
                 "partition": self.partition,
                 "priority": self.priority,
-                "attempt": self.attempt,
+                "attempt": self._delivery.attempt,
                 "worker": None if self._host is None else self._host.worker,
                 "trace_id": trace[1] if len(trace) == 4 else None,
                 "span_id": trace[2] if len(trace) == 4 else None,

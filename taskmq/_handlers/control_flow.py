@@ -133,6 +133,10 @@ class Stopped(BaseException):
     """Ends an attempt at a checkpoint after a cancellation or a timeout. Do not catch it."""
 
 
+class Aborted(BaseException):
+    """Ends an attempt that cannot read a stored value. The attempt fails with the cause. Do not catch it."""
+
+
 def permanent(error: E) -> E:
     """Mark an error that a retry cannot fix, so that it fails the task immediately, and return it."""
     vars(error)["_is_permanent"] = True

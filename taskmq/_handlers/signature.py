@@ -441,6 +441,15 @@ class Signature:
         except Exception:  # a class that validates itself may raise anything
             return value
 
+    def matches_result(self, value: Any) -> bool:
+        """Return whether a stored result can be converted to the annotated return type."""
+        value = self.keyring.decrypt_value(value)
+        try:
+            self._result.decode(_encode(value))
+        except Exception:  # a class that validates itself may raise anything
+            return value is None
+        return True
+
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
         """Reject a call that Python would reject. Return False if it is valid only with a decorator's extra arguments.
 

@@ -1,10 +1,10 @@
 """Run the steps of a coroutine handler.
 
-Each try runs in a separate asyncio task, so that its result is stored even if the caller is cancelled meanwhile.
+Each try runs in a separate asyncio task, so that its outcome is stored even if the caller is cancelled meanwhile.
 
 A *step* is the function of one ``acheckpoint`` call, and a *try* is one call of that function. ``Step`` (steps.py) has
-the logic that is shared with synchronous handlers, the ``Journal`` (journal.py) has the attempt's stored values, and
-the ``Coordinator`` (concurrency.py) tracks the steps and waits that run at the same time.
+the logic that is shared with synchronous handlers, and the ``Coordinator`` (concurrency.py) tracks the steps and waits
+that run at the same time.
 """
 
 from __future__ import annotations
@@ -17,100 +17,83 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
 from taskmq._async import run_in_thread, under_async_to_sync
-from taskmq._long_tasks.concurrency import UNRANKED, Coordinator
+from taskmq._long_tasks.concurrency import Coordinator
 from taskmq._long_tasks.journal import enclosing_steps
+from taskmq._long_tasks.replay import Scope
 from taskmq._long_tasks.runtime import in_own_thread
-from taskmq._long_tasks.step_failures import is_failure
-from taskmq._long_tasks.steps import NO_RESULT, Step
+from taskmq._long_tasks.steps import Step
+from taskmq._utils.connections import is_async
 
 
 class AsyncStep:
     """One call of ``acheckpoint``."""
 
-    def __init__(self, step: Step, coordinator: Coordinator, call: partial[Any], connection: Any) -> None:
+    def __init__(self, step: Step, coordinator: Coordinator, function: partial[Any], connection: Any) -> None:
         self._step = step
         self._journal = step.journal
         self._coordinator = coordinator
-        self._call = call
+        self._function = function
         self._connection = connection
-        self._is_coroutine = iscoroutinefunction(call.func)
-        self._has_started = self._is_cancelled = False
+        self._is_coroutine = iscoroutinefunction(function.func)
+        self._is_cancelled = self._has_returned = False
         self._releases_thread = not under_async_to_sync()  # there, the function runs in the thread of the caller
 
     async def run(self) -> Any:
         """Return the stored result, or call the function until it returns or its retries are used up."""
         step, coordinator = self._step, self._coordinator
-        await coordinator.call_journal(step.reserve)
-        is_concurrent = coordinator.is_in_branch() and self._connection is None
-        if is_concurrent:
-            step.rank = UNRANKED
-        try:
-            try:
-                result = await self._recall_or_call()
-            except Exception as error:
-                if is_concurrent and is_failure(error):
-                    await coordinator.finish_failed_step(step.key)
-                raise
-            if is_concurrent:
-                await coordinator.finish_step(step.key, is_recalled=not self._has_started)
-        except BaseException:
-            self._journal.release(step.key)
-            self._journal.release_nested(step)
-            raise
-        finally:
-            self._journal.end_call(step.key)
-            coordinator.note_activity()
-        return result
+        # A step with a connection has no marks, because a rollback would leave a gap among them.
+        call = step.call = await coordinator.begin(step.key, "checkpoint", is_ordered=self._connection is None)
+        with coordinator.making(call):
+            await coordinator.repeat_cancellation(call)
+            if (earlier_try := coordinator.step_tasks.get(step.key)) is not None:  # its caller was cancelled
+                await asyncio.wait([earlier_try])
+                coordinator.replay.look_again(call)
+            if not step.recall():
+                await self._call_until_outcome()
+            await coordinator.take_turn(call)
+            return step.take()
 
-    async def _recall_or_call(self) -> Any:
+    async def _call_until_outcome(self) -> None:
         step, coordinator = self._step, self._coordinator
-        if (earlier_try := coordinator.step_tasks.get(step.key)) is not None:  # its caller was cancelled
-            await asyncio.wait([earlier_try])
-        result = step.recall()
-        while result is NO_RESULT:
-            if (backoff := await coordinator.call_journal(step.backoff)) is not None:
-                await coordinator.finish_wait(backoff)
-            result = await self._try()
-            if result is NO_RESULT:
-                await self._pause()
-            else:
-                await coordinator.hand_back_if_due()
-        return result
+        while True:
+            if step.has_retries and (backoff := await coordinator.call_journal(step.backoff)) is not None:
+                await coordinator.wait_out(backoff)
+            await self._try()
+            if step.call.is_new:
+                break
+            await self._pause()
+        if step.call.failure is None:
+            await coordinator.hand_back_if_due()
 
     async def _pause(self) -> None:
         """Wait out a short backoff. The step counts as running meanwhile, so that the attempt is not suspended."""
-        self._journal.running.add(self._step)
+        self._journal.running.add(self)
         try:
             await asyncio.sleep(self._step.pause)
         finally:
-            self._journal.running.discard(self._step)
+            self._journal.running.discard(self)
 
-    async def _try(self) -> Any:
-        """Call the function once. Return its stored result, or NO_RESULT if it is to be retried."""
+    async def _try(self) -> None:
+        """Call the function once, and record its outcome unless it is to be retried."""
         step, journal, coordinator = self._step, self._journal, self._coordinator
         # A nested step takes no slot, because the steps around it could hold them all.
         async with nullcontext() if self._is_coroutine or enclosing_steps.get() else coordinator.thread_slots:
             journal.check_active()
             await coordinator.call_journal(journal.stop_if_asked)
             await coordinator.hand_back_if_due()
-            failures_before, self._has_started = coordinator.failure_count, False
-            journal.running.add(step)
-            task = coordinator.step_tasks[step.key] = coordinator.loop.create_task(self._call_and_store())
-            task.add_done_callback(self._forget)
+            failures_before, scope = coordinator.failure_count, Scope(coordinator.replay, step.key)
+            journal.running.add(scope)
+            task = coordinator.step_tasks[step.key] = coordinator.loop.create_task(self._call_and_record(scope))
+            task.add_done_callback(partial(self._forget, scope))
             try:
-                result, error = await asyncio.shield(task)
+                error = await asyncio.shield(task)
             except asyncio.CancelledError:
-                await self._leave(task, sibling_failed=coordinator.failure_count > failures_before)
+                await self._leave(task, scope, sibling_failed=coordinator.failure_count > failures_before)
                 raise
-        if error is None:
-            return result
-        if self._has_started:
-            will_retry = partial(step.will_retry, error)
-            if await coordinator.call_store(will_retry) if step.has_retries else will_retry():
-                return NO_RESULT
-        raise error
+        if error is not None:
+            raise error
 
-    async def _leave(self, task: asyncio.Task[Any], *, sibling_failed: bool) -> None:
+    async def _leave(self, task: asyncio.Task[Any], scope: Scope, *, sibling_failed: bool) -> None:
         """Handle the cancellation of the caller.
 
         A ``TaskGroup`` cancels the siblings of a failed step, and these keep running. Any other cancellation interrupts
@@ -118,60 +101,85 @@ class AsyncStep:
         """
         self._is_cancelled = True
         if not task.done():
-            self._coordinator.abandoned.add(self._step)
+            self._coordinator.abandoned.add(scope)
         if task in self._coordinator.interruptible and (not sibling_failed or self._connection is not None):
             task.cancel()
             await asyncio.wait([task])
         elif self._connection is not None:
             await asyncio.wait([task])
 
-    def _forget(self, task: asyncio.Task[Any]) -> None:
+    def _forget(self, scope: Scope, task: asyncio.Task[Any]) -> None:
         """Remove a finished try from the records of running steps."""
-        self._journal.running.discard(self._step)
-        self._coordinator.abandoned.discard(self._step)
+        self._journal.running.discard(scope)
+        self._coordinator.abandoned.discard(scope)
         self._coordinator.step_tasks.pop(self._step.key, None)
         self._coordinator.note_activity()
 
-    async def _call_and_store(self) -> tuple[Any, BaseException | None]:
-        """Return the result or the exception. A SystemExit that escaped from a task would stop the event loop."""
+    async def _call_and_record(self, scope: Scope) -> BaseException | None:
+        """Return the exception that is not the step's failure. A SystemExit from a task would stop the event loop."""
         step = self._step
-        enclosing_steps.set((*enclosing_steps.get(), step))
+        enclosing_steps.set((*enclosing_steps.get(), scope))
         try:
             if self._journal.has_unsaved or self._connection is not None:
                 await self._with_connection(step.prepare)
-            if self._is_cancelled:
-                return None, None
-            self._has_started = True
-            result = self._call() if self._is_coroutine else await in_own_thread(self._call_in_thread)
-            if step.has_returned:
-                return result, None
+            if not self._is_cancelled:
+                await self._call_function(scope)
+        except BaseException as error:
+            return error
+        return None
+
+    async def _call_function(self, scope: Scope) -> None:
+        step, savepoint = self._step, self._step.savepoint(self._connection)
+        if savepoint is not None:
+            await self._use_savepoint(savepoint.create)
+        try:
+            result = (
+                self._function() if self._is_coroutine else await in_own_thread(partial(self._call_in_thread, scope))
+            )
+            if self._has_returned:
+                return
             if isawaitable(result):
                 result = await self._await_interruptibly(result)
-            step.has_returned = True
-            return await self._with_connection(partial(step.store, result)), None
         except BaseException as error:
-            return None, error
+            if self._has_returned or not step.end_failed_try(scope, error):
+                raise
+            if savepoint is not None:
+                await self._use_savepoint(savepoint.roll_back)
+            if step.has_retries:
+                await self._with_connection(partial(step.count_failure, error))
+            elif not self._is_cancelled:
+                step.count_failure(error, None)
+            return
+        if savepoint is not None:
+            await self._use_savepoint(savepoint.release)
+        await self._with_connection(partial(step.store, scope, result))
 
-    def _call_in_thread(self) -> Any:
+    def _call_in_thread(self, scope: Scope) -> Any:
         """Call a synchronous function, and store its result from the same thread if possible."""
         try:
-            result = self._call()
+            result = self._step.call_function(self._function)
         finally:
             if self._releases_thread:
                 self._journal.runtime.release_thread()
         if isawaitable(result) or self._connection is not None:
             return result
-        self._step.has_returned = True
-        return self._step.store(result, None)
+        self._has_returned = True
+        return self._step.store(scope, result, None)
 
     async def _await_interruptibly(self, awaitable: Any) -> Any:
         """Await the function's result. Only during this time may the try be cancelled, and not while it is stored."""
-        task = self._coordinator.step_tasks[self._step.key]
+        task = asyncio.current_task()
+        assert task is not None
         self._coordinator.interruptible.add(task)
         try:
             return await awaitable
         finally:
             self._coordinator.interruptible.discard(task)
+
+    async def _use_savepoint(self, method: Callable[[], Any]) -> None:
+        result = method() if is_async(self._connection) else await run_in_thread(lambda _: method(), None)
+        if isawaitable(result):
+            await result
 
     async def _with_connection(self, call: Callable[[Any], Any]) -> Any:
         if self._connection is None:

@@ -6,14 +6,25 @@ The reaction to a child's end (``_actions/endings.py``) posts its stored outcome
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import TypeGuard
 
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._long_tasks.entries import CHILD, Entry, parse_entry
-from taskmq.policy.checkpoints import HAS_CHILDREN, MAX_VALUE_BYTES, OUTCOMES, POST, SEPARATOR
+from taskmq._long_tasks.entries import CHILD, FAILED_CHILDREN, RESULTS, Entry, parse_awaited, parse_entry
+from taskmq.policy.checkpoints import (
+    HAS_CHILDREN,
+    MAX_VALUE_BYTES,
+    OUTCOMES,
+    POST,
+    SEPARATOR,
+    SUSPENDED,
+    suspended_on,
+    topic_of,
+)
 from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Inspect
 from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.endings import Post
 
@@ -65,9 +76,60 @@ def children_of(store: object, task_ids: Sequence[str]) -> list[str]:
     """Return the ids of the children that these tasks have spawned."""
     child_flags = stored_values(store, task_ids, HAS_CHILDREN) if task_ids else []
     return [
-        parse_child(parse_entry(text).value).id
+        child_id
         for task_id, has_children in zip(task_ids, child_flags, strict=True)
         if has_children
-        for key, text in stored_values(store, [task_id])[0].items()
-        if key.startswith(CHILD)
+        for child_id in child_ids_in(stored_values(store, [task_id])[0])
     ]
+
+
+def child_ids_in(values: Mapping[str, str]) -> list[str]:
+    """Return the ids of the children among a task's values."""
+    return [parse_child(parse_entry(text).value).id for key, text in values.items() if key.startswith(CHILD)]
+
+
+def failed_children_of(store: Inspect, task_ids: Sequence[str]) -> list[TaskInfo]:
+    """Return the failed children that have made these tasks fail, and in turn the children that made those fail."""
+    children: dict[str, TaskInfo] = {}
+    while task_ids:
+        lists = {
+            task_id: msgspec.json.decode(parse_entry(text).value, type=tuple[int, list[str]])
+            for task_id, values in zip(task_ids, stored_values(store, task_ids, FAILED_CHILDREN), strict=True)
+            for text in values.values()
+        }
+        parents = filter(_has_failed, store.get(list(lists)) if lists else ())
+        child_ids = [child_id for task in parents if lists[task.id][0] == task.epoch for child_id in lists[task.id][1]]
+        generation = list(filter(_has_failed, store.get(child_ids) if child_ids else ()))
+        task_ids = [child.id for child in generation if child.id not in children]
+        children |= {child.id: child for child in generation}
+    return list(children.values())
+
+
+def _has_failed(task: TaskInfo | None) -> TypeGuard[TaskInfo]:
+    return task is not None and task.state is TaskState.FAILED
+
+
+def awaited_children(store: Inspect, task: TaskInfo) -> list[TaskInfo]:
+    """Return the unfinished children of a task that only they can wake, also while a worker checks on them."""
+    epoch = task.epoch - (task.state is TaskState.RUNNING)
+    if task.state.terminal or epoch < 1:
+        return []
+    keys = suspended_on(stored_values(store, [task.id], SUSPENDED)[0], epoch)
+    if not keys or not all(key.startswith(RESULTS) or topic_of(key) == OUTCOMES for key in keys):
+        return []
+    entries = {
+        key: parse_entry(text)
+        for key, text in stored_values(store, [task.id])[0].items()
+        if key.startswith((CHILD, RESULTS))
+    }
+    ids = {entry.position: parse_child(entry.value).id for key, entry in entries.items() if key.startswith(CHILD)}
+    waits = [entries[key] for key in keys if key in entries]
+    if any(wait.until is not None for wait in waits):
+        return []
+    records = [store.get([ids[position] for position in parse_awaited(wait.value).children]) for wait in waits]
+    groups = [[child for child in group if child is not None and not child.state.terminal] for group in records]
+    # Any of several waits wakes the task, so each must be held up in an ordered partition.
+    is_blocked = len(groups) == 1 or all(
+        any((child.partition or "").startswith("!") and not child.epoch for child in group) for group in groups
+    )
+    return [child for group in groups for child in group] if is_blocked else []

@@ -12,22 +12,26 @@ the children's records without running the handler (``still_waiting``).
 from __future__ import annotations
 
 import hashlib
+import time
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec.structs import replace
 
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.inheritance import Heritage, inherit
+from taskmq._long_tasks import child_batches
 from taskmq._long_tasks import entries as values
 from taskmq._long_tasks.child_outcomes import Child, ChildOutcome, parse_child, parse_outcome, post_of
-from taskmq._long_tasks.entries import CHILD, RESULTS, Entry, name_of, parse_entry
-from taskmq._long_tasks.journal import Journal, Pending
-from taskmq._long_tasks.step_failures import failure_key
-from taskmq._long_tasks.waits import Wait
+from taskmq._long_tasks.entries import CHILD, RESULTS, Entry, json_entry, name_of, parse_entry
+from taskmq._long_tasks.failures import is_failure
+from taskmq._long_tasks.journal import Pending
+from taskmq._long_tasks.replay import Call, Replay
+from taskmq._long_tasks.waits import FOREVER, Wait
 from taskmq._utils.clock import SECOND
 from taskmq._utils.durations import Duration
 from taskmq._utils.envelope import decode as decode_envelope
@@ -35,9 +39,7 @@ from taskmq._utils.envelope import decode_value
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import short
-from taskmq._workflows.runtime import with_step_results
 from taskmq.errors import InvalidArgument, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound
-from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.policy.checkpoints import (
     HAS_CHILDREN,
@@ -51,6 +53,11 @@ from taskmq.policy.checkpoints import (
     topic_of,
 )
 from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Store
+from taskmq.transport.endings import records_endings
+
+if TYPE_CHECKING:
+    from taskmq.handle import Handle
 
 MIN_RECHECK, MAX_RECHECK = 5 * SECOND, 600 * SECOND
 """The range of the delay after which the children's records are checked: a quarter of the time waited so far."""
@@ -62,12 +69,17 @@ MAX_ANCESTORS = 100
 class Children:
     """The children of a task, as one attempt sees them."""
 
-    def __init__(self, journal: Journal) -> None:
-        self.journal = journal
+    def __init__(self, replay: Replay) -> None:
+        self.replay = replay
+        self.journal = replay.journal
+        self.failed_ids: dict[str, list[str]] = {}
+        """The children that have made a wait fail, by the key of the wait."""
         self.outcomes: dict[str, ChildOutcome] = {}
         self.reported = 0
         """The number of outcomes that have been read from the topic."""
         self._waits = Counter[str]()
+        self._accepting_queues: set[str] = set()
+        """The queues that have accepted a child in this run, so that the next ones may join a batch."""
 
     @cached_property
     def positions(self) -> dict[str, int]:
@@ -82,32 +94,79 @@ class Children:
 
     # ── spawning ──
 
-    def spawn(self, name: str, message: Message) -> Handle[Any]:
-        """Enqueue a child unless an earlier run has, and return its handle."""
-        journal = self.journal
+    @staticmethod
+    def key_of(name: str, message: Message) -> str:
+        """Return the key of a spawn. Raise InvalidArgument for an invalid name or message."""
         with permanent_errors():
             key = values.key_of(CHILD, "child", name)
             if not isinstance(message, Message):
                 raise InvalidArgument(f"child {name!r} needs the result of task.message(…), not {short(message)}")
-            journal.load()
-            journal.begin_call(key, "child")
-        journal.running.add(key)
+        return key
+
+    def spawn(self, name: str, message: Message) -> Handle[Any]:
+        """Enqueue a child unless an earlier run has, and return its handle."""
+        call = self.replay.begin_blocking(self.key_of(name, message), "child")
         try:
-            journal.failures.replay(key)
-            entry = journal.get(key)
-            child = None if entry is None else parse_child(entry.value)
-            if child is None or not child.enqueued:
-                child = self._enqueue(key, child, message)
+            if not (self.recall(call) or self.add_to_batch(call, message)):
+                self.enqueue(call, message)
+            return self.take(call)
         except BaseException:
-            journal.release(key)
+            self.journal.release(call.key)
             raise
         finally:
-            journal.running.discard(key)
-        return journal.runtime.spawner.handle(child.id, child.queue)
+            self.replay.finish(call)
 
-    def _enqueue(self, key: str, child: Child | None, message: Message) -> Child:
-        """Store the child's id and then enqueue it. ``child`` is from an earlier try, which may have done both."""
-        journal, transaction = self.journal, self.journal.transaction()
+    def recall(self, call: Call) -> bool:
+        """Return whether an earlier run has stored the outcome of a spawn."""
+        return call.failure is not None or (call.entry is not None and self._child_of(call).enqueued)
+
+    def take(self, call: Call) -> Handle[Any]:
+        """Return the handle of a spawned child, or raise the error of its enqueue."""
+        if call.failure is not None:
+            raise self.replay.error_of(call)
+        child = self._child_of(call)
+        handle = self.journal.runtime.spawner.handle(child.id, child.queue)
+        if call.is_new and self.replay.child_batch:
+            handle._source = self._store_with_children
+        return handle
+
+    def _store_with_children(self) -> Store:
+        self.replay.child_batch.flush()
+        return self.journal.runtime.store()
+
+    def add_to_batch(self, call: Call, message: Message) -> bool:
+        """Record a new child without calling the store, if its enqueue is unlikely to fail. Return whether it is."""
+        journal, replay = self.journal, self.replay
+        is_plain = message.key is None and not (message.partition and message.partition.ordered)
+        has_room = len(replay.child_batch) < child_batches.MAX_SIZE and len(self.positions) < MAX_CHILDREN
+        if not (is_plain and has_room and message.queue in self._accepting_queues) or call.entry is not None:
+            return False
+        if journal.may_block or b'"external_id":' in message.body or call.scope is not replay.root:
+            return False
+        with permanent_errors():
+            message = self._prepare(name_of(call.key), message, None)
+        journal.defer(call.key, replay.entry_for(call, json_entry(Child(message.id, message.queue))))
+        replay.succeed(call)
+        call.entry = replay.entry_for(call, json_entry(Child(message.id, message.queue, enqueued=True)))
+        replay.child_batch.add(child_batches.Spawned(call.key, call.entry, message))
+        self.positions[message.id] = call.position
+        return True
+
+    def _child_of(self, call: Call) -> Child:
+        with self.journal.reading(call.key):
+            return parse_child((call.entry or Entry()).value)
+
+    def enqueue(self, call: Call, message: Message) -> None:
+        """Store the child's id, enqueue it, and record the outcome. An earlier run may have done the first two."""
+        self.journal.running.add(call)
+        try:
+            self.replay.child_batch.flush()
+            self._enqueue(call, None if call.entry is None else self._child_of(call), message)
+        finally:
+            self.journal.running.discard(call)
+
+    def _enqueue(self, call: Call, child: Child | None, message: Message) -> None:
+        journal, replay, key, transaction = self.journal, self.replay, call.key, self.journal.transaction()
         with permanent_errors():
             message = self._prepare(name_of(key), message, None if child is None else child.id)
         if child is None:
@@ -118,19 +177,24 @@ class Children:
                 journal.defer(HAS_CHILDREN, Entry())
             if transaction is not None:
                 journal.flush(transaction)
-            journal.put(key, _entry(Child(message.id, message.queue)), transaction)
+            journal.put(key, replay.entry_for(call, json_entry(Child(message.id, message.queue))), transaction)
         if child is None or not self._exists(child):
             try:
                 with permanent_errors():
-                    child_id = journal.retrying(lambda: journal.runtime.spawner.enqueue(message))
+                    child_id = journal.retrying(lambda: journal.runtime.spawner.enqueue_many([message])[0])
             except TaskMQError as error:
-                journal.failures.add(key, error)
-                raise
+                if not is_failure(error):
+                    raise
+                replay.fail(call, error)
+                return
             child = Child(child_id, message.queue)
+            if journal.runtime.defaults.batches_children and journal.runtime.spawner.may_batch():
+                self._accepting_queues.add(message.queue)
+        replay.succeed(call)
+        call.entry = replay.entry_for(call, json_entry(replace(child, enqueued=True)))
         if transaction is None:  # otherwise the child may be rolled back, and the next run checks that it exists
-            journal.defer(key, _entry(replace(child, enqueued=True)))
-        self.positions[child.id] = (journal.get(key) or Entry()).position
-        return child
+            journal.defer(key, call.entry)
+        self.positions[child.id] = call.position
 
     def _prepare(self, name: str, message: Message, child_id: str | None) -> Message:
         """Validate a child's message, and return it with its id, its parent and the inherited options."""
@@ -184,7 +248,8 @@ class Children:
         """Take the next outcomes from these values. A child's first success is final."""
         with self.journal.lock:
             while (text := stored.get(topic_key(OUTCOMES, self.reported))) is not None:
-                outcome = parse_outcome(parse_entry(text).value)
+                with self.journal.reading(RESULTS):
+                    outcome = parse_outcome(parse_entry(text).value)
                 if not self.has_succeeded(outcome.id):
                     self.outcomes[outcome.id] = outcome
                 self.reported += 1
@@ -225,7 +290,9 @@ class Children:
 
     def _copy(self, child_id: str, task: TaskInfo | None) -> None:
         journal, store = self.journal, self.journal.open_store()
-        outcome = ChildOutcome(child_id) if task is None else ChildOutcome.of(with_step_results(store, task))
+        outcome = (
+            ChildOutcome(child_id) if task is None else ChildOutcome.of(journal.runtime.spawner.result_of(store, task))
+        )
         post = post_of(journal.delivery.id, outcome)
         if journal.retrying(lambda: journal.checkpoints().send_message(*post)).status == "full":
             raise InvalidArgument(
@@ -264,7 +331,7 @@ class ResultsWait(Wait):
     kind = "results"
 
     def __init__(self, children: Children, key: str, child_ids: list[str], timeout: Duration | None) -> None:
-        super().__init__(children.journal, key, timeout, None)
+        super().__init__(children.replay, key, timeout, None)
         self._children = children
         self._child_ids = child_ids
         self._is_late = False
@@ -273,7 +340,7 @@ class ResultsWait(Wait):
     def of(cls, children: Children, handles: Sequence[Handle[Any]], timeout: Duration | None) -> ResultsWait:
         """Return the wait that a handler has asked for."""
         for handle in handles:
-            if not isinstance(handle, Handle) or handle.id not in children.positions:
+            if not hasattr(handle, "duplicate") or handle.id not in children.positions:
                 text = f"{short(handle)} is not a child of this task: pass a handle that spawn() has returned"
                 raise permanent(InvalidArgument(text))
         children.journal.runtime.parents.add(children.journal.delivery.handler)
@@ -283,10 +350,14 @@ class ResultsWait(Wait):
     def __str__(self) -> str:
         return "the wait for children"
 
+    def _restore(self) -> bool:
+        self._children.add_outcomes(self.journal.load())
+        return all(map(self._children.has_succeeded, self._child_ids))
+
     def _poll(self) -> Pending | None:
         children, entry = self._children, self.journal.get(self.key)
-        failures = self.journal.get(failure_key(self.key))
-        if not self._child_ids or (entry is not None and entry.timed_out) or (failures and failures.value != _NONE):
+        self._is_late = entry is not None and entry.timed_out  # version 1.1 stored a timeout in this way
+        if not self._child_ids or self._is_late:
             return None
         if entry is None:
             # The first call stores the wait's entry, with its deadline.
@@ -294,31 +365,95 @@ class ResultsWait(Wait):
                 values.Awaited([children.positions[child_id] for child_id in self._child_ids], self._now())
             )
         unfinished = children.unfinished(self._child_ids)
-        remaining = self._remaining_time() if unfinished else 0
+        remaining = (self._remaining_time() or self._time_after_retry()) if unfinished else 0
         self._is_late = bool(unfinished)
         if not remaining:
             return None
         waited = 0 if entry is None else self._now() - values.parse_awaited(entry.value).since
-        recheck = min(max(MIN_RECHECK, waited // 4), MAX_RECHECK)
+        recheck = min(max(MIN_RECHECK, waited // 4), MAX_RECHECK) if self._needs_rechecks(unfinished) else FOREVER
         # Wake at the message that arrives when each unfinished child has reported once more.
         return Pending(
             (self.key, topic_key(OUTCOMES, children.reported + len(unfinished) - 1)), min(remaining, recheck)
         )
 
-    def take(self) -> list[Any]:
-        """Return the results in order, or raise the exception of the first child that has not succeeded."""
-        journal, entry = self.journal, self.journal.get(self.key)
-        journal.failures.replay(self.key)
-        if entry is not None and (entry.timed_out or self._is_late):
-            journal.defer(self.key, replace(entry, timed_out=True))
-            raise ResultTimeout(
-                f"the children of task {journal.delivery.id} did not finish in time; none was cancelled"
-            )
+    def _needs_rechecks(self, unfinished: Sequence[TaskInfo]) -> bool:
+        """Return whether to check the children's records from time to time. Each check takes a token of a rate."""
+        journal, delivery = self.journal, self.journal.delivery
+        may_deadlock = delivery.ordered and any((task.partition or "").startswith("!") for task in unfinished)
+        if may_deadlock or not records_endings(journal.open_store()):
+            return True
+        (task,) = self._children.records([delivery.id]) if delivery.limit_key is not None else [None]
+        limit = None if task is None else task.limit
+        return (limit is None or (limit.rate is None and limit.budget is None)) and not self._has_queue_rate()
+
+    def _has_queue_rate(self) -> bool:
+        queue, rates = self.journal.delivery.queue, self.journal.runtime.queue_rates
+        if queue not in rates or rates[queue][0] < time.monotonic():
+            has_rate = False
+            with suppress(TaskMQError):  # a worker's token may lack the scope
+                has_rate = any(stats.config.rate is not None for stats in self.journal.open_store().stats([queue]))
+            rates[queue] = time.monotonic() + MAX_RECHECK / SECOND, has_rate
+        return rates[queue][1]
+
+    def _time_after_retry(self) -> int:
+        """Return the time that remains after the timeout: none, unless an operator has retried the task since."""
+        entry, replays = self.journal.get(self.key), self.journal.replays()
+        assert entry is not None
+        assert entry.until is not None
+        awaited = values.parse_awaited(entry.value)
+        if awaited.replays is None:
+            self.journal.defer(self.key, replace(entry, value=json_entry(replace(awaited, replays=replays)).value))
+        if awaited.replays is None or awaited.replays >= replays:
+            return 0
+        now, timeout = self._now(), max(0, entry.until - awaited.since)
+        value = json_entry(values.Awaited(awaited.children, now) if timeout else replace(awaited, replays=replays))
+        self.journal.defer(self.key, replace(entry, value=value.value, until=now + timeout))
+        return timeout
+
+    def _decide(self) -> bool:
+        """Record a timeout, or the exception of the first child that has not succeeded, as the wait's failure."""
         try:
-            return [self._result(self._children.outcomes[child_id]) for child_id in self._child_ids]
-        except (TaskFailed, TaskNotFound) as error:
-            journal.failures.add(self.key, error)
-            raise
+            if self._is_late:
+                task_id = self.journal.delivery.id
+                raise ResultTimeout(f"the children of task {task_id} did not finish in time; none was cancelled")
+            for child_id in self._failed_ids()[:1]:
+                self._result(self._children.outcomes[child_id])
+        except (ResultTimeout, TaskFailed, TaskNotFound) as error:
+            self._mark_beginning()
+            self.replay.fail(self.call, error, is_seen=True)
+        return True
+
+    def _failed_ids(self) -> list[str]:
+        children = self._children
+        return [child_id for child_id in self._child_ids if not children.has_succeeded(child_id)]
+
+    def take(self) -> list[Any]:
+        """Return the results in order, or raise the wait's exception."""
+        if self.call.failure is not None:
+            self._children.add_outcomes(self.journal.load())
+            self._children.failed_ids[self.key] = self._failed_ids()
+            raise self.replay.error_of(self.call)
+        outcomes = [self._children.outcomes[child_id] for child_id in self._child_ids]
+        with self.journal.reading(self.key):
+            results = [self._result(outcome) for outcome in outcomes]
+            self._check_types(outcomes)
+        return results
+
+    def _check_types(self, outcomes: Sequence[ChildOutcome]) -> None:
+        """End the attempt if a result no longer has the type with which the handler first got it."""
+        journal, entry = self.journal, self.journal.get(self.key)
+        matches = journal.runtime.spawner.matches
+        misfit = next((item for item in outcomes if not matches(item.handler, decode_value(item.result))), None)
+        if entry is not None and misfit is None and not entry.checked:
+            journal.defer(self.key, replace(entry, checked=True))
+        elif entry is not None and misfit is not None and entry.checked:
+            position = self._children.positions[misfit.id]
+            (key,) = (key for key, child in journal.entries(CHILD).items() if child.position == position)
+            text = (
+                f"the stored result of child {name_of(key)!r} no longer matches the return type of {misfit.handler}: "
+                "give new fields a default value, and retry the task"
+            )
+            journal.abort(permanent(InvalidArgument(text)))
 
     def _result(self, outcome: ChildOutcome) -> Any:
         if outcome.state is None:
@@ -335,11 +470,3 @@ class ResultsWait(Wait):
             error=outcome.error,
         )  # fmt: skip
         return self.journal.runtime.spawner.handle(outcome.id, "")._result(task)
-
-
-_NONE = msgspec.Raw(b"[]")
-"""The value of a failure entry whose failures have been forgotten (step_failures.py)."""
-
-
-def _entry(child: Child) -> Entry:
-    return Entry(msgspec.Raw(msgspec.json.encode(child)))

@@ -1,16 +1,11 @@
-"""Coordinate the concurrent steps and waits of a coroutine handler.
+"""Deliver the outcomes of a coroutine's calls in the same order in every run, and decide when the task is suspended.
 
-A wait that cannot finish does not raise, because ``gather`` could return that exception as a value, and ``TaskGroup``
-would cancel running steps. It *parks*. Once no step is running and no wait can finish, the handler's task is cancelled
-and the attempt is suspended on all parked waits.
+A call whose outcome must wait for its turn (order.py) *parks*, and so does a wait that cannot finish. It does not
+raise, because ``gather`` could return that exception as a value, and ``TaskGroup`` would cancel running steps. A
+*supervisor* task wakes the parked calls one at a time, and lets the handler react in between. Once no step is running
+and no branch is busy (branches.py), it cancels the handler's task, and the attempt is suspended on all parked waits.
 
-Waits and steps outside the handler's own task finish one at a time, in the order in which they finished in earlier
-runs. That order is stored as their *rank*. A race between them therefore has the same winner in every run. Version 1.0
-stored no ranks, so its steps finish in the order of their entries. A step with a connection returns immediately.
-
-A *step* is the function of a checkpoint (async_steps.py), and a *wait* is a sleep, a receive or a wait for children
-(waits.py). A *branch* is an asyncio task that the handler has started. To *suspend* is to end the attempt so that the
-task waits in the store. The handler later runs again from the top.
+A call that has its turn and no competitor returns without parking, so sequential code needs no supervisor.
 """
 
 from __future__ import annotations
@@ -18,19 +13,22 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from time import monotonic
+from itertools import count
 from typing import Any, TypeVar
 
-from msgspec.structs import replace
-
-from taskmq._handlers.control_flow import Suspended
+from taskmq._handlers.control_flow import Aborted, Suspended, permanent
 from taskmq._long_tasks.asyncio_timeouts import is_inside_timeout
-from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending, enclosing_steps, log
+from taskmq._long_tasks.branches import Task, find_branches, is_busy, location_of
+from taskmq._long_tasks.entries import CHILD, name_of
+from taskmq._long_tasks.journal import HAND_BACK, Pending, log
+from taskmq._long_tasks.order import Mark
+from taskmq._long_tasks.replay import Call, Replay, Scope
 from taskmq._long_tasks.runtime import in_own_thread
-from taskmq._long_tasks.waits import POLL_AGAIN, Wait
-from taskmq.policy.checkpoints import MAX_CHECKPOINTS
+from taskmq._long_tasks.waits import Wait
+from taskmq.errors import InvalidArgument, TaskMQError
 
 T = TypeVar("T")
 
@@ -38,99 +36,80 @@ MAX_THREAD_STEPS = 32
 """The number of functions that one attempt runs in threads at a time."""
 MAX_STORE_CALLS = 4
 """The number of store calls that one attempt makes at a time."""
-QUIET_PERIOD = 0.05
-"""Seconds that the concurrent branches of a handler get to reach their next call before the task is suspended."""
+PATIENCE = 30.0
+"""Seconds for which a busy branch delays a suspension, or the outcomes after a call that it may still make."""
 POLL_INTERVAL = 1.0
-"""Seconds between polls of parked waits while a step keeps the attempt running."""
-TICK = 0.005
-"""Seconds between two checks of the parked waits."""
+"""Seconds between polls of parked waits while the attempt keeps running."""
+MIN_TICK, MAX_TICK = 0.002, 0.1
+"""The range of the seconds between two looks at a busy branch."""
 LOOP_TURNS = 10
-"""Iterations of the event loop in which the result of one wait reaches the code that awaits it."""
-UNRANKED = -1
-"""The rank of a concurrent step whose result or failure has not reached its caller yet."""
+"""Iterations of the event loop in which one outcome reaches the code that awaits it."""
 
 
 @dataclass(eq=False)
 class _Parked:
-    """A wait whose caller is blocked on ``future``.
+    """A caller that is blocked on ``future``. ``pending`` is what its ``wait`` needs, or None if it can finish."""
 
-    * ``wait``: None if the caller only waits for the task to be handed back.
-    * ``pending``: What the wait still needs, or None if it can finish.
-    * ``order``: Of the waits that can finish, the smallest goes first. It is the rank from an earlier run, then whether
-      the wait is a sleep, then the position of its entry.
-    * ``steps``: The steps inside which the wait was called.
-    """
-
-    wait: Wait | None
-    pending: Pending | None
-    order: tuple[float, bool, int]
-    task: asyncio.Task[Any] | None = field(default_factory=asyncio.current_task)
-    steps: tuple[object, ...] = field(default_factory=enclosing_steps.get)
+    scope: Scope
+    call: Call | None = None
+    wait: Wait | None = None
+    pending: Pending | None = None
+    task: Task | None = field(default_factory=asyncio.current_task)
     future: asyncio.Future[None] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
 
 
-@dataclass(order=True)
-class _FinishedStep:
-    """A step whose caller is blocked on ``future`` until the calls with a smaller rank have finished.
-
-    ``position`` orders the results that an earlier run has stored without a rank, because it was handed back.
-    """
-
-    rank: float
-    position: float
-    arrival: int
-    future: asyncio.Future[None] = field(compare=False)
+_Heap = list[tuple[Any, int, _Parked]]
 
 
 class Coordinator:
-    """The concurrent calls of one attempt on one event loop.
+    """The concurrent calls of one attempt on one event loop. ``owner`` is the attempt's ``Context``.
 
     * ``step_tasks``: The asyncio task of each running step, by key.
     * ``interruptible``: The tasks of the steps that are awaiting a coroutine function.
-    * ``abandoned``: The running steps that the handler no longer awaits.
+    * ``abandoned``: The scopes of the running steps that the handler no longer awaits.
+    * ``failure_count``: The number of failures that have reached their callers.
     """
 
-    def __init__(self, journal: Journal, handler_task: Callable[[], asyncio.Task[Any] | None]) -> None:
+    def __init__(self, replay: Replay, owner: object, handler_task: Callable[[], Task | None]) -> None:
         self.loop = asyncio.get_running_loop()
+        self.replay = replay
         self.thread_slots = asyncio.Semaphore(MAX_THREAD_STEPS)
-        self.step_tasks: dict[str, asyncio.Task[Any]] = {}
-        self.interruptible: set[asyncio.Task[Any]] = set()
+        self.step_tasks: dict[str, Task] = {}
+        self.interruptible: set[Task] = set()
         self.abandoned: set[object] = set()
-        self._journal = journal
+        self.failure_count = 0
+        self._journal = replay.journal
+        self._owner = owner
         self._handler_task = handler_task
         self._store_slots = asyncio.Semaphore(MAX_STORE_CALLS)
-        self._store_calls = self._step_writes = self._ranked_calls = self._arrivals = self._delayed_failures = 0
-        self._finished_steps: list[_FinishedStep] = []
-        """A heap whose first step is the next to return."""
-        self._parked: list[_Parked] = []
+        self._loading = asyncio.Lock()
+        self._store_calls = self._step_writes = 0
+        self._arrivals = count()
+        self._callers: dict[object, int] = {}
+        """The tasks that are inside calls, each with the number of those calls."""
+        self._parked: set[_Parked] = set()
+        self._marked: dict[Scope, _Heap] = {}
+        """The outcomes that wait for their turn, by mark."""
+        self._unmarked: _Heap = []
+        """The outcomes that were stored without marks, by rank."""
+        self._finished_waits: dict[Scope, _Heap] = {}
+        self._cancellations: dict[_Parked, float] = {}
+        """The calls that an earlier run has cancelled, each with the time until which this run may do the same."""
+        self._receiver: Task | None = None
+        """The task that got the last outcome, until the handler has had time to react."""
+        self._delivered_at = self._polled_at = self.loop.time()
+        self._obstacles: dict[object, float] = {}
+        """The time since which each obstacle has delayed the run."""
+        self._busy_task: Task | None = None
         self._supervisor: asyncio.Task[None] | None = None
-        self._quiet_at = self._polled_at = 0.0
-        self._first_caller: asyncio.Task[Any] | None = None
-        self._has_branches = False
+        self._activity = asyncio.Event()
 
     @property
     def is_active(self) -> bool:
-        """Whether a step is running, or a wait is parked."""
+        """Whether a step is running, or a call is parked."""
         return bool(self._journal.running) or not (self._supervisor is None or self._supervisor.done())
 
-    @property
-    def failure_count(self) -> int:
-        """A number that grows when a call fails, and when a delayed failure reaches its caller."""
-        return self._journal.failures.count + self._delayed_failures
-
-    def is_in_branch(self) -> bool:
-        """Return whether the caller is neither the handler's own task nor that of the enclosing step."""
-        task = asyncio.current_task()
-        return task is not self._handler_task() and task not in self.interruptible
-
-    def note_caller(self) -> None:
-        """Record whether the handler makes its calls from several asyncio tasks."""
-        self._first_caller = self._first_caller or asyncio.current_task()
-        self._has_branches = self._has_branches or asyncio.current_task() is not self._first_caller
-
-    def note_activity(self) -> None:
-        """Give the handler's branches time to reach their next call."""
-        self._quiet_at = monotonic() + QUIET_PERIOD
+    # ── the store ──
 
     async def call_store(self, call: Callable[[], T]) -> T:
         """Run a blocking call of the journal in a thread."""
@@ -143,7 +122,7 @@ class Coordinator:
             self.note_activity()
 
     async def write_step(self, call: Callable[[], T]) -> T:
-        """Run a write of a running step in a thread. Finished steps do not wait for it."""
+        """Run a write of a running step in a thread. The outcomes of other calls do not wait for it."""
         self._step_writes += 1
         try:
             return await self.call_store(call)
@@ -154,151 +133,320 @@ class Coordinator:
         """Run a call of the journal that blocks only if the journal has to read from the store."""
         return await self.call_store(call) if self._journal.may_block else call()
 
-    async def hand_back_if_due(self) -> None:
-        """During a shutdown, hand the task back once its running steps have finished."""
-        if await self.call_journal(self._journal.must_hand_back):
-            await self._park(None, HAND_BACK)
+    async def load(self, *, stores_children: bool = True) -> None:
+        """Read the values of earlier runs, and store a batch of children. Concurrent callers keep their order."""
+        replay = self.replay
+        if not replay.is_loaded or self._loading.locked() or (stores_children and replay.child_batch):
+            async with self._loading:
+                if not replay.is_loaded:
+                    await self.call_store(replay.load)
+                if stores_children and replay.child_batch:
+                    await self.call_store(replay.child_batch.flush)
+
+    # ── calls ──
+
+    async def begin(self, key: str, kind: str, *, is_ordered: bool = True) -> Call:
+        """Begin a call. Make it inside ``making``."""
+        await self.load(stores_children=not key.startswith(CHILD))
+        await self.call_journal(lambda: self._journal.check_call(key))
+        call = self.replay.begin(key, kind, is_ordered=is_ordered)
+        self.note_activity()
+        return call
+
+    @contextmanager
+    def making(self, call: Call) -> Iterator[None]:
+        """Track a call until it returns or raises, and record its cancellation."""
+        task, began_at = asyncio.current_task(), self.loop.time()
+        self._callers[task] = self._callers.get(task, 0) + 1
+        try:
+            yield
+        except BaseException as error:
+            if isinstance(error, asyncio.CancelledError) and self._journal.is_active and not call.scope.is_over:
+                self._record_cancellation(call, self.loop.time() - began_at)
+            self._journal.release(call.key)
+            self.failure_count += isinstance(error, Exception)
+            raise
+        finally:
+            if remaining_count := self._callers.pop(task) - 1:
+                self._callers[task] = remaining_count
+            self.replay.finish(call)
+            self.note_activity()
+
+    def _record_cancellation(self, call: Call, delay: float) -> None:
+        is_repeated = call.failure is not None and call.failure.is_cancellation
+        was_seen = call.seen is not None and not call.is_new and not is_repeated
+        if was_seen and self._receiver is None and call.scope.order.next_mark is not None:
+            # No outcome has caused this cancellation, so a timer has overtaken the replay.
+            text = f"{call} was cancelled before it got its stored outcome, so the attempt ends and is retried"
+            self._journal.fatal = self._journal.fatal or TaskMQError(text)
+        else:
+            self.replay.cancel(call, round(delay, 3))
+
+    async def repeat_cancellation(self, call: Call) -> None:
+        """Wait for the handler to cancel a call as it did in an earlier run. Return if the call is to be made."""
+        while call.failure is not None and call.failure.is_cancellation:
+            cancellation, parked = call.failure, _Parked(call.scope, call)
+            self._cancellations[parked] = self.loop.time() + cancellation.delay + PATIENCE
+            try:
+                await self._park(parked)
+            finally:
+                del self._cancellations[parked]
+            if self._journal.runtime.defaults.failures_are_final and not cancellation.open:
+                text = (
+                    f"an earlier run has cancelled {call} and gone on, and this run does not cancel it. If calling it "
+                    f"again is safe, retry the task with try_again=[{name_of(call.key)!r}]"
+                )
+                self._journal.abort(permanent(InvalidArgument(text)))
+            self.replay.forget_cancellation(call)
+
+    async def take_turn(self, call: Call) -> None:
+        """Wait until the caller may get the outcome of a call, which is stored or recorded."""
+        if call.seen is None:
+            if not call.is_new and call in call.scope.pending and self._is_in_branch():
+                await self._park(_Parked(call.scope, call), self._unmarked, self.replay.rank_of(call))
+        elif not (self._may_deliver() and call.scope.order.is_due(call.seen)):
+            await self._park(_Parked(call.scope, call), self._marked.setdefault(call.scope, []), call.seen)
+        if call.seen is not None:
+            with self._journal.lock:
+                call.scope.order.pass_mark(call.seen)
+        self._note_delivery()
 
     async def wait(self, wait: Wait) -> Any:
         """Return the wait's result, or suspend the attempt."""
-        await self.call_journal(wait.begin)
-        try:
-            return await self.finish_wait(wait)
-        finally:
-            self._journal.end_call(wait.key)
+        call = wait.call = await self.begin(wait.key, wait.kind)
+        with self.making(call):
+            await self.call_journal(wait.reject_uncommitted_step)
+            await self.repeat_cancellation(call)
+            if wait.recall():
+                await self.take_turn(call)
+                return wait.take()
+            while True:
+                pending = await self.call_store(wait.poll)
+                if pending is None and wait.has_finished_earlier(is_in_branch=self._is_in_branch()):
+                    await self.take_turn(call)
+                elif pending is not None or not self._is_unrivalled(call):
+                    await self._park_wait(_Parked(call.scope, call, wait, pending))
+                if wait.finish():
+                    self._note_delivery()
+                    return wait.take()
 
-    async def finish_wait(self, wait: Wait) -> Any:
-        """Continue a wait that has begun."""
-        is_concurrent = asyncio.current_task() is not self._handler_task()
-        while True:
-            pending = await self.call_store(wait.poll)
-            if pending is not None or is_concurrent:
-                await self._park(wait, pending)
-            if is_concurrent:
-                self._record_order(wait)
-            if (result := wait.take()) is not POLL_AGAIN:
-                return result
+    async def wait_out(self, backoff: Wait) -> None:
+        """Wait for the end of a step's backoff, or suspend the attempt."""
+        if (pending := await self.call_store(backoff.poll)) is not None:
+            await self._park(_Parked(self.replay.scope(), None, backoff, pending))
 
-    def _record_order(self, wait: Wait) -> None:
-        entry = self._journal.get(wait.key)
-        if entry is not None and not entry.rank:
-            self._journal.defer(wait.key, replace(entry, rank=self._next_rank()))
+    async def hand_back_if_due(self) -> None:
+        """During a shutdown, hand the task back once its running steps have finished."""
+        if await self.call_journal(self._journal.must_hand_back):
+            await self._park(_Parked(self.replay.root, pending=HAND_BACK))
 
-    def _next_rank(self) -> int:
-        """Return a rank that sorts by the claim in which a call finished, and then by its order in that claim."""
-        self._ranked_calls += 1
-        return self._journal.delivery.epoch * MAX_CHECKPOINTS + self._ranked_calls
+    def _is_in_branch(self) -> bool:
+        """Return whether the caller is neither the handler's own task nor that of the enclosing step."""
+        task = asyncio.current_task()
+        return task is not self._handler_task() and task not in self.interruptible
 
-    async def finish_step(self, key: str, *, is_recalled: bool) -> None:
-        """Wait until a concurrent step may return its result, and store its rank."""
-        entry = self._journal.get(key)
-        if entry is None or self._journal.awaits_commit(key):  # a deferred entry would survive a rollback
-            return
-        position = entry.position if is_recalled else math.inf
-        # A position is smaller than any rank, so the steps of version 1.0 go before those that finished later.
-        if await self._wait_for_turn(entry.rank or entry.position, position) and entry.rank == UNRANKED:
-            self._journal.defer(key, replace(entry, rank=self._next_rank()))
+    def _may_deliver(self) -> bool:
+        """Return whether the caller can get an outcome before the handler has had time to react to the last one."""
+        return self._receiver in (None, asyncio.current_task()) and _first_of(self._unmarked) is None
 
-    async def finish_failed_step(self, key: str) -> None:
-        """Wait until a concurrent step may raise its exception, and store its rank."""
-        failures = self._journal.failures
-        rank = failures.rank_of(key)
-        if await self._wait_for_turn(rank):
-            self._delayed_failures += 1
-            if rank == UNRANKED:
-                with self._journal.lock:
-                    failures.set_rank(key, self._next_rank())
+    def _is_unrivalled(self, call: Call) -> bool:
+        return self._may_deliver() and len(call.scope.pending) == 1 and call.scope.order.next_mark is None
 
-    async def _wait_for_turn(self, rank: int, position: float = math.inf) -> bool:
-        """Wait for the calls with a smaller rank. Return False if there is no rank or the attempt is ending."""
-        if not rank or not self._journal.is_active:
-            return False
-        self._arrivals += 1
-        step = _FinishedStep(
-            math.inf if rank == UNRANKED else rank, position, self._arrivals, self.loop.create_future()
-        )
-        heapq.heappush(self._finished_steps, step)
-        self._start_supervisor()
-        await step.future
-        return self._journal.is_active
+    def _note_delivery(self) -> None:
+        self._receiver, self._delivered_at = asyncio.current_task(), self.loop.time()
 
-    def _is_step_next(self, ready: list[_Parked]) -> bool:
-        """Return whether a finished step goes first. A call that is reading from the store may have a smaller rank."""
-        if not self._finished_steps or self._store_calls > self._step_writes:
-            return False
-        return all(self._finished_steps[0].rank <= parked.order[0] for parked in ready)
+    def note_activity(self) -> None:
+        """Have the supervisor look at the parked calls again."""
+        self._activity.set()
 
-    async def _park(self, wait: Wait | None, pending: Pending | None) -> None:
+    async def _park_wait(self, parked: _Parked) -> None:
+        if parked.pending is None:
+            self._add_finished_wait(parked)
+        await self._park(parked)
+
+    def _add_finished_wait(self, parked: _Parked) -> None:
+        """Queue a wait that can finish. Messages and children go before sleeps, and then the first that began."""
+        assert parked.wait is not None
+        if parked.call is None:  # a backoff has no outcome, and so no turn
+            self._wake(parked)
+        else:
+            rank = parked.wait.is_timer, parked.call.position
+            heapq.heappush(self._finished_waits.setdefault(parked.scope, []), (rank, next(self._arrivals), parked))
+
+    async def _park(self, parked: _Parked, heap: _Heap | None = None, rank: object = None) -> None:
         self._journal.check_active()
-        entry = None if wait is None else self._journal.get(wait.key)
-        order = (
-            (0.0, False, 0)
-            if wait is None or entry is None
-            else (entry.rank or math.inf, wait.is_timer, entry.position)
-        )
-        parked = _Parked(wait, pending, order)
-        self._parked.append(parked)
-        self._start_supervisor()
-        await parked.future
+        if heap is not None:
+            heapq.heappush(heap, (rank, next(self._arrivals), parked))
+        self._parked.add(parked)
         self.note_activity()
-
-    def _start_supervisor(self) -> None:
         if self._supervisor is None or self._supervisor.done():
-            self._polled_at = monotonic()
+            self._polled_at = self.loop.time()
             self._supervisor = self.loop.create_task(self._supervise())
+        try:
+            await parked.future
+        finally:
+            self._parked.discard(parked)
+
+    def _wake(self, parked: _Parked) -> bool:
+        self._receiver = parked.task
+        if not parked.future.done():
+            parked.future.set_result(None)
+        return True
+
+    # ── the supervisor ──
 
     async def _supervise(self) -> None:
-        """Let waits and steps finish one at a time, and suspend the attempt when nothing else can happen."""
+        """Wake the parked calls one at a time, and suspend the attempt when nothing else can happen."""
+        tick = MIN_TICK
         while True:
-            for _ in range(LOOP_TURNS):
-                await asyncio.sleep(0)
-            self._parked = [parked for parked in self._parked if not parked.future.done()]
-            while self._finished_steps and self._finished_steps[0].future.done():  # its caller was cancelled
-                heapq.heappop(self._finished_steps)
-            if not (self._parked or self._finished_steps):
+            await self._let_handler_react()
+            if not self._parked:
                 return
-            is_alone = not self._has_branches and self._first_caller is self._handler_task()
-            is_quiet = is_alone or monotonic() >= self._quiet_at
-            ready = [parked for parked in self._parked if parked.pending is None]
-            ready = list(filter(self._is_awaited, ready)) or (ready if is_quiet else [])
-            if self._is_step_next(ready):
-                heapq.heappop(self._finished_steps).future.set_result(None)
-            elif self._store_calls:
-                await asyncio.sleep(TICK / 5)
-            elif ready:
-                min(ready, key=lambda parked: parked.order).future.set_result(None)
-            elif monotonic() >= self._polled_at + POLL_INTERVAL:
+            if not (self._journal.is_active or self._journal.ending):
+                self._stop_handler()
+                return
+            if self._deliver_next() or (not self._store_calls and self._overcome_obstacle()):
+                tick = MIN_TICK
+            elif self.loop.time() >= self._polled_at + POLL_INTERVAL:
                 await self._poll_again()
-            elif is_quiet and any(map(self._is_awaited, self._parked)) and not self._has_running_step():
-                self._warn_about_timeouts()
+            elif not self._store_calls and self._may_suspend():
                 self._suspend()
                 return
             else:
-                await asyncio.sleep(TICK)
+                timer = self.loop.call_later(tick, self.note_activity)
+                await self._activity.wait()
+                timer.cancel()
+                tick = min(2 * tick, MAX_TICK)
 
-    def _is_awaited(self, parked: _Parked) -> bool:
-        """Return False for a task that nothing awaits, such as the loser of a race that was not cancelled."""
-        # asyncio has no public way to ask. If the attribute disappears, every task counts as awaited.
-        handler_task = self._handler_task()
-        return handler_task is None or parked.task is handler_task or bool(getattr(parked.task, "_callbacks", True))
+    async def _let_handler_react(self) -> None:
+        """Return when the handler has had ``LOOP_TURNS`` since the last outcome."""
+        delivered_at = None
+        while delivered_at is not self._delivered_at:
+            delivered_at = self._delivered_at
+            for _ in range(LOOP_TURNS):
+                await asyncio.sleep(0)
+        self._receiver = None
+        self._activity.clear()
 
-    def _has_running_step(self) -> bool:
-        waiting_steps = {step for parked in self._parked for step in parked.steps}
-        return bool(self._journal.running - waiting_steps - self.abandoned)
+    def _deliver_next(self) -> bool:
+        """Wake a call whose turn has come, and return whether there was one."""
+        is_polling = self._store_calls > self._step_writes  # a wait that is being polled may have to go first
+        if (parked := _first_of(self._unmarked)) is not None:
+            return not is_polling and self._wake(parked)
+        for scope, mark, parked in self._first_outcomes():
+            if scope.order.is_due(mark):
+                return self._wake(parked)
+        for scope, heap in self._finished_waits.items():
+            if not is_polling and scope.order.next_mark is None and (parked := _first_of(heap)) is not None:
+                return self._wake(parked)
+        return False
+
+    def _first_outcomes(self) -> list[tuple[Scope, Mark, _Parked]]:
+        """Return the parked outcome with the smallest mark of each scope."""
+        self._marked = {scope: heap for scope, heap in self._marked.items() if _first_of(heap) is not None}
+        return [(scope, heap[0][0], heap[0][2]) for scope, heap in self._marked.items()]
+
+    def _overcome_obstacle(self) -> bool:
+        """Let a call go on that waits for a stored call which this run does not make. Return whether there was one."""
+        if any(parked.pending is HAND_BACK for parked in self._parked):
+            return False
+        now = self.loop.time()
+        for parked, deadline in self._cancellations.items():
+            if now >= deadline and not parked.future.done():
+                return self._wake(parked)
+        self._finished_waits = {scope: heap for scope, heap in self._finished_waits.items() if _first_of(heap)}
+        return any(self._skip_mark(scope) for scope in list({**self._marked, **self._finished_waits}))
+
+    def _skip_mark(self, scope: Scope) -> bool:
+        """Pass a mark once no branch can move. New steps finish first, and the other outcomes keep their order."""
+        order, outcomes = scope.order, [item for item in self._marked.get(scope, []) if not item[2].future.done()]
+        if order.next_mark is None or self._is_storing(scope):
+            return False
+        is_patient = self._is_patient((scope, order.next_mark))
+        is_cancelling = any(parked.scope is scope for parked in self._cancellations)
+        if is_cancelling or (is_patient and self._busy_branches(scope)):
+            return False
+        order.stale_mark = order.next_mark
+        new_outcomes = [parked for _, _, parked in sorted(outcomes) if parked.call is not None and parked.call.is_new]
+        if new_outcomes and new_outcomes[0].call is not None:
+            self.replay.move_outcome(new_outcomes[0].call)
+            return self._wake(new_outcomes[0])
+        if not outcomes:
+            return (parked := _first_of(self._finished_waits.get(scope, []))) is not None and self._wake(parked)
+        if is_patient and any(call.key in self.step_tasks for call in scope.pending) and self._has_working_step():
+            return False
+        mark, _, parked = min(outcomes)
+        with self._journal.lock:
+            order.skip_to(mark)
+        return self._wake(parked)
+
+    def _is_storing(self, scope: Scope) -> bool:
+        """Return whether the next mark belongs to a new result whose write has not returned."""
+        return any(call.is_new and call.seen == scope.order.next_mark for call in scope.pending)
+
+    def _is_patient(self, obstacle: object) -> bool:
+        now = self.loop.time()
+        return now < self._obstacles.setdefault(obstacle, now) + PATIENCE
+
+    def _busy_branches(self, scope: Scope) -> list[Task]:
+        """Return the tasks of a scope that can still move. The tasks that finished steps have left do not count."""
+        branches = find_branches(self._owner)
+        if (handler_task := self._handler_task()) is not None:
+            branches[handler_task] = None
+        own_tasks = [task for task, step in branches.items() if self._scope_of(step) is scope]
+        return [task for task in own_tasks if task is not self._supervisor and is_busy(task, branches, self._callers)]
+
+    def _scope_of(self, step: object) -> Scope:
+        return step if isinstance(step, Scope) and step.replay is self.replay else self.replay.root
+
+    def _has_working_step(self) -> bool:
+        """Return whether a step is running, and does not only wait in its own calls."""
+        steps = list(self._journal.running - self.abandoned)
+        if not all(isinstance(step, Scope) and step.pending for step in steps):
+            return True
+        return any(self._busy_branches(step) for step in steps if isinstance(step, Scope))
 
     async def _poll_again(self) -> None:
-        for parked in list(self._parked):
-            if parked.wait is not None:
+        for parked in sorted(self._parked, key=lambda parked: 0 if parked.call is None else parked.call.position):
+            if parked.wait is not None and parked.pending is not None and not parked.future.done():
                 try:
                     parked.pending = await in_own_thread(parked.wait.poll)
-                except Exception as error:
+                except (Exception, Aborted) as error:
                     if not parked.future.done():
                         parked.future.set_exception(error)
-        self._polled_at = monotonic()
+                if parked.pending is None:
+                    self._add_finished_wait(parked)
+        self._polled_at = self.loop.time()
 
-    def _warn_about_timeouts(self) -> None:
+    # ── suspending ──
+
+    def _may_suspend(self) -> bool:
+        """Return whether all branches wait in taskmq calls. After ``PATIENCE``, a busy branch no longer counts."""
+        needs = [parked.pending for parked in self._parked if not parked.future.done()]
+        is_handed_back = HAND_BACK in needs
+        if not (is_handed_back or (needs and None not in needs)) or self._has_working_step():
+            return False
+        busy_tasks = self._busy_branches(self.replay.root)
+        if is_handed_back or not busy_tasks:  # the next run starts immediately after a hand-back
+            return True
+        if self._is_patient(self._delivered_at) or self._handler_task() in busy_tasks:
+            return False
+        locations = ", ".join(sorted({location_of(task) for task in busy_tasks}))
+        self._journal.warn(
+            f"it was suspended although an await outside a step had not finished after {PATIENCE:g} s, at {locations}: "
+            "move that await into a step, or end its asyncio task before waiting"
+        )
+        return True
+
+    def _suspend(self) -> None:
+        waiting = sorted(self._parked, key=lambda parked: math.inf if parked.call is None else parked.call.position)
+        self._warn_about_timeouts(waiting)
+        self._journal.suspension += [parked.pending for parked in waiting if parked.pending is not None]
+        self._stop_handler()
+
+    def _warn_about_timeouts(self, waiting: list[_Parked]) -> None:
         """Log a warning if an asyncio timeout surrounds an endless wait, because the suspension ends its timer."""
-        for parked in self._parked:
+        for parked in waiting:
             is_endless = parked.wait is not None and parked.pending is not HAND_BACK and parked.wait.is_endless
             if is_endless and (is_inside_timeout(parked.task) or is_inside_timeout(self._handler_task())):
                 log.warning(
@@ -309,28 +457,33 @@ class Coordinator:
                 )
                 return
 
-    def _suspend(self) -> None:
-        self._journal.suspension += [parked.pending for parked in self._parked if parked.pending is not None]
+    def _stop_handler(self) -> None:
+        """End the handler and its parked calls, because the attempt is suspended or cannot continue."""
         handler_task = self._handler_task()
         for parked in self._parked:
-            if handler_task is None or parked.task is handler_task:
-                parked.future.set_exception(Suspended())
-            else:
+            if handler_task is not None and parked.task is not handler_task:
                 parked.future.cancel()
+            else:
+                with suppress(asyncio.InvalidStateError):
+                    parked.future.set_exception(Suspended() if self._journal.suspension else Aborted())
         if handler_task is not None and all(parked.task is not handler_task for parked in self._parked):
             handler_task.cancel()
 
     def cancel_waits(self) -> None:
-        """Cancel the waits that the handler has left behind, and let its finished steps return."""
+        """Cancel the calls that the handler has left behind. The inner calls of running steps go on."""
         for parked in self._parked:
-            parked.future.cancel()
-        for step in self._finished_steps:
-            if not step.future.done():
-                step.future.set_result(None)
-        if self._supervisor is not None:
-            self._supervisor.cancel()
+            if parked.scope is self.replay.root or parked.pending is not None:
+                parked.future.cancel()
+        self.note_activity()
 
     def interrupt_steps(self) -> None:
         """Cancel the running coroutine functions. A function in a thread cannot be stopped."""
         while self.interruptible:
             self.interruptible.pop().cancel()
+
+
+def _first_of(heap: _Heap) -> _Parked | None:
+    """Return the first call of a heap that is still parked."""
+    while heap and heap[0][2].future.done():
+        heapq.heappop(heap)
+    return heap[0][2] if heap else None

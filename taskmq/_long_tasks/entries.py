@@ -16,6 +16,7 @@ import msgspec
 from taskmq._handlers.conversion import Converter, decode_any
 from taskmq._handlers.encryption import NO_KEYS, Keyring
 from taskmq._handlers.signature import encode_value, return_annotation
+from taskmq._long_tasks.order import Mark
 from taskmq._utils.envelope import decode_value, without_ciphertext
 from taskmq._utils.nesting import retry_with_empty_stack
 from taskmq._utils.validation import check_text, short
@@ -39,10 +40,21 @@ CHILD, RESULTS = "child:", "results:"
 """A spawned child, and a wait for the results of children."""
 OWN_PREFIXES = (STEP, CURSOR, SLEEP, RECEIVE, FAILURE, BACKOFF, CHILD, RESULTS)
 """The prefixes of the entries that only the handler writes, and that count towards the limits on checkpoints."""
+BEGUN = "begun:"
+"""The beginning of a step or spawn that runs beside other calls. Its value counts the earlier failures of its name."""
 EVENTS, LOG = "events:", "log:"
 """A chunk of the task's stream (streams.py), and the log of one attempt (task_log.py)."""
 LAST_PROGRESS = "task:progress"
-WRITABLE_PREFIXES = (*OWN_PREFIXES, MESSAGE, REJECTED, EVENTS, LOG, RENEWED, LAST_PROGRESS, HAS_CHILDREN)
+FAILED_CHILDREN = "task:failed-children"
+"""The ids of the children whose failures have ended the last attempt. An operator's retry retries them too."""
+DEFERRALS = "task:deferrals"
+"""The epoch of the last run that ended with ``Defer`` and no progress, and the number of such runs in a row."""
+WARNING = "task:warning"
+"""The epoch and the text of a warning that explains why the task waits."""
+WRITABLE_PREFIXES = (
+    *(*OWN_PREFIXES, BEGUN, MESSAGE, REJECTED, EVENTS, LOG),
+    *(RENEWED, LAST_PROGRESS, HAS_CHILDREN, FAILED_CHILDREN, DEFERRALS, WARNING),
+)
 AWAITABLE_PREFIXES = (SLEEP, MESSAGE, RECEIVE, BACKOFF, RESULTS)
 
 UNTYPED = Converter(Any)
@@ -53,11 +65,14 @@ _MAX_KEY_SUFFIX = 32
 class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     """One stored value.
 
-    * ``position``: The order in which the handler first wrote its entries.
+    * ``position``: The order in which the handler began its calls.
     * ``until``: The end of a sleep or of the wait for a message, by the store's clock.
-    * ``checked``: The result of a step matched its function's annotation when it was stored.
+    * ``checked``: The result or message matched its type when the handler first got it.
     * ``message``: The key of the topic's message that a wait has taken.
-    * ``rank``: The order in which concurrent waits and steps have finished (concurrency.py).
+    * ``scope``: The key of the step whose function has made the call, or "" for the handler.
+    * ``began`` and ``seen``: The marks of a coroutine's call and of its outcome (order.py).
+    * ``rank``: In their place, version 1.1 stored the order in which the calls of branches finished.
+    * ``error``: The exception after which a step waits for its next try.
     * ``at``: When the handler first wrote the entry, by the worker's clock. Only timelines use it.
     """
 
@@ -69,6 +84,10 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     message: str | None = None
     rank: int = 0
     at: int | None = None
+    scope: str = ""
+    began: Mark | None = None
+    seen: Mark | None = None
+    error: str | None = None
 
     def text(self) -> str:
         """Return the entry as JSON."""
@@ -86,11 +105,15 @@ def parse_entry(text: str | bytes) -> Entry:
         return retry_with_empty_stack(_decode_entry, text)
 
 
-class Awaited(msgspec.Struct, frozen=True):
-    """The value of a wait for children: the positions of their entries, and when the wait began."""
+class Awaited(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The value of a wait for children: the positions of their entries, and when the wait began.
+
+    If the wait has timed out, ``replays`` is the number of times that an operator had retried the task.
+    """
 
     children: list[int]
     since: int
+    replays: int | None = None
 
 
 parse_awaited = msgspec.json.Decoder(Awaited).decode
@@ -99,6 +122,31 @@ parse_awaited = msgspec.json.Decoder(Awaited).decode
 def name_of(key: str) -> str:
     """Return the name or topic that the handler gave."""
     return key.partition(":")[2].partition(SEPARATOR)[0]
+
+
+def side_key(prefix: str, key: str) -> str:
+    """Return the key of a call's failures or beginning: the prefix, the call's name, and then its kind."""
+    kind, _, name = key.partition(":")
+    return f"{prefix}{name}{SEPARATOR}{kind}"
+
+
+def call_key_of(key: str) -> str:
+    """Return the key of the call to which an entry belongs. This reverses ``side_key``."""
+    if key.startswith((FAILURE, BEGUN)):
+        return f"{key.rpartition(SEPARATOR)[2]}:{name_of(key)}"
+    return STEP + name_of(key) if key.startswith(BACKOFF) else key
+
+
+def describe_call(key: str) -> str:
+    """Name a call for messages, as in ``checkpoint 'charge'``."""
+    if key.startswith(RESULTS):
+        return "the wait for children"
+    return f"{'checkpoint' if key.startswith(STEP) else key.partition(':')[0]} {name_of(key)!r}"
+
+
+def json_entry(value: object) -> Entry:
+    """Return an entry for a value of taskmq's own."""
+    return Entry(msgspec.Raw(msgspec.json.encode(value)))
 
 
 def key_of(prefix: str, kind: str, name: str) -> str:

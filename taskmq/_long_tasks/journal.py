@@ -1,4 +1,4 @@
-"""The stored values of one running attempt. ``long_tasks.py`` has the methods that handlers call.
+"""The stored values of one running attempt. ``replay.py`` decides what they mean for the handler's calls.
 
 A ``Journal`` is created at the attempt's first use of a checkpoint, so other tasks pay nothing. Its methods may be
 called from several threads. A value is either *put*, which waits for the store, or *deferred* to the next write.
@@ -22,17 +22,29 @@ from typing import Any, NamedTuple, NoReturn, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._handlers.control_flow import Stopped, Suspended, permanent
-from taskmq._long_tasks.entries import CURSOR, OWN_PREFIXES, Entry, name_of, parse_entry
+from taskmq._handlers.control_flow import Aborted, Stopped, Suspended, permanent
+from taskmq._long_tasks.entries import (
+    BEGUN,
+    CURSOR,
+    FAILURE,
+    OWN_PREFIXES,
+    STEP,
+    WARNING,
+    Entry,
+    call_key_of,
+    describe_call,
+    json_entry,
+    name_of,
+    parse_entry,
+)
 from taskmq._long_tasks.runtime import Runtime
-from taskmq._long_tasks.step_failures import Failures
 from taskmq._long_tasks.streams import StreamWriter, mark_of
 from taskmq._long_tasks.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import SECOND, SystemClock
-from taskmq.errors import ConfigError, InvalidArgument, LeaseLost, TaskMQError, TransportError
+from taskmq.errors import ConfigError, EncryptionError, InvalidArgument, LeaseLost, TaskMQError, TransportError
 from taskmq.message import Delivery
-from taskmq.policy.checkpoints import COMPLETED, MAX_CHECKPOINTS, MAX_TOTAL_BYTES, RENEWED
+from taskmq.policy.checkpoints import COMPLETED, MAX_CHECKPOINTS, MAX_TOTAL_BYTES, RENEWED, SUSPENDED
 from taskmq.transport.base import Store
 from taskmq.transport.checkpoints import Checkpoints, checkpoints_of, joining_of
 from taskmq.transport.traits import traits_of
@@ -44,10 +56,12 @@ FLUSH_INTERVAL = 1.0
 """Seconds between two writes of a task's cursors and other deferred values."""
 MAX_WAIT = 60.0
 """Seconds for which a call is retried while the store is full or locked, unless the lease is shorter."""
+MAX_RENEWALS = 100
+"""How often progress renews the retry budget between two suspensions."""
 FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 1.0
 
 enclosing_steps: ContextVar[tuple[object, ...]] = ContextVar("taskmq.steps", default=())
-"""The steps whose functions are running in this context, outermost first."""
+"""The scopes (replay.py) of the steps whose functions are running in this context, outermost first."""
 _last_ended_call: ContextVar[tuple[int, str, msgspec.Raw | None]] = ContextVar("taskmq.anchor", default=(0, "", None))
 """The id of a journal, the key of its last call that has ended in this context, and a cursor's position."""
 
@@ -66,12 +80,14 @@ HAND_BACK = Pending((), 0)
 class Renewal(msgspec.Struct, frozen=True):
     """The value of ``RENEWED``: the last epoch that made progress, and the attempts that no longer count.
 
-    If that progress began with a cursor, ``cursors`` is a digest of the positions from which the run started.
+    If that progress began with a cursor, ``cursors`` is a digest of the positions from which the run started. ``count``
+    is the number of renewals since the task was last suspended.
     """
 
     epoch: int = 0
     forgiven: int = 0
     cursors: str | None = None
+    count: int = 0
 
 
 def renewal_in(values: Mapping[str, str]) -> Renewal:
@@ -83,13 +99,15 @@ class Journal:
     """The values of a task, as one attempt sees them.
 
     * ``suspension``: The waits on which the attempt has suspended itself. They apply even if ``Suspended`` is caught.
-    * ``fatal``: An error that fails the task even if it is caught, because going on could repeat a finished step.
+    * ``fatal``: An error that ends the attempt even if it is caught, because going on could repeat a finished step.
     * ``outage``: The error that kept a step's result from being stored. It ends the attempt even if it is caught,
       because the handler would take it for a failure of the step.
     * ``lost``: Whether the store has rejected a write because the lease is lost.
     * ``ending``: Whether the handler has ended. Only its running steps may still store values.
     * ``running``: The steps whose functions are running, or whose results are being stored.
     * ``has_progressed``: Whether the attempt has stored a new checkpoint or moved a cursor.
+    * ``has_renewed``: Whether that progress has renewed the retry budget.
+    * ``last_failure_id``: Identifies the last failure that the handler has seen, and so the events that follow it.
     * ``completion``: The JSON result that was passed to ``complete``, whose transaction may not have committed.
     * ``rejections``: The names of the messages that did not match their type, with the errors.
     """
@@ -100,26 +118,29 @@ class Journal:
         delivery: Delivery,
         must_stop: Callable[[], bool] = lambda: True,  # without a handler, nothing waits for the end of an outage
         on_load: Callable[[Mapping[str, str]], object] = bool,
+        is_last_attempt: Callable[[], bool] = bool,
     ) -> None:
         self.runtime = runtime
         self.delivery = delivery
         self.suspension: list[Pending] = []
         self.fatal: Exception | None = None
         self.outage: TransportError | None = None
-        self.lost = self.ending = self.closed = self.has_progressed = False
+        self.lost = self.ending = self.closed = self.has_progressed = self.has_renewed = False
+        self.last_failure_id = ""
         self.running: set[object] = set()
         self.completion: str | None = None
         self.rejections: dict[str, Exception] = {}
-        self.failures = Failures(self.get, self.defer)
         self.stream = StreamWriter()
         self.lock = threading.RLock()
         self._on_load = on_load
         self._must_stop = must_stop
+        self._is_last_attempt = is_last_attempt
+        self._is_aborted = False
         self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
         self._entry_count = self._entry_bytes = self._last_position = self._forgiven_attempts = 0
         self._used_keys: set[str] = set()
-        self._nested_keys: dict[object, set[str]] = {}
-        """For each step, the keys of the calls that its function has made."""
+        self._last_stored_step: str | None = None
+        """The key of the last step that the handler itself has finished in earlier runs."""
         self._deferred: dict[str, str] = {}
         self._uncommitted_steps: dict[str, Callable[[], bool]] = {}
         """For each step that belongs to a transaction, a function that returns whether the transaction is open."""
@@ -145,6 +166,8 @@ class Journal:
             raise TaskMQError(f"the attempt of task {self.delivery.id} has ended: use checkpoints inside the handler")
         if self.lost:
             self._raise_lost()
+        if self._is_aborted:
+            raise Aborted from self.fatal
         if (error := self.fatal or self.outage) is not None:
             raise error
         if self.suspension:
@@ -155,12 +178,15 @@ class Journal:
         if (not self._uncommitted_steps or self.uncommitted_step() is None) and self._must_stop():
             raise Stopped
 
-    def begin_call(self, key: str, kind: str) -> None:
-        """Reserve a call's key in this attempt. Raise InvalidArgument if another call has used the key."""
+    def check_call(self, key: str) -> None:
+        """Raise if the attempt must not begin a call."""
         self.check_active()
         self.stop_if_asked()
         if key in self._uncommitted_steps:
             self._is_uncommitted(key)  # frees the key if its step was rolled back
+
+    def reserve(self, key: str, kind: str) -> None:
+        """Reserve a call's key in this attempt. Raise InvalidArgument if another call has used the key."""
         with self.lock:
             if key in self._used_keys:
                 message = (
@@ -169,18 +195,15 @@ class Journal:
                 )
                 raise permanent(InvalidArgument(message))
             self._used_keys.add(key)
-            for step in enclosing_steps.get():
-                self._nested_keys.setdefault(step, set()).add(key)
-            self.failures.confirm(except_key=key)
+
+    def next_position(self) -> int:
+        """Return the position of a call that begins now. Hold the lock."""
+        self._last_position += 1
+        return self._last_position
 
     def release(self, key: str) -> None:
         """Allow a key to be used again, because its call has failed."""
         self._used_keys.discard(key)
-
-    def release_nested(self, step: object) -> None:
-        """Allow the next try of a step's function to repeat the calls that it has made."""
-        with self.lock:
-            self._used_keys -= self._nested_keys.pop(step, set())
 
     def end_call(self, key: str, position: msgspec.Raw | None = None) -> None:
         """Record that a call has ended in this context, which identifies the events that follow it."""
@@ -199,24 +222,50 @@ class Journal:
             values = self.read(None)
             with self.lock:
                 if self._values is None:
-                    own_texts = [text for key, text in values.items() if key.startswith(OWN_PREFIXES)]
-                    self._entry_count, self._entry_bytes = len(own_texts), sum(len(text.encode()) for text in own_texts)
-                    self._last_position = max((parse_entry(text).position for text in own_texts), default=0)
+                    self._take_stock(values)
                     self._forgiven_attempts = renewal_in(values).forgiven
                     self._values = values
                     self._on_load(values)
         return self._values
+
+    def _take_stock(self, values: Mapping[str, str]) -> None:
+        """Count the entries of earlier runs towards the limits, and find the last position."""
+        last_step_position = 0
+        for key, text in values.items():
+            if key.startswith((*OWN_PREFIXES, BEGUN)):
+                with self.reading(call_key_of(key)):
+                    entry = parse_entry(text)
+                self._last_position = max(self._last_position, entry.position)
+                self._entry_count += not key.startswith((FAILURE, BEGUN))
+                self._entry_bytes += 0 if key.startswith(BEGUN) else len(text.encode())
+                if key.startswith(STEP) and not entry.scope and entry.position > last_step_position:
+                    self._last_stored_step, last_step_position = key, entry.position
 
     def get(self, key: str) -> Entry | None:
         """Return the entry that this or an earlier attempt has written."""
         text = self.load().get(key)
         return None if text is None else parse_entry(text)
 
-    def entries(self, prefix: str) -> dict[str, Entry]:
-        """Return the entries of one kind by key."""
+    def entries(self, prefix: str | tuple[str, ...]) -> dict[str, Entry]:
+        """Return the entries of these kinds by key."""
         values = self.load()
         with self.lock:
             return {key: parse_entry(text) for key, text in values.items() if key.startswith(prefix)}
+
+    def has_steps(self) -> bool:
+        """Return whether the task has stored the result of a step."""
+        return bool(self.entries(STEP))
+
+    def reading(self, key: str) -> _Reading:
+        """Return a context manager that ends the attempt if the stored value of this call cannot be read."""
+        return _Reading(self, key)
+
+    def replays(self) -> int:
+        """Return how often an operator has retried the task."""
+        (task,) = (
+            self.retrying(lambda: self.open_store().get([self.delivery.id])) if self.delivery.epoch > 1 else [None]
+        )
+        return 0 if task is None else task.replays
 
     def open_store(self) -> Store:
         """Return the store. A child process opens it here, and must then wait through an outage as other calls do."""
@@ -281,10 +330,11 @@ class Journal:
         """Check the limits, add the entry to the loaded values, and return its stored form."""
         values = self.load()
         old_text = values.get(key)
-        if old_text is None:
+        is_added = old_text is None and not key.startswith(FAILURE)  # a failure belongs to a call that is counted
+        if is_added:
             self.check_room(key)
         old_entry = None if old_text is None else parse_entry(old_text)
-        position = self._last_position + 1 if old_entry is None else old_entry.position
+        position = (entry.position or self.next_position()) if old_entry is None else old_entry.position
         text = replace(entry, position=position, at=SystemClock().now() if old_entry is None else old_entry.at).text()
         size = self._entry_bytes + len(text.encode()) - len((old_text or "").encode())
         if size > max(MAX_TOTAL_BYTES, self._entry_bytes):
@@ -293,8 +343,7 @@ class Journal:
                 f"and the limit is {MAX_TOTAL_BYTES:,}: store the data elsewhere and return a reference to it"
             )
             raise permanent(InvalidArgument(message))
-        self._entry_count, self._entry_bytes = self._entry_count + (old_text is None), size
-        self._last_position += old_text is None
+        self._entry_count, self._entry_bytes = self._entry_count + is_added, size
         values[key] = text
         return text
 
@@ -312,6 +361,8 @@ class Journal:
         self.load()
         with self.lock:
             text = self._set_in_memory(key, entry) if key.startswith(OWN_PREFIXES) else entry.text()
+            if key.startswith(BEGUN):
+                self.load()[key] = text
             was_clean = not self._deferred
             self._deferred[key] = text
         if was_clean:
@@ -320,7 +371,6 @@ class Journal:
     def put(self, key: str, entry: Entry, transaction: Transaction | None = None) -> None:
         """Store a finished step, together with the deferred values. In a transaction, it counts if that commits."""
         with self.lock:
-            self.failures.confirm()
             values = {key: self._set_in_memory(key, entry)}
         try:
             if transaction is None:
@@ -349,7 +399,7 @@ class Journal:
 
     def _store_progress(self, values: Mapping[str, str]) -> None:
         """Store values that are progress. Those that are not written now are written when the attempt ends."""
-        self._note_progress()
+        self.note_progress()
         try:
             if values:
                 self.write(values)
@@ -359,15 +409,22 @@ class Journal:
             self.outage = error
             raise
 
-    def _note_progress(self, initial_cursors: str | None = None) -> None:
+    def note_progress(self, initial_cursors: str | None = None) -> None:
         """Seal the events so far. At the first progress of a later run, also renew the task's retry budget."""
         self.stream.seal()
         if not self.has_progressed:
             self.has_progressed = True
-            if self.delivery.epoch > 1:
-                forgiven = self._forgiven_attempts + self.delivery.attempt - 1
-                renewal = Renewal(self.delivery.epoch, forgiven, initial_cursors)
-                self.defer(RENEWED, Entry(msgspec.Raw(msgspec.json.encode(renewal))))
+            if self.delivery.epoch > 1 and not (self.delivery.attempt > 1 and self._is_last_attempt()):
+                self._renew(initial_cursors)
+
+    def _renew(self, initial_cursors: str | None) -> None:
+        values, is_retry = self.load(), self.delivery.attempt > 1
+        last = renewal_in(values)
+        suspended_in = int(values.get(SUSPENDED, "0").partition(" ")[0])
+        count = (0 if suspended_in >= last.epoch else last.count) + is_retry
+        if count <= MAX_RENEWALS:
+            forgiven, self.has_renewed = self._forgiven_attempts + self.delivery.attempt - 1, True
+            self.defer(RENEWED, json_entry(Renewal(self.delivery.epoch, forgiven, initial_cursors, count)))
 
     @property
     def has_unsaved(self) -> bool:
@@ -377,14 +434,14 @@ class Journal:
     @property
     def may_write_at_end(self) -> bool:
         """Whether ending the attempt may call the store."""
-        has_decisions = self.suspension or self.rejections or self.failures.count or self.completion is not None
+        has_decisions = self.suspension or self.rejections or self.completion is not None
         may_renew = self._initial_cursors is not None and not self.has_progressed
         return bool(has_decisions or may_renew or self.running or self._uncommitted_steps) or self.has_unsaved
 
     def flush(self, transaction: Transaction | None = None) -> None:
         """Store the deferred values, unless they are only cursors or the transaction would block the write."""
         keys = self._deferred.copy()
-        if any(key != RENEWED and not key.startswith(CURSOR) for key in keys) and not self._locks_store(transaction):
+        if any(key != RENEWED and not key.startswith(CURSOR) for key in keys) and not self.locks_store(transaction):
             self.write({})
 
     def flush_in_background(self) -> None:
@@ -394,7 +451,7 @@ class Journal:
         delay = 0.0
         try:
             if not self._write_lock.locked():
-                self._write_outside_transaction({}, retry=False)
+                self.write_once()
         except LeaseLost:
             return
         except Exception as error:  # the thread serves other tasks too
@@ -403,10 +460,14 @@ class Journal:
         if self._deferred or self.stream.has_unsaved:
             self.runtime.flush_within(delay if self.stream.has_unsaved else FLUSH_INTERVAL, self)
 
+    def write_once(self) -> None:
+        """Store the deferred values without waiting for the end of an outage."""
+        self._write_outside_transaction({}, retry=False)
+
     def write(self, values: Mapping[str, str]) -> None:
         """Store these values and the deferred ones, whether or not the handler's transaction commits."""
         transaction = self.runtime.transaction()
-        if transaction is not None and self._locks_store(transaction):
+        if transaction is not None and self.locks_store(transaction):
             with self.lock:
                 self._deferred |= values
             self._write_in_transaction({}, transaction.connection)
@@ -454,7 +515,7 @@ class Journal:
         if not (self.runtime.assumes_commit() and traits_of(store).stands_for_sql):
             joining_of(store, call)
 
-    def _locks_store(self, transaction: Transaction | None) -> bool:
+    def locks_store(self, transaction: Transaction | None) -> bool:
         """Return whether the transaction holds SQLite's only write lock, for which any other write would wait."""
         return transaction is not None and transaction.connection is not None and self.open_store().name == "sqlite"
 
@@ -475,6 +536,17 @@ class Journal:
     def awaits_commit(self, key: str) -> bool:
         """Return whether a step belongs to a transaction that is not known to have ended."""
         return key in self._uncommitted_steps
+
+    def forget_later_steps(self) -> Callable[[], None]:
+        """Return a function that forgets the uncommitted steps that finish from now on, for a savepoint's rollback."""
+        earlier_keys = set(self._uncommitted_steps)
+
+        def forget() -> None:
+            for key in self._uncommitted_steps.keys() - earlier_keys:
+                del self._uncommitted_steps[key]
+                self._remove_from_memory(key)
+
+        return forget
 
     def settle_transactions(self) -> None:
         """Find out which of the steps in transactions have been committed."""
@@ -516,7 +588,6 @@ class Journal:
         entry = self.get(key)
         self._uncommitted_cursors.pop(key, None)
         with self.lock:
-            self.failures.confirm()
             if entry is None or entry.value != value:
                 is_first_move = self._initial_cursors is None
                 self._initial_cursors = self._initial_cursors or self._cursor_digest()
@@ -527,7 +598,7 @@ class Journal:
                 # If the last renewed run came back to its initial positions, this run may do the same. A renewal
                 # cannot be undone, so ``settle_cursors`` decides when the run ends.
                 if is_first_move and self._initial_cursors != renewal_in(self.load()).cursors:
-                    self._note_progress(self._initial_cursors)
+                    self.note_progress(self._initial_cursors)
 
     def _cursor_digest(self) -> str:
         positions = {key: entry.value for key, entry in sorted(self.entries(CURSOR).items())}
@@ -539,7 +610,7 @@ class Journal:
             return
         if not failed or self._cursor_digest() != self._initial_cursors:
             with self.lock:
-                self._note_progress(self._initial_cursors)
+                self.note_progress(self._initial_cursors)
 
     def emit(self, value: msgspec.Raw) -> None:
         """Add an event to the stream, and have it stored soon."""
@@ -551,16 +622,22 @@ class Journal:
                 mark = mark_of(f"{call_key} {bytes(position or b'')!r} {bytes(value)!r}")
                 self._cursor_marks.add(mark)
             else:
-                mark = mark_of(call_key if journal_id == id(self) else "")
+                mark = mark_of(call_key if journal_id == id(self) else "") + self.last_failure_id
         if self.stream.append(value, mark):
             self.runtime.flush_within(0.0, self)
 
     # ── suspending ──
 
     def must_hand_back(self) -> bool:
-        """Return whether the task should go back to its queue now. That waits for the end of a transaction."""
-        is_due = self.runtime.draining or (self.runtime.replays and self.has_progressed)
-        return is_due and not self.ending and self.runtime.transaction() is None and self.uncommitted_step() is None
+        """Return whether the task should go back to its queue now. That waits for a step or a transaction to end."""
+        if not (self.runtime.draining or (self.runtime.replays and self._is_worth_replaying())) or self.ending:
+            return False
+        is_in_step = not self.running.isdisjoint(enclosing_steps.get())
+        return not is_in_step and self.runtime.transaction() is None and self.uncommitted_step() is None
+
+    def _is_worth_replaying(self) -> bool:
+        """Return whether the next run would get further. It would not if a step has a new name in every run."""
+        return self.has_progressed and (self._last_stored_step is None or self._last_stored_step in self._used_keys)
 
     def hand_back_if_due(self) -> None:
         """Hand the task back without consuming an attempt if the worker is shutting down."""
@@ -576,6 +653,16 @@ class Journal:
         """Fail the task permanently, even if the handler catches the error."""
         self.fatal = permanent(error)
         raise error
+
+    def abort(self, error: Exception) -> NoReturn:
+        """End the attempt with this error, which the handler cannot catch. It is retried unless it is permanent."""
+        self.fatal, self._is_aborted = self.fatal or error, True
+        raise Aborted from error
+
+    def warn(self, text: str) -> None:
+        """Log a warning about the task, and store it for ``why``."""
+        log.warning("task %s (%s): %s", self.delivery.id, self.delivery.handler, text)
+        self.defer(WARNING, json_entry((self.delivery.epoch, text)))
 
     # ── completing ──
 
@@ -611,3 +698,26 @@ class Journal:
         if self.runtime.assumes_commit():
             return None if failed else self.completion
         return self.read(COMPLETED).get(COMPLETED)
+
+
+class _Reading:
+    """Ends the attempt after an exception from decoding a stored value. Only a missing key is worth a retry."""
+
+    __slots__ = ("_journal", "_key")
+
+    def __init__(self, journal: Journal, key: str) -> None:
+        self._journal, self._key = journal, key
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, EncryptionError):
+            error.args = (f"{describe_call(self._key)} needs an encryption key: {error}",)
+            self._journal.abort(error)
+        if isinstance(error, Exception) and not isinstance(error, TaskMQError):
+            text = (
+                f"the stored value of {describe_call(self._key)} cannot be read: {error}. "
+                "Retry the task with from_checkpoint or start_over"
+            )
+            self._journal.abort(permanent(InvalidArgument(text)))

@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._diagnostics.state_names import AWAITS_LIMIT
 from taskmq._long_tasks.child_outcomes import parse_child, parse_outcome
 from taskmq._long_tasks.entries import (
     BACKOFF,
@@ -26,17 +25,19 @@ from taskmq._long_tasks.entries import (
     RESULTS,
     SLEEP,
     STEP,
+    WARNING,
     Entry,
     name_of,
     parse_awaited,
     parse_entry,
 )
-from taskmq._long_tasks.step_failures import parse_failures
+from taskmq._long_tasks.failures import parse_failures
 from taskmq._utils.envelope import decode_value
 from taskmq.policy.checkpoints import MESSAGE, OUTCOMES, SEPARATOR, SUSPENDED, awaited_keys, suspended_on, topic_of
 from taskmq.state import Checkpoint, Progress, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.checkpoints import stored_values
 
+AWAITS_LIMIT = "waiting for a limit"
 AWAITS_MESSAGE = "waiting for a message"
 _SUSPENDED_STATES = (TaskState.RETRYING, TaskState.SCHEDULED)
 
@@ -65,6 +66,15 @@ def last_progress(values: Mapping[str, str]) -> Progress | None:
     """Return the progress that the task had reported when it was last suspended."""
     text = values.get(LAST_PROGRESS)
     return None if text is None else msgspec.json.decode(parse_entry(text).value, type=Progress)
+
+
+def warning_of(store: object, task: TaskInfo) -> str | None:
+    """Return the warning that the task's latest run has stored, if there is one."""
+    text = stored_values(store, [task.id], WARNING)[0].get(WARNING) if task.epoch else None
+    with suppress(msgspec.DecodeError):
+        epoch, warning = msgspec.json.decode(parse_entry(text or "{}").value, type=tuple[int, str])
+        return warning if epoch == task.epoch else None
+    return None
 
 
 def activities(store: object, tasks: Sequence[TaskInfo]) -> dict[str, str]:
@@ -110,10 +120,13 @@ class _Listing:
             # A message has no position and goes last. The length sorts a topic's message 2 before its message 10.
             return not position, position, name_of(key), len(key), key
 
-        items = []
+        items: list[tuple[Checkpoint | None, int | None]] = []
         for key in sorted(self._entries, key=order):
             with suppress(msgspec.DecodeError):
-                items.append((self._describe(key, self._entries[key]), self._entries[key].at))
+                entry = self._entries[key]
+                if entry.error is not None and key in self._awaited:  # the reason for a backoff
+                    items.append((Checkpoint(name=name_of(key), kind="failure", value=entry.error), entry.at))
+                items.append((self._describe(key, entry), entry.at))
         return [(item, at) for item, at in items if item is not None]
 
     def _describe(self, key: str, entry: Entry) -> Checkpoint | None:
@@ -141,7 +154,7 @@ class _Listing:
             until = self._child_deadlines[entry.position] if is_awaited else None
             return Checkpoint(name=name, kind="child", value=child_id, until=until, waiting=is_awaited)
         if key.startswith(FAILURE):
-            failures = parse_failures(entry.value)
+            failures = [failure for failure in parse_failures(entry.value) if not failure.is_cancellation]
             # The key ends with the kind of the failed call. The failure of a wait for children is not shown.
             is_shown = failures and not RESULTS.startswith(key.rpartition(SEPARATOR)[2])
             return Checkpoint(name=name, kind="failure", value=failures[-1].summary) if is_shown else None

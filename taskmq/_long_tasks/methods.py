@@ -1,7 +1,8 @@
 """The methods of ``Context`` for long tasks: checkpoints, cursors, waits, children, events and ``complete``.
 
 These methods validate their arguments and delegate. The attempt's ``Journal`` (journal.py) reads and writes the stored
-values, and is created at the first call. The async variants also go through a ``Coordinator`` (concurrency.py), which
+values, and its ``Replay`` (replay.py) applies the replay rule. Both are created at the first call.
+The async variants also go through a ``Coordinator`` (concurrency.py), which
 moves blocking calls to threads and decides when concurrent waits suspend the task.
 """
 
@@ -19,9 +20,10 @@ from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.encryption import reject_read_annotation
 from taskmq._long_tasks import entries as values
 from taskmq._long_tasks.children import Children, ResultsWait
-from taskmq._long_tasks.entries import CURSOR
-from taskmq._long_tasks.journal import Journal
+from taskmq._long_tasks.entries import CURSOR, STEP
+from taskmq._long_tasks.journal import HAND_BACK, Journal
 from taskmq._long_tasks.listing import last_progress
+from taskmq._long_tasks.replay import Replay
 from taskmq._long_tasks.runtime import Runtime
 from taskmq._long_tasks.steps import Step
 from taskmq._long_tasks.streams import MAX_EVENT_BYTES
@@ -56,7 +58,8 @@ class LongTaskMethods:
 
     __slots__ = (
         *("_delivery", "_handler_task", "_host", "_journal", "_progress", "_report", "_runtime"),
-        *("_children", "_coordinator", "_topic_indexes"),  # these are set together with the journal
+        "_saw_last_attempt",
+        *("_children", "_coordinator", "_replay", "_topic_indexes"),  # these are set together with the journal
     )
 
     _delivery: Delivery
@@ -66,6 +69,8 @@ class LongTaskMethods:
     _progress: Progress | None
     _report: Callable[[Delivery, Progress], None] | None
     _runtime: Runtime | None
+    _saw_last_attempt: bool
+    _replay: Replay
     _children: Children | None
     _coordinator: Coordinator | None
     _topic_indexes: dict[str, int]
@@ -88,8 +93,19 @@ class LongTaskMethods:
                 if self._journal is None:
                     self._children = self._coordinator = None
                     self._topic_indexes = {}
-                    self._journal = Journal(self._runtime, self._delivery, self._must_stop, self._restore_progress)
+                    journal = Journal(
+                        self._runtime,
+                        self._delivery,
+                        self._must_stop,
+                        self._restore_progress,
+                        lambda: self._saw_last_attempt,
+                    )
+                    self._replay, self._journal = Replay(journal), journal
         return self._journal
+
+    def _open_replay(self, blocking_call: str | None = None) -> Replay:
+        self._open_journal(blocking_call)
+        return self._replay
 
     def _restore_progress(self, stored: Mapping[str, str]) -> None:
         if self._progress is None and self._report is not None and (progress := last_progress(stored)) is not None:
@@ -98,7 +114,7 @@ class LongTaskMethods:
     def _open_children(self, blocking_call: str | None = None) -> Children:
         journal = self._open_journal(blocking_call)
         with journal.lock:
-            self._children = self._children or Children(journal)
+            self._children = self._children or Children(self._replay)
         return self._children
 
     def _open_coordinator(self) -> Coordinator:
@@ -107,10 +123,9 @@ class LongTaskMethods:
 
         from taskmq._long_tasks.concurrency import Coordinator
 
-        journal = self._open_journal()
+        replay = self._open_replay()
         if self._coordinator is None or self._coordinator.loop is not asyncio.get_running_loop():
-            self._coordinator = Coordinator(journal, lambda: self._handler_task)
-        self._coordinator.note_caller()
+            self._coordinator = Coordinator(replay, self, lambda: self._handler_task)
         return self._coordinator
 
     # ── checkpoints ──
@@ -165,6 +180,19 @@ class LongTaskMethods:
         """Async variant of ``checkpoint``. A function that is not ``async def`` is called in a thread."""
         return await StepOptions(self, None, None).acheckpoint(name, function, *args, **kwargs)
 
+    def try_again(self, *names: str) -> None:
+        """Let the retry of this attempt call these failed steps again, although other steps have followed them.
+
+        Call it before raising an exception, ``RetryLater`` or ``Defer``. It also gives a step its own retries again.
+
+        Raises:
+            InvalidArgument: A name is invalid.
+
+        """
+        replay = self._open_replay()
+        with permanent_errors():
+            replay.retried_names |= {values.name_of(values.key_of(STEP, "checkpoint", name)) for name in names}
+
     # ── cursors ──
 
     @overload
@@ -197,7 +225,7 @@ class LongTaskMethods:
     async def acursor(self, name: str, default: Any = None, *, type: Any = None) -> Any:
         """Async variant of ``cursor``."""
         journal = self._open_journal()
-        await self._open_coordinator().call_journal(journal.load)
+        await self._open_coordinator().load()
         return _cursor(journal, name, default, type)
 
     def advance(self, name: str, value: object) -> None:
@@ -212,15 +240,18 @@ class LongTaskMethods:
 
         """
         journal = self._open_journal("advance")
-        _advance(journal, name, value)
+        self._replay.load()
+        if self._replay.child_batch:
+            self._replay.child_batch.flush()
+        _advance(self._replay, name, value)
         journal.stop_if_asked()
         journal.hand_back_if_due()
 
     async def aadvance(self, name: str, value: object) -> None:
         """Async variant of ``advance``."""
         journal, coordinator = self._open_journal(), self._open_coordinator()
-        await coordinator.call_journal(journal.load)
-        _advance(journal, name, value)
+        await coordinator.load()
+        _advance(self._replay, name, value)
         await coordinator.call_journal(journal.stop_if_asked)
         await coordinator.hand_back_if_due()
 
@@ -238,11 +269,11 @@ class LongTaskMethods:
             until: An aware datetime, instead of ``duration``. If it is in the past, the call returns immediately.
 
         """
-        Sleep.named(self._open_journal("sleep"), name, duration, until).run()
+        Sleep.named(self._open_replay("sleep"), name, duration, until).run()
 
     async def asleep(self, name: str, duration: Duration | None = None, *, until: datetime | None = None) -> None:
         """Async variant of ``sleep``."""
-        await self._open_coordinator().wait(Sleep.named(self._open_journal(), name, duration, until))
+        await self._open_coordinator().wait(Sleep.named(self._open_replay(), name, duration, until))
 
     @overload
     def receive(
@@ -284,7 +315,7 @@ class LongTaskMethods:
             InvalidArgument: The name is invalid or repeated, or the message does not match ``type``.
 
         """
-        return self._receive(self._open_journal("receive"), name, timeout, until, topic, type).run()
+        return self._receive(self._open_replay("receive"), name, timeout, until, topic, type).run()
 
     @overload
     async def areceive(
@@ -310,12 +341,12 @@ class LongTaskMethods:
         type: Any = None,
     ) -> Any:
         """Async variant of ``receive``."""
-        wait = self._receive(self._open_journal(), name, timeout, until, topic, type)
+        wait = self._receive(self._open_replay(), name, timeout, until, topic, type)
         return await self._open_coordinator().wait(wait)
 
     def _receive(
         self,
-        journal: Journal,
+        replay: Replay,
         name: str,
         timeout: Duration | None,
         until: datetime | None,
@@ -323,8 +354,8 @@ class LongTaskMethods:
         kind: Any,
     ) -> Receive:
         if topic is None:
-            return Receive(journal, name, timeout, until, kind)
-        return TopicReceive(journal, name, timeout, until, kind, topic, self._topic_indexes)
+            return Receive(replay, name, timeout, until, kind)
+        return TopicReceive(replay, name, timeout, until, kind, topic, self._topic_indexes)
 
     # ── children ──
 
@@ -346,15 +377,19 @@ class LongTaskMethods:
         """
         children = self._open_children("spawn")
         child = children.spawn(name, message)
-        children.journal.end_call(values.CHILD + name)
         children.journal.hand_back_if_due()
         return child
 
     async def aspawn(self, name: str, message: Message[T]) -> Handle[T]:
         """Async variant of ``spawn``."""
         children, coordinator = self._open_children(), self._open_coordinator()
-        child = await coordinator.call_store(partial(children.spawn, name, message))
-        children.journal.end_call(values.CHILD + name)
+        call = await coordinator.begin(children.key_of(name, message), "child")
+        with coordinator.making(call):
+            await coordinator.repeat_cancellation(call)
+            if not (children.recall(call) or children.add_to_batch(call, message)):
+                await coordinator.write_step(partial(children.enqueue, call, message))
+            await coordinator.take_turn(call)
+            child = children.take(call)
         await coordinator.hand_back_if_due()
         return child
 
@@ -384,7 +419,7 @@ class LongTaskMethods:
     async def aresults(self, children: Iterable[Handle[T]], timeout: Duration | None = None) -> list[T]:
         """Async variant of ``results``."""
         coordinator = self._open_coordinator()
-        await coordinator.call_journal(self._open_journal().load)
+        await coordinator.load()
         return cast(list[T], await coordinator.wait(ResultsWait.of(self._open_children(), list(children), timeout)))
 
     # ── events ──
@@ -431,8 +466,16 @@ class LongTaskMethods:
         """
         journal = self._open_journal()
         journal.check_active()
+        self._store_children_before(connection)
         with permanent_errors():
             journal.complete(result, connection)
+
+    def _store_children_before(self, connection: Any) -> None:
+        """Store a batch of children. If the transaction would block that, hand the task back, which ends it."""
+        journal, batch = self._open_journal(), self._replay.child_batch
+        if batch and connection is not None and journal.locks_store(journal.transaction(connection)):
+            journal.suspend(HAND_BACK)
+        batch.flush()
 
     async def acomplete(self, connection: Any = None, *, result: object = None) -> None:
         """Async variant of ``complete``, which also accepts async connections and sessions."""
@@ -451,7 +494,9 @@ class StepOptions:
 
     def checkpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call ``Context.checkpoint`` with these options."""
-        step = Step(self._context._open_journal("checkpoint"), name, function, self._retry)
+        step = Step(self._context._open_replay("checkpoint"), name, function, self._retry)
+        if step.replay.child_batch:
+            self._context._store_children_before(self._connection)
         return cast(T, step.run(partial(function, *args, **kwargs), self._connection))
 
     @overload
@@ -464,7 +509,9 @@ class StepOptions:
         """Call ``Context.acheckpoint`` with these options. The connection may be an async one."""
         from taskmq._long_tasks.async_steps import AsyncStep  # imported lazily, because it imports asyncio
 
-        step = Step(self._context._open_journal(), name, function, self._retry)
+        step = Step(self._context._open_replay(), name, function, self._retry)
+        if step.replay.child_batch and self._connection is not None:
+            await run_in_thread(self._context._store_children_before, self._connection)
         call = partial(function, *args, **kwargs)
         return await AsyncStep(step, self._context._open_coordinator(), call, self._connection).run()
 
@@ -478,13 +525,18 @@ def _cursor(journal: Journal, name: str, default: Any, kind: Any) -> Any:
     if data is None:
         journal.check_room(key)
         return default
-    data = journal.runtime.keyring.decrypt(data)
+    with journal.reading(key):
+        data = journal.runtime.keyring.decrypt(data)
     return values.decode_like(data, default) if kind is None else values.decode(data, values.converter_for(kind))
 
 
-def _advance(journal: Journal, name: str, value: object) -> None:
+def _advance(replay: Replay, name: str, value: object) -> None:
+    journal = replay.journal
     with permanent_errors():
         key = values.key_of(CURSOR, "cursor", name)
         data = values.encode(f"the value of cursor {name!r}", value, keyring=journal.runtime.keyring)
     journal.check_active()
+    if replay.failures:
+        entry = journal.get(key)
+        replay.go_on(is_work=True, is_new=entry is None or entry.value != data)
     journal.advance(key, data)

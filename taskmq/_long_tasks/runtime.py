@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
@@ -19,6 +19,7 @@ from taskmq._defaults import STANDARD
 from taskmq._handlers.encryption import NO_KEYS
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.message import Delivery, Message
+from taskmq.state import TaskInfo
 from taskmq.transport.traits import traits_of
 
 if TYPE_CHECKING:
@@ -43,11 +44,22 @@ class Flushable(Protocol):
 class Spawner(Protocol):
     """The part of an app that enqueues children."""
 
-    enqueue: Callable[[Message], str]
-    """Enqueues a task and returns its id."""
+    enqueue_many: Callable[[list[Message]], list[str]]
+    """Enqueues tasks and returns their ids."""
+
+    may_batch: Callable[[], bool]
+    """Returns whether an enqueue may happen later and in another thread, because no code of the app observes it."""
 
     handle: Callable[[str, str], Handle[Any]]
     """Takes a task's id and queue, and returns a handle whose result has the type that its handler declares."""
+
+    def result_of(self, store: Store, task: TaskInfo) -> TaskInfo:
+        """Return a finished child with the results of the steps that it has returned."""
+        ...
+
+    def matches(self, handler: str, result: Any) -> bool:
+        """Return whether a child's result matches the return type of its handler, or that handler is unknown."""
+        ...
 
     def sets_priority(self, message: Message) -> bool:
         """Return whether the message's handler or call has chosen its priority."""
@@ -61,6 +73,7 @@ class Runtime:
     * ``grace``: The seconds for which an attempt that has ended waits for its running steps.
     * ``replays``: Whether attempts are handed back after every stored value, for tests.
     * ``parents``: The handlers that have waited for children in this process.
+    * ``queue_rates``: For their queues, when to ask again, and whether the queue has a rate.
     """
 
     spawner: Spawner
@@ -72,6 +85,8 @@ class Runtime:
         self.encode_result = encode_result
         self.transaction: Callable[[], Transaction | None] = lambda: None
         """Returns the framework's open transaction in this thread."""
+        self.savepoint: Callable[[], AbstractContextManager[object]] = nullcontext
+        """Returns a block that an exception undoes in the framework's open transaction, if there is one."""
         self.release_thread: Callable[[], object] = lambda: None
         """Closes the framework's resources in a thread that has run a step or a hook."""
         self.assumes_commit: Callable[[], bool] = lambda: traits_of(self.store()).assumes_commit
@@ -81,6 +96,7 @@ class Runtime:
         self.draining = self.replays = False
         self.grace = DEFAULT_GRACE
         self.parents: set[str] = set()
+        self.queue_rates: dict[str, tuple[float, bool]] = {}
         renew_in_forks(self, Runtime._reset)
 
     def _reset(self) -> None:

@@ -3,9 +3,9 @@
 Events are stored among the task's values, in numbered chunks whose events never change.
 
 A resumed handler runs again from the top, and must not repeat its earlier events. An event outside a checkpoint's
-function therefore has a *mark*: a hash of the key of the preceding call, such as a checkpoint or a sleep. When the
-handler stores progress, the number of events with each mark is *sealed*, that is, saved in ``Chunk.sealed``. A later
-run drops that many events with the same mark.
+function therefore has a *mark*: a hash of the key of the preceding call, such as a checkpoint or a sleep, followed
+by the id of the last failure that the handler has seen. When the handler stores progress, the number of events with
+each mark is *sealed*, that is, saved in ``Chunk.sealed``. A later run drops that many events with the same mark.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ MAX_CHUNK_BYTES = 128 * 1024
 POLL_INTERVAL = 0.025
 """Seconds between a reader's checks for the next chunk."""
 MAX_POLL_INTERVAL = 0.25
+MARK_LENGTH = 16
+"""The length of a mark before the id of a failure."""
 IDLE_AFTER = 30.0
 """Seconds without an event after which a reader polls at the longer interval."""
 
@@ -48,7 +50,7 @@ class Chunk(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def mark_of(call_key: str) -> str:
     """Return the mark of the events that follow a call."""
-    return hashlib.blake2b(call_key.encode(), digest_size=8).hexdigest()
+    return hashlib.blake2b(call_key.encode(), digest_size=MARK_LENGTH // 2).hexdigest()
 
 
 def _parse_chunk(text: str) -> Chunk:
@@ -86,7 +88,9 @@ def unseal(values: Mapping[str, str], keys: Collection[str]) -> dict[str, str]:
     marks = set(map(mark_of, keys))
     return {
         f"{EVENTS}{number}": _encode_chunk(
-            replace(chunk, sealed={mark: count for mark, count in chunk.sealed.items() if mark not in marks})
+            replace(
+                chunk, sealed={mark: count for mark, count in chunk.sealed.items() if mark[:MARK_LENGTH] not in marks}
+            )
         )
         for number, chunk in enumerate(_stored_chunks(values))
     }

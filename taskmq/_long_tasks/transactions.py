@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from taskmq._utils.connections import Bridge
+from taskmq._utils.connections import Bridge, is_async
 
 _MYSQL_IN_TRANSACTION = 1
 """The flag in the server's status."""
@@ -49,6 +49,46 @@ class ConnectionTransaction:
             return in_transaction is not False
 
         return is_open
+
+
+class Savepoint:
+    """A savepoint in the transaction of the handler's connection. For an async one, await what the methods return."""
+
+    def __init__(self, connection: Any, on_rollback: Callable[[], None]) -> None:
+        self._connection = connection
+        self._on_rollback = on_rollback
+        self._name = f"taskmq_try_{id(self)}"
+        self._nested: Any = None
+
+    def create(self) -> Any:
+        """Create the savepoint."""
+        if hasattr(self._connection, "begin_nested"):  # SQLAlchemy, whose session must forget its objects too
+            self._nested = self._connection.begin_nested()
+            return self._nested
+        return self._execute(f"SAVEPOINT {self._name}")
+
+    def roll_back(self) -> Any:
+        """Undo all changes since the savepoint."""
+        self._on_rollback()
+        if self._nested is None:
+            return self._execute(f"ROLLBACK TO SAVEPOINT {self._name}")
+        return self._nested.rollback()
+
+    def release(self) -> Any:
+        """Keep the changes. No statement does that, because in sqlite3 it would commit a transaction that it began."""
+        return None if self._nested is None else self._nested.commit()
+
+    def _execute(self, statement: str) -> Any:
+        if hasattr(self._connection, "execute"):
+            return self._connection.execute(statement)
+        if is_async(self._connection):
+            return self._execute_in_async_cursor(statement)
+        with self._connection.cursor() as cursor:
+            return cursor.execute(statement)
+
+    async def _execute_in_async_cursor(self, statement: str) -> None:
+        async with self._connection.cursor() as cursor:
+            await cursor.execute(statement)
 
 
 def _in_transaction(connection: Any) -> bool | None:

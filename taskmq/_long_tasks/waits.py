@@ -1,7 +1,7 @@
 """Sleeps and waits for messages.
 
-A wait is first polled, which may call the store, and its result is then taken, which never does. That lets
-``concurrency.py`` choose among the concurrent waits of a coroutine.
+A wait is first polled, which may call the store. It is then finished and its result is taken, which never does. That
+lets ``concurrency.py`` choose among the concurrent waits of a coroutine.
 
 A wait that cannot finish *suspends* the task: the attempt ends, and the handler later runs again from the top. The
 wait's entry in the journal (journal.py) keeps its end time, so that every run sees the same one. Times are in
@@ -10,30 +10,39 @@ microseconds by the store's clock, on which ``lease_until - lease`` is the time 
 
 from __future__ import annotations
 
+import time
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.conversion import lower_first
 from taskmq._handlers.encryption import HIDDEN_DETAILS, reject_read_annotation
 from taskmq._long_tasks import entries as values
-from taskmq._long_tasks.entries import RECEIVE, SLEEP, Entry, name_of, parse_entry
-from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending
+from taskmq._long_tasks.entries import BACKOFF, RECEIVE, SLEEP, Entry, name_of, parse_entry
+from taskmq._long_tasks.journal import HAND_BACK, Pending
+from taskmq._long_tasks.replay import Call, Replay
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_text, short
 from taskmq.errors import InvalidArgument, TaskMQError
-from taskmq.policy.checkpoints import IS_REJECTED, MAX_NAME_BYTES, MESSAGE, NOT_REJECTED, REJECTED, topic_key
+from taskmq.policy.checkpoints import (
+    IS_REJECTED,
+    MAX_NAME_BYTES,
+    MESSAGE,
+    NOT_REJECTED,
+    REJECTED,
+    suspended_on,
+    topic_key,
+)
 from taskmq.transport.traits import traits_of
 
 FOREVER = round(TEN_YEARS * SECOND)
 """The delay of a task that waits for a message without a timeout. It then runs again and keeps waiting."""
-POLL_AGAIN: Any = object()
-"""Returned by ``take`` if another wait has taken the message since the poll."""
+MAX_FREE_SLEEPS, SKIPPED_SLEEP_PAUSE = 500, 0.1
+"""After this many skipped sleeps, each takes this many seconds, so that a loop which polls a service does not spin."""
 
 
 class Wait(ABC):
@@ -41,16 +50,14 @@ class Wait(ABC):
 
     kind = "wait"
     is_timer = False
+    call: Call
 
-    def __init__(self, journal: Journal, key: str, duration: Duration | None, until: datetime | None) -> None:
-        self.journal = journal
+    def __init__(self, replay: Replay, key: str, duration: Duration | None, until: datetime | None) -> None:
+        self.replay = replay
+        self.journal = replay.journal
         self.key = key
         self._duration, self._until = duration, until
-
-    def begin(self) -> None:
-        """Reserve the wait's name. Fail the task if a suspension would roll back a finished step."""
-        self.journal.begin_call(self.key, self.kind)
-        self.reject_uncommitted_step()
+        self._is_replayed = False
 
     def reject_uncommitted_step(self) -> None:
         """Fail the task if the open transaction holds a finished step."""
@@ -72,20 +79,65 @@ class Wait(ABC):
     @abstractmethod
     def _poll(self) -> Pending | None: ...
 
+    def recall(self) -> bool:
+        """Return whether an earlier run has stored the outcome with its place, so that the wait needs no poll."""
+        if self.call.failure is not None or (self.call.seen is not None and self._restore()):
+            return True
+        if self.call.seen is not None:  # an operator has discarded the message
+            self.call.scope.order.pass_mark(self.call.seen)
+            self.call.seen = None
+        return False
+
+    def _restore(self) -> bool:
+        """Find the outcome among the loaded values, and return whether it is there."""
+        return True
+
+    def has_finished_earlier(self, *, is_in_branch: bool) -> bool:
+        """Return whether a wait that can finish has done so in a run that stored no marks, as far as that shows."""
+        entry = self.call.entry
+        if entry is not None and entry.began is None:
+            is_followed = entry.position < self.replay.last_unmarked_position
+            self._is_replayed = bool(entry.rank) or (is_followed and not is_in_branch)
+        return self._is_replayed
+
+    def finish(self) -> bool:
+        """Record the outcome of a wait that can finish. Return False if it must be polled again."""
+        with self.journal.lock:
+            if not self._decide():
+                return False
+            call, entry = self.call, self.journal.get(self.key)
+            if call in call.scope.pending and call.failure is None and entry is not None and not self._is_replayed:
+                self._mark_beginning()
+                self.replay.mark_outcome(call, is_seen=True)
+                self.journal.defer(self.key, self.replay.entry_for(call, entry))
+        return True
+
+    def _mark_beginning(self) -> None:
+        """Give a mark to a coroutine's wait that began without one."""
+        if self.call.began is None and self.call in self.call.scope.pending and not self._is_replayed:
+            self.call.began = self.call.scope.order.insert()
+
+    def _decide(self) -> bool:
+        """Make the outcome that the last poll has found the wait's own. Return False if it is no longer available."""
+        return True
+
     @abstractmethod
     def take(self) -> Any:
         """Return the wait's result, or raise its exception."""
 
     def run(self) -> Any:
         """Return the wait's result, or suspend the attempt."""
-        self.begin()
+        self.call = self.replay.begin_blocking(self.key, self.kind)
         try:
-            while (pending := self.poll()) is None:
-                if (result := self.take()) is not POLL_AGAIN:
-                    return result
-            self.journal.suspend(pending)
+            self.reject_uncommitted_step()
+            while self.call.failure is None:
+                if (pending := self.poll()) is not None:
+                    self.journal.suspend(pending)
+                if self.finish():
+                    break
+            return self.take()
         finally:
-            self.journal.end_call(self.key)
+            self.replay.finish(self.call)
 
     @property
     def is_endless(self) -> bool:
@@ -101,7 +153,7 @@ class Wait(ABC):
             return FOREVER if entry.until is None else 0  # every run passes all earlier sleeps, without a store call
         now = self._now()
         if entry is None:
-            entry = Entry(msgspec.Raw(msgspec.json.encode(first_value)), until=self._end(now))
+            entry = self.replay.entry_for(self.call, replace(values.json_entry(first_value), until=self._end(now)))
             journal.defer(self.key, entry)
         return FOREVER if entry.until is None else max(0, entry.until - now)
 
@@ -132,16 +184,21 @@ class Sleep(Wait):
     is_timer = True
 
     @classmethod
-    def named(cls, journal: Journal, name: str, duration: Duration | None, until: datetime | None) -> Sleep:
+    def named(cls, replay: Replay, name: str, duration: Duration | None, until: datetime | None) -> Sleep:
         """Return the sleep that a handler has asked for."""
         with permanent_errors():
-            return cls(journal, values.key_of(SLEEP, "sleep", name), duration, until)
+            return cls(replay, values.key_of(SLEEP, "sleep", name), duration, until)
 
     def _end(self, now: int) -> int | None:
         end = super()._end(now)
         if end is None:
             raise InvalidArgument(f'{self} needs a duration such as "30m", or until=')
-        return now if traits_of(self.journal.open_store()).skips_sleep else end
+        if not traits_of(self.journal.open_store()).skips_sleep:
+            return end
+        self.replay.skipped_sleeps += 1
+        if self.replay.skipped_sleeps > MAX_FREE_SLEEPS:
+            time.sleep(min(max(0, end - now) / SECOND, SKIPPED_SLEEP_PAUSE))
+        return now
 
     def _poll(self) -> Pending | None:
         remaining = self._remaining_time()
@@ -151,16 +208,42 @@ class Sleep(Wait):
         """Return, because the time is up."""
 
 
+class Backoff(Sleep):
+    """The wait before a step's next try. Its entry exists already (steps.py)."""
+
+    kind = "the backoff of checkpoint"
+
+    def _poll(self) -> Pending | None:
+        journal, entry = self.journal, self.journal.get(self.key)
+        if entry is None or entry.until is None:
+            return None
+        if self._was_ended_by_operator():
+            journal.defer(self.key, replace(entry, until=None))
+            return None
+        return super()._poll()
+
+    def _was_ended_by_operator(self) -> bool:
+        """Return whether the task was suspended only on backoffs, and was claimed before the first had ended."""
+        journal, replay = self.journal, self.replay
+        with journal.lock:
+            if replay.ended_backoffs is None:
+                keys = suspended_on(journal.load(), journal.delivery.epoch - 1)
+                claimed_at = journal.delivery.lease_until - journal.delivery.lease
+                ends = [(journal.get(key) or Entry()).until if key.startswith(BACKOFF) else None for key in keys]
+                replay.ended_backoffs = set(keys) if all((end or 0) > claimed_at for end in ends) else set()
+            is_ended = self.key in replay.ended_backoffs
+            replay.ended_backoffs.discard(self.key)
+        return is_ended
+
+
 class Receive(Wait):
     """A wait for the message with the wait's own name."""
 
     kind = "receive"
 
-    def __init__(
-        self, journal: Journal, name: str, timeout: Duration | None, until: datetime | None, kind: Any
-    ) -> None:
+    def __init__(self, replay: Replay, name: str, timeout: Duration | None, until: datetime | None, kind: Any) -> None:
         with permanent_errors():
-            super().__init__(journal, values.key_of(RECEIVE, "message", name), timeout, until)
+            super().__init__(replay, values.key_of(RECEIVE, "message", name), timeout, until)
             reject_read_annotation(f"message {name!r}", kind)
         self._name = name
         self._type = kind
@@ -196,7 +279,14 @@ class Receive(Wait):
 
     def _read(self, key: str) -> Entry | None:
         text = self.journal.load().get(key) or self.journal.read(key).get(key)
-        return None if text is None else parse_entry(text)
+        with self.journal.reading(self.key):
+            return None if text is None else parse_entry(text)
+
+    def _restore(self) -> bool:
+        stored, key = self.journal.load(), MESSAGE + self._name
+        if key in stored and stored.get(REJECTED + self._name) != IS_REJECTED:
+            self._message = self._read(key)
+        return self._message is not None
 
     def take(self) -> Any:
         """Return the message, or raise TimeoutError."""
@@ -210,26 +300,35 @@ class Receive(Wait):
     def _convert(self, message: Entry, advice: str) -> Any:
         if message.timed_out:
             raise TimeoutError(f"message {self._name!r} did not arrive in time")
-        data = self.journal.runtime.keyring.decrypt(message.value)
+        with self.journal.reading(self.key):
+            data = self.journal.runtime.keyring.decrypt(message.value)
         if self._type is None:
             return values.decode(data, values.UNTYPED)
+        entry = self.journal.get(self.key) or Entry()
         try:
-            return values.converter_for(self._type).decode(data)
+            value = values.converter_for(self._type).decode(data)
         except Exception as error:  # a class that validates itself may raise anything
             cause = error if data is message.value else None  # the error could quote a decrypted value
             details = HIDDEN_DETAILS if cause is None else lower_first(cause)
             text = f"message {self._name!r} does not match its type: {details}; {advice}"
+            if entry.checked:  # the handler has acted on this message
+                advice = "give new fields a default value, and retry the task"
+                text = f"message {self._name!r} no longer matches its type: {details}; {advice}"
+                self.journal.abort(permanent(InvalidArgument(text)))
             raise permanent(InvalidArgument(text)) from cause
+        if not entry.checked:
+            self.journal.defer(self.key, replace(entry, checked=True))
+        return value
 
 
 class TopicReceive(Receive):
     """A wait for the next message of a topic. Its entry has the topic as its value, and the key of the message."""
 
     def __init__(
-        self, journal: Journal, name: str, timeout: Duration | None, until: datetime | None, kind: Any, topic: str,
+        self, replay: Replay, name: str, timeout: Duration | None, until: datetime | None, kind: Any, topic: str,
         next_indexes: dict[str, int],
     ) -> None:  # fmt: skip
-        super().__init__(journal, name, timeout, until, kind)
+        super().__init__(replay, name, timeout, until, kind)
         with permanent_errors():
             self._topic = check_text("the topic", topic, MAX_NAME_BYTES)
         self._next_indexes = next_indexes
@@ -240,6 +339,7 @@ class TopicReceive(Receive):
         entry = self.journal.get(self.key)
         if entry is not None and (entry.timed_out or entry.message is not None):
             self._message = entry if entry.message is None else self._read(entry.message)
+            self._next_index()
             return None
         remaining = self._remaining_time(self._topic)
         self._polled_index = self._index = self._next_index()
@@ -259,17 +359,27 @@ class TopicReceive(Receive):
                 self._next_indexes[self._topic] = max(indexes, default=-1) + 1
             return self._next_indexes[self._topic]
 
-    def take(self) -> Any:
-        """Return the topic's next message, or raise TimeoutError."""
+    def _restore(self) -> bool:
+        entry = self.journal.get(self.key)
+        if entry is not None and (entry.timed_out or entry.message in self.journal.load()):
+            self._message = entry if entry.message is None else self._read(entry.message)
+        self._next_index()
+        return self._message is not None
+
+    def _decide(self) -> bool:
         entry, message = self.journal.get(self.key), self._message
         assert entry is not None
         assert message is not None
-        with self.journal.lock:
-            if message.timed_out and not entry.timed_out:
-                self.journal.defer(self.key, replace(entry, timed_out=True))
-            elif entry.message is None and not entry.timed_out:
-                if self._next_index() != self._polled_index:
-                    return POLL_AGAIN
-                self.journal.defer(self.key, replace(entry, message=topic_key(self._topic, self._index)))
-                self._next_indexes[self._topic] = self._index + 1
-        return self._convert(message, f"to drop it, retry the task with from_checkpoint={self._name!r}")
+        if message.timed_out and not entry.timed_out:
+            self.journal.defer(self.key, replace(entry, timed_out=True))
+        elif entry.message is None and not entry.timed_out:
+            if self._next_index() != self._polled_index:  # another wait has taken the message since the poll
+                return False
+            self.journal.defer(self.key, replace(entry, message=topic_key(self._topic, self._index)))
+            self._next_indexes[self._topic] = self._index + 1
+        return True
+
+    def take(self) -> Any:
+        """Return the topic's next message, or raise TimeoutError."""
+        assert self._message is not None
+        return self._convert(self._message, f"to drop it, retry the task with from_checkpoint={self._name!r}")

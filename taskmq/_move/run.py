@@ -38,6 +38,7 @@ from msgspec.structs import replace
 
 from taskmq._actions.deletions import delete_copies
 from taskmq._move import checkpoints
+from taskmq._move.families import Families
 from taskmq._move.limits import copy_limit_pauses
 from taskmq._move.order import Entry, PartitionKey, created_at, ordered_partition, to_append_again
 from taskmq._move.schedules import stop_schedules, transfer_schedules
@@ -73,8 +74,8 @@ class RemainingTasks(NamedTuple):
     """The number of tasks that remain at the source, by reason.
 
     * ``behind``: Tasks in partitions that are blocked there by a running task, a delay or a dead task.
-    * ``steps``: Workflow steps, which finish in the store where they started, and tasks with checkpoints if the target
-      cannot keep those.
+    * ``steps``: Workflow steps, which finish in the store where they started, tasks whose parent or child stays, and
+      tasks with checkpoints if the target cannot keep those.
     * ``conflicts``: Tasks whose idempotency key belongs to a different task at the target.
     * ``full``: Tasks that did not fit into the target's queue.
     """
@@ -116,6 +117,7 @@ class Move:
     overtaken: set[PartitionKey] = field(default_factory=set, init=False)
     _appended: dict[PartitionKey, set[str]] = field(default_factory=lambda: defaultdict(set), init=False)
     _blocked: set[PartitionKey] = field(default_factory=set, init=False)
+    _families: Families = field(init=False)
     """Partitions whose tasks stay at the source."""
     _suspended: set[str] = field(default_factory=set, init=False)
     """The ids of the suspended tasks that block ordered partitions."""
@@ -422,6 +424,7 @@ class Move:
         self._blocked = {
             (name, code) for name in names for code in self._stopped_partitions(name)
         } | self._with_workflows(names)
+        self._keep_families_together(names)
         self._stay.clear()
         self.conflicts.clear()
         for batch in self.source.waiting(names, self.batch):
@@ -430,9 +433,26 @@ class Move:
             progress(count)
         return self.moved - before
 
+    def _keep_families_together(self, names: Sequence[str]) -> None:
+        """Find the parents and children that stay. Their ordered partitions stay too, which may keep further tasks."""
+        stats = self.source.stats(names) if names else []
+        queues = [queue.name for queue in stats if queue.partitions or queue.scheduled]
+        while True:
+            self._families = Families(
+                self.source, lambda task: task.queue in names and (task.queue, task.partition) not in self._blocked
+            )
+            tasks = self._ordered_tasks(self.source, queues)
+            keys = {key for key, message in tasks if key not in self._blocked and self._families.must_stay(message)}
+            if not keys:
+                return
+            self._blocked |= keys
+
     def _why_it_stays(self, message: Message, values: checkpoints.Values) -> str | None:
         """Return the field of ``RemainingTasks`` that counts a task, or None if the task can move."""
         if _belongs_to_workflow(message):
+            return "steps"
+        if self._families.must_stay(message):
+            self._families.report(message)
             return "steps"
         if message.partition is not None and (message.queue, message.partition.code) in self._blocked:
             return "behind"

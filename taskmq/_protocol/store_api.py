@@ -121,11 +121,16 @@ class SendMessage(msgspec.Struct, frozen=True):
 
 
 class ClearCheckpoints(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A request to delete all values of dead letters, or those from a checkpoint on. ``queue`` is ignored."""
+    """A request to delete all values of dead letters, those from a checkpoint on, or the failures in ``try_again``.
+
+    ``queue`` is ignored. With ``try_again``, clients also send an empty ``from_checkpoint``. A server of version 1.1
+    rejects that, and would otherwise delete all values.
+    """
 
     ids: Sequence[str]
     from_checkpoint: str | None = None
     queue: str | None = None
+    try_again: Sequence[str] = ()
 
 
 class Wait(msgspec.Struct, frozen=True):

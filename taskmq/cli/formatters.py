@@ -10,12 +10,12 @@ from typing import Any
 import click
 import msgspec
 
+from taskmq._actions import early_start
 from taskmq._actions.deletions import delete_tasks
 from taskmq._actions.replays import replay
 from taskmq._diagnostics.explain import describe_limit
 from taskmq._diagnostics.state_names import describe_state, is_deferred
 from taskmq._diagnostics.wait_counts import FullPartition, longest_waits
-from taskmq._long_tasks import early_start
 from taskmq._long_tasks.listing import activities
 from taskmq._search import check_id_part, full_id
 from taskmq._utils.envelope import CIPHERTEXT_KEY, Place
@@ -297,6 +297,7 @@ def replay_outcomes(
     *,
     start_over: bool = False,
     from_checkpoint: str | None = None,
+    try_again: Sequence[str] = (),
 ) -> Iterator[tuple[str, int, str]]:
     """Retry failed tasks and yield the outcome for each."""
     replayed = replay(
@@ -305,6 +306,7 @@ def replay_outcomes(
         None if queue is None else check_name("queue", queue),
         start_over=start_over,
         from_checkpoint=from_checkpoint,
+        try_again=try_again,
     )
     tasks = store.get(task_ids) if store.capabilities.records else [None] * len(task_ids)
     for task_id, done, task in zip(task_ids, replayed, tasks, strict=True):

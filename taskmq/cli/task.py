@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from taskmq._actions.endings import cancel_tasks
+from taskmq._actions.replays import discarded_names
 from taskmq._long_tasks import messages
 from taskmq._search import full_id
 from taskmq._utils.durations import TEN_YEARS, seconds
@@ -211,14 +212,28 @@ def cancel(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True, callback=check_ids)
 @start_over_option
 @click.option("--from-checkpoint", metavar="NAME", help="Discard this checkpoint, wait or child, and all later ones.")
+@click.option("--try-again", metavar="NAME", multiple=True, help="Call this failed step again. Repeatable.")
 @json_option
 def retry(
-    target: Target, task_ids: tuple[str, ...], start_over: bool, from_checkpoint: str | None, as_json: bool
+    target: Target,
+    task_ids: tuple[str, ...],
+    start_over: bool,
+    from_checkpoint: str | None,
+    try_again: tuple[str, ...],
+    as_json: bool,
 ) -> int:
     """Enqueue failed tasks again with a new retry budget."""
     with opened_store(target) as store:
         ids = full_ids(store, task_ids)
-        outcomes = replay_outcomes(store, ids, None, start_over=start_over, from_checkpoint=from_checkpoint)
+        discarded = {task_id: discarded_names(store, task_id, from_checkpoint) for task_id in ids if from_checkpoint}
+        outcomes = list(
+            replay_outcomes(
+                store, ids, None, start_over=start_over, from_checkpoint=from_checkpoint, try_again=try_again
+            )
+        )
+        for task_id, code, _ in outcomes:
+            if code == OK and discarded.get(task_id):
+                echo(f"taskmq: task {task_id} has discarded {', '.join(map(repr, discarded[task_id]))}", err=True)
         return echo_outcomes(outcomes, as_json)
 
 

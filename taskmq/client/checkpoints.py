@@ -51,10 +51,16 @@ class ServerCheckpoints:
             raise ConfigError("a token cannot store the checkpoints of a moved task: name the server's database")
         self.clear_checkpoints(list(values), None)
 
-    def clear_checkpoints(self, task_ids: Sequence[str], from_checkpoint: str | None) -> None:
-        """Delete all values of dead letters, or those from a checkpoint on."""
+    def clear_checkpoints(
+        self, task_ids: Sequence[str], from_checkpoint: str | None, try_again: Sequence[str] = ()
+    ) -> None:
+        """Delete all values of dead letters, those from a checkpoint on, or some of their failures."""
         for start in range(0, len(task_ids), store_api.MAX_TASKS):
-            page = store_api.ClearCheckpoints(list(task_ids[start : start + store_api.MAX_TASKS]), from_checkpoint)
+            page = store_api.ClearCheckpoints(
+                list(task_ids[start : start + store_api.MAX_TASKS]),
+                "" if try_again else from_checkpoint,
+                try_again=tuple(try_again),
+            )
             self._checkpoint_request("clear_checkpoints", page, list[bool])
 
     def _for_tasks(self, operation: str, task_ids: Sequence[str]) -> list[bool]:

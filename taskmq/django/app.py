@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast
@@ -11,6 +11,7 @@ from uuid import UUID
 
 import msgspec
 from django.db import connections
+from django.db.transaction import atomic
 
 from taskmq._actions.endings import cancel_tasks
 from taskmq._config.sources import configured_value
@@ -453,7 +454,9 @@ class DjangoApp(App):
         runtime.store, runtime.transaction = self._open_store, self._transaction
         plain_handle = runtime.spawner.handle
         runtime.spawner.handle = lambda task_id, queue: self._follower(plain_handle(task_id, queue), runtime.store)
+        runtime.spawner.may_batch = bool  # a later enqueue could join a later transaction
         runtime.release_thread = connections.close_all
+        runtime.savepoint = lambda: nullcontext() if self._transaction() is None else atomic(self._database)
         is_substitute = runtime.assumes_commit
         runtime.assumes_commit = lambda: is_substitute() or self.config is self._test_config
 

@@ -32,6 +32,19 @@ _running: ContextVar[TaskInfo | None] = ContextVar("taskmq.django.running", defa
 _thread: ContextVar[AsyncExitStack | None] = ContextVar("taskmq.django.thread", default=None)
 
 
+class _TaskContext(TaskContext):  # type: ignore[misc]  # Django has no types
+    """A context whose last attempt stays the last once the task has read ``attempt``, as with ``current()``."""
+
+    __slots__ = ()
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt."""
+        if (context := current_context.get(None)) is not None:
+            _ = context.attempt
+        return int(super().attempt)
+
+
 def handler_of(task: Task, backend: str) -> Callable[..., Any]:
     """Return the task's function as a handler. For a task with ``takes_context``, supply the context argument."""
     function = with_normalized_result(task.func)
@@ -42,7 +55,7 @@ def handler_of(task: Task, backend: str) -> Callable[..., Any]:
     def run(*args: Any, **kwargs: Any) -> Any:
         info = _running.get()
         assert info is not None, "the before_run hook has failed"
-        return function(TaskContext(task_result=to_result(info, task, backend, _keyring())), *args, **kwargs)
+        return function(_TaskContext(task_result=to_result(info, task, backend, _keyring())), *args, **kwargs)
 
     signature = signature_of(function)
     run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])  # type: ignore[attr-defined]

@@ -7,8 +7,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from taskmq._actions import early_start
 from taskmq._actions.endings import cancel_tasks
-from taskmq._long_tasks import early_start
 from taskmq._long_tasks.messages import Outgoing, check_sendable
 from taskmq._long_tasks.transactions import Transaction
 from taskmq._utils.durations import Duration
@@ -86,9 +86,11 @@ class DjangoHandle(Handle[R]):
             self._app._after_commit(partial(early_start.run_now, self._app.store, [self.id]))
         return is_delayed
 
-    def retry(self, *, start_over: bool = False, from_checkpoint: str | None = None) -> bool:
+    def retry(
+        self, *, start_over: bool = False, from_checkpoint: str | None = None, try_again: Sequence[str] = ()
+    ) -> bool:
         """Enqueue a FAILED task again, after the commit if a change has to wait for it."""
-        retry = partial(super().retry, start_over=start_over, from_checkpoint=from_checkpoint)
+        retry = partial(super().retry, start_over=start_over, from_checkpoint=from_checkpoint, try_again=try_again)
         if not self._app._defers_changes():
             return retry()
         task = self._store.get([self.id])[0]

@@ -19,7 +19,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from taskmq._diagnostics.blockers import WorkflowView
-from taskmq._long_tasks.child_outcomes import children_of
+from taskmq._long_tasks.child_outcomes import children_of, failed_children_of
 from taskmq._utils.ids import is_step, workflow_of
 from taskmq._workflows.runtime import with_step_results
 from taskmq.errors import TaskNotFound
@@ -107,6 +107,16 @@ class Authorizer:
             generation = _unfinished_tasks(self._store.get(child_ids)) if child_ids else []
             if not all(self.allows(scopes, child.queue) and self.allows_steps(scopes, child) for child in generation):
                 raise _scope_error(scopes, "the queues of the children that this would cancel")
+
+    def allows_retry(self, task: TaskInfo) -> bool:
+        """Return whether the token may replay the failed children that are retried with this task. Blocking."""
+        children = [] if self.allows_all(REPLAY) else failed_children_of(self._store, [task.id])
+        return all(self.allows(REPLAY, child.queue) and self.allows_steps(REPLAY, child) for child in children)
+
+    def check_retries(self, tasks: Sequence[TaskInfo | None]) -> None:
+        """Require ``allows_retry`` for each of these tasks. Blocking."""
+        if not all(task is None or self.allows_retry(task) for task in tasks):
+            raise _scope_error(REPLAY, "the queues of the failed children that this would retry")
 
     def check_cancellations(self, scopes: Scopes, operation: Callable[[ServingStore], object]) -> None:
         """Require one of these scopes for every task that an operation would cancel, without running it. Blocking."""

@@ -56,7 +56,9 @@ def running(task: BoundTask[..., Any], /, *, attempt: int = 1, tick: datetime | 
     runtime = Runtime(lambda: store, lambda _, value: encode(value))
     runtime.keyring = task._app.config._keyring
     runtime.defaults = task._app.config._defaults
-    runtime.spawner = AppSpawner(runtime, lambda child: store.publish(Publish(messages=[child]))[0].id, {})
+    runtime.spawner = AppSpawner(
+        runtime, lambda children: [receipt.id for receipt in store.publish(Publish(messages=children))], {}
+    )
     context = Context(delivery, envelope, runtime=runtime)
     token = _current.set(context)
     try:

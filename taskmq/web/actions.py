@@ -6,11 +6,11 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from taskmq._actions import early_start
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.retries import release_partition, retry_tasks, skip_head
 from taskmq._config.queue_settings import SETTINGS, Setting
-from taskmq._long_tasks import early_start
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
 from taskmq._workflows.purge import ResultGuard

@@ -8,6 +8,7 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from functools import partial
 
 import pytest
@@ -66,8 +67,9 @@ def failing(errors, calls):
         (OutOfStock("lathe", {"left": 0}), True),
         (FileNotFoundError(2, "missing", "a.txt"), True),
         (KeyError("key"), True),
-        (OutOfStock("lathe", object()), False),
-        (ValueError(b"bytes"), False),
+        (OutOfStock("lathe", (Decimal("1.10"), TaskState.FAILED)), True),
+        (ValueError(b"bytes"), True),
+        (ValueError(object()), False),
     ],
 )
 def test_caught_failure_is_raised_again_in_later_runs(app, error, is_exact):

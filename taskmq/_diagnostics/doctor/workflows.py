@@ -67,16 +67,19 @@ def _deadlocks(store: Store, stopped: Mapping[str, Sequence[PartitionInfo]], lim
         partition
         for partitions in stopped.values()
         for partition in partitions
-        if (partition.blocked_until or 0) >= UNKNOWN
+        if partition.blocked_until is not None and partition.ordered
     ]
     reported_ids: set[str] = set()
-    for partition in sorted(blocked, key=lambda candidate: candidate.since or 0)[:limit]:
+    for partition in sorted(
+        blocked, key=lambda candidate: ((candidate.blocked_until or 0) < UNKNOWN, candidate.since or 0)
+    )[:limit]:
         holder = partition_holder(store, partition.queue, partition.code)
         cycle = [] if holder is None or holder.id in reported_ids else find_deadlock(store, holder)
         if cycle:
             reported_ids.update(wait.task.id for wait in cycle)
             victim = deadlock_victim(cycle).id
-            fix = f"a running worker fails task {victim} within about a minute; or taskmq workflow cancel {victim}"
+            noun = "task" if deadlock_victim(cycle).returned is None else "workflow"
+            fix = f"a running worker fails task {victim} within about a minute; or taskmq {noun} cancel {victim}"
             yield _make_finding("error", f"ordered partitions are in a deadlock: {describe_deadlock(cycle)}", fix)
 
 

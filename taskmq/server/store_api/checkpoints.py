@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from taskmq._actions import early_start
 from taskmq._actions.replays import discard
-from taskmq._long_tasks import early_start
 from taskmq._long_tasks.entries import parse_entry, same_value
 from taskmq._long_tasks.messages import check_recipient
 from taskmq._protocol import store_api, strict_json
@@ -79,7 +79,9 @@ async def clear_checkpoints(call: Call) -> Reply:
     """Delete the values of dead letters."""
     infos = await call.on_thread(call.access.get, REPLAY, call.body.ids)
     store, task_ids = call.node.store_of(call.identity), [info.id for info in infos if info is not None]
-    await call.on_thread(_on_store, call, lambda _: discard(store, task_ids, call.body.from_checkpoint))
+    await call.on_thread(
+        _on_store, call, lambda _: discard(store, task_ids, call.body.from_checkpoint, call.body.try_again)
+    )
     return data_reply([info is not None for info in infos])
 
 

@@ -138,6 +138,7 @@ async def replay(call: Call) -> Reply:
     if not any(info is not None and info.state is TaskState.FAILED for info in infos):
         return data_reply([False] * len(infos))
     queue = None if body.queue is None else (await queue_of(call, body.queue, REPLAY)).queue_id
+    await call.on_thread(call.access.check_retries, infos)
     done = await call.on_thread(retry_tasks, store, body.ids, queue)
     _notify_change(call, infos)
     if queue is not None:

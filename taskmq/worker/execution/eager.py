@@ -262,7 +262,9 @@ class _Executor(Executor):
         self.runtime.store = lambda: app.store  # even if the real app follows a framework's transactions
         self.runtime.transaction = lambda: None
         if not cast(EagerStore, app.store).has_senders:  # the children of an applied task run in its temporary store
-            self.runtime.spawner.enqueue = lambda message: app.store.publish(Publish(messages=[message]))[0].id
+            self.runtime.spawner.enqueue_many = lambda messages: [
+                receipt.id for receipt in app.store.publish(Publish(messages=messages))
+            ]
         self.error: BaseException | None = None
         self.classifier.misfit_wait = 0
         self.classifier.on_error = lambda _, error: setattr(self, "error", error)

@@ -20,6 +20,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from os import _exit, getpid
@@ -127,9 +128,12 @@ class Executor:
         self.runtime.defaults = app.config._defaults
         self.runtime.spawner = long_tasks.AppSpawner(
             self.runtime,
-            lambda message: app.enqueue_many([message])[0].id,
+            lambda messages: [handle.id for handle in app.enqueue_many(messages)],
             self._handlers,
             getattr(app, "_default_priority_level", 0),
+        )
+        self.runtime.spawner.may_batch = lambda: (
+            not (app.hooks.before_enqueue or getattr(app, "_carriers", ()) or self.runtime.assumes_commit())
         )
         getattr(app, "_configure_long_tasks", lambda _: None)(self.runtime)
         self._pid = getpid()
@@ -262,6 +266,7 @@ class Executor:
         enter(context)
         if self._hooks.before_run:
             yield from self._call_hooks("before_run", context)
+            context._saw_last_attempt = False  # only the handler's own look at the attempt counts
         self._running[id(delivery)] = attempt  # from here on, the attempt can be cancelled
         try:
             result, error = self._call_handler(attempt)
@@ -288,6 +293,8 @@ class Executor:
                 checks.append(partial(cancel_if_superseded, self.runtime, item))
             if may_be_retried_step(item):
                 checks.append(partial(self._check_workflow, item))
+        if isinstance(delivery, BatchDelivery) and (guards := workflows.guards_of(delivery.items)):
+            checks.append(partial(self._check_guards, guards))
         if delivery.handler in self.runtime.parents:
             checks.append(partial(long_tasks.continued_wait, self.runtime, delivery))
         for check in checks:
@@ -301,6 +308,13 @@ class Executor:
         except TransportError as error:
             log.warning("task %s is deferred for 1 s: its workflow cannot be read: %s", delivery.id, error)
             return outcome.Defer(SECOND)
+
+    def _check_guards(self, guards: Sequence[str]) -> Outcome | None:
+        """Split a batch if the deadline of a workflow of its steps has passed, or cannot be checked."""
+        with suppress(TransportError):
+            if not workflows.has_expired(self._app.store, guards):
+                return None
+        return outcome.Retry(0)
 
     def _prepare(self, delivery: Delivery) -> Execution | Outcome:
         """Return the Execution for a delivery, or its outcome if it cannot be run."""
@@ -337,7 +351,7 @@ class Executor:
     def _prepare_with_results(self, delivery: Delivery) -> Steps[Execution | Outcome]:
         """Prepare a delivery. For a task of a workflow, read the other steps, which may decide its outcome."""
         attempt = self._prepare(delivery)
-        if not isinstance(attempt, Execution) or not attempt.envelope.needs_store:
+        if not isinstance(attempt, Execution) or not attempt.envelope.needs_store or type(delivery) is BatchDelivery:
             return attempt
         resolved, error = yield Pause(
             workflows.in_thread(workflows.resolve_step, self._app, delivery, attempt.envelope)
@@ -414,13 +428,14 @@ class Executor:
     def _conclude(self, attempt: Execution, result: Any, error: BaseException | None) -> Steps[Outcome]:
         """Close the journal, decide the outcome, and call the hooks that end an attempt."""
         ended: Outcome | None = None
+        advice = ""
         journal = attempt.context._journal
         try:
             if journal is not None and not journal.closed:
-                ended, error = yield from long_tasks.end_attempt(attempt, journal, result, error)
+                ended, error, advice = yield from long_tasks.end_attempt(attempt, journal, result, error)
             self._running.pop(id(attempt.delivery), None)
             if ended is None and journal is not None:
-                if journal.has_progressed and attempt.delivery.attempt > 1:
+                if journal.has_renewed and attempt.delivery.attempt > 1 and not attempt.context._saw_last_attempt:
                     attempt.delivery = msgspec.structs.replace(attempt.delivery, attempt=1)
                 if journal.fatal is not None:
                     ended = self.classifier.of_error(attempt, journal.fatal)
@@ -433,6 +448,8 @@ class Executor:
                 return ended
             if ended is None:
                 ended = yield from self._classify(attempt, result, error)
+            if advice:
+                ended = long_tasks.with_advice(ended, advice)
             if type(ended) is not outcome.Ack or self._hooks.after_run:
                 yield from self._call_end_hooks(attempt, ended, [(attempt, ended)])
             return ended

@@ -15,23 +15,29 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
+from taskmq._diagnostics.blockers import deadlock_victim, describe_deadlock, find_deadlock
 from taskmq._handlers import control_flow
-from taskmq._handlers.control_flow import Stopped, Suspended
+from taskmq._handlers.control_flow import Aborted, Stopped, Suspended
 from taskmq._handlers.inheritance import has_own_priority
 from taskmq._long_tasks.children import Children
-from taskmq._long_tasks.entries import LAST_PROGRESS, Entry
+from taskmq._long_tasks.entries import LAST_PROGRESS, json_entry
 from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending, renewal_in
+from taskmq._long_tasks.replay import Replay
+from taskmq._long_tasks.retries import prepare_retry
 from taskmq._long_tasks.runtime import Runtime, in_own_thread
 from taskmq._utils.clock import monotonic
+from taskmq._utils.text import counted
+from taskmq._workflows.runtime import DEADLOCK, with_step_results
 from taskmq.errors import LeaseLost, TaskMQError
 from taskmq.handle import Handle, typed_by
 from taskmq.message import Delivery, Message, MessageWithPriority
-from taskmq.outcome import Ack, Defer, Outcome, Suspend
-from taskmq.policy.checkpoints import COMPLETED, IS_REJECTED, REJECTED, RENEWED, SUSPENDED
+from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Suspend
+from taskmq.policy.checkpoints import COMPLETED, IS_REJECTED, POSTED, REJECTED, RENEWED, SUSPENDED
+from taskmq.state import TaskInfo
 from taskmq.task import Task
+from taskmq.transport.base import Store
 from taskmq.transport.checkpoints import stored_values
 from taskmq.worker.core.attempt import Execution, Pause, Steps
 from taskmq.worker.core.failure import after_shutdown
@@ -49,16 +55,25 @@ class AppSpawner:
     def __init__(
         self,
         runtime: Runtime,
-        enqueue: Callable[[Message], str],
+        enqueue_many: Callable[[list[Message]], list[str]],
         handlers: Mapping[str, Task[..., Any]],
         default_priority: int = 0,
     ) -> None:
-        self.enqueue = enqueue
+        self.enqueue_many = enqueue_many
+        self.may_batch: Callable[[], bool] = bool
         self.handle: Callable[[str, str], Handle[Any]] = lambda task_id, queue: Handle(
             runtime.store, task_id, queue, False, typed_by(handlers, runtime.keyring, defaults=runtime.defaults)
         )
         self._handlers = handlers
         self._default_priority = default_priority
+
+    def result_of(self, store: Store, task: TaskInfo) -> TaskInfo:
+        """Return a finished child with the results of the steps that it has returned."""
+        return with_step_results(store, task)
+
+    def matches(self, handler: str, result: Any) -> bool:
+        """Return whether a child's result matches the return type of its handler, or that handler is unknown."""
+        return handler not in self._handlers or self._handlers[handler].signature.matches_result(result)
 
     def sets_priority(self, message: Message) -> bool:
         """Return whether the message's handler or call has chosen its priority."""
@@ -92,16 +107,20 @@ def call_store(call: Callable[[], T]) -> Steps[T]:
 
 
 class Ending(NamedTuple):
-    """How an attempt has ended. Without an ``outcome``, the handler's result or ``error`` decides."""
+    """How an attempt has ended. Without an ``outcome``, the handler's result or ``error`` decides.
+
+    ``advice`` is added to the stored error.
+    """
 
     outcome: Outcome | None
     error: BaseException | None
+    advice: str = ""
 
 
 def end_attempt(attempt: Execution, journal: Journal, result: Any, error: BaseException | None) -> Steps[Ending]:
     """Wait for the steps of a long task, store its last values, and find out whether it has suspended itself."""
     journal.ending = True
-    if not _needs_loop(attempt, journal):
+    if not _needs_loop(attempt, journal, error):
         return close(attempt, journal, result, error, grace=journal.runtime.grace)
     ending: Ending
     ending, failure = yield Pause(aclose(attempt, journal, result, error))
@@ -110,12 +129,13 @@ def end_attempt(attempt: Execution, journal: Journal, result: Any, error: BaseEx
     return ending
 
 
-def _needs_loop(attempt: Execution, journal: Journal) -> bool:
+def _needs_loop(attempt: Execution, journal: Journal, error: BaseException | None) -> bool:
     """Return whether the attempt must end with ``aclose``, to await its steps or to keep the loop responsive."""
     coordinator = attempt.context._coordinator
     if coordinator is not None and attempt.context._handler_task is not None and coordinator.is_active:
         return True
-    return is_on_loop() and journal.may_write_at_end
+    may_call_store = error is not None or attempt.context._topic_indexes or attempt.context._replay.child_batch
+    return is_on_loop() and bool(journal.may_write_at_end or may_call_store)
 
 
 async def aclose(attempt: Execution, journal: Journal, result: Any, error: BaseException | None) -> Ending:
@@ -139,10 +159,12 @@ def close(attempt: Execution, journal: Journal, result: Any, error: BaseExceptio
     while journal.running and monotonic() < end:
         time.sleep(STEP_POLL_INTERVAL)
     task = attempt.delivery.id, attempt.delivery.handler
+    error = _store_children(attempt, error)
     is_suspended = bool(journal.suspension) and journal.fatal is None and (error is None or _is_suspension(error))
+    advice = ""
     try:
-        _store_last_values(attempt, journal, error, is_suspended=is_suspended)
-    except TaskMQError as failure:
+        advice = _store_last_values(attempt, journal, error, is_suspended=is_suspended)
+    except (TaskMQError, Aborted) as failure:
         log.warning("task %s (%s): its last values could not be stored: %s", *task, failure)
     finally:
         journal.closed = True
@@ -168,28 +190,56 @@ def close(attempt: Execution, journal: Journal, result: Any, error: BaseExceptio
         return Ending(_suspension(journal.suspension), None)
     if error is not None and attempt.stop is not None and all(isinstance(leaf, Stopped) for leaf in _leaves(error)):
         error = None
-    return Ending(None, journal.fatal or error)
+    return Ending(None, journal.fatal or (error and attempt.context._replay.original_of(error)), advice)
 
 
-def _store_last_values(
-    attempt: Execution, journal: Journal, error: BaseException | None, *, is_suspended: bool
-) -> None:
+def _store_children(attempt: Execution, error: BaseException | None) -> BaseException | None:
+    """Store the last batch of children, and return the exception with which the attempt ends."""
+    try:
+        attempt.context._replay.child_batch.flush()
+    except (Suspended, LeaseLost) as interruption:
+        return interruption
+    return error
+
+
+def _store_last_values(attempt: Execution, journal: Journal, error: BaseException | None, *, is_suspended: bool) -> str:
+    """Store what the next run needs, and return the advice for an attempt that has failed."""
+    context, advice = attempt.context, ""
     if journal.lost:
-        return
+        return advice
     if error is None or not journal.runtime.assumes_commit():
         journal.settle_transactions()
     if is_suspended:
         journal.stream.seal()
-        if (progress := attempt.context._progress) is not None:
-            journal.defer(LAST_PROGRESS, Entry(msgspec.Raw(msgspec.json.encode(progress))))
+        with journal.lock:
+            context._replay.failures.save()
+        if (progress := context._progress) is not None:
+            journal.defer(LAST_PROGRESS, json_entry(progress))
     elif error is not None:
-        journal.failures.forget_causes_of(error)
+        advice = prepare_retry(context._replay, context._children, error)
         for name, rejection in journal.rejections.items():
             if any(leaf is rejection for leaf in _leaves(error)):
                 journal.write({REJECTED + name: IS_REJECTED})
     journal.settle_cursors(failed=not (error is None or is_suspended or isinstance(error, control_flow.Defer)))
+    if error is None and not is_suspended:
+        _warn_about_unread_posts(journal, context._topic_indexes)
     if journal.has_unsaved:
         journal.write({})
+    return advice
+
+
+def _warn_about_unread_posts(journal: Journal, next_indexes: Mapping[str, int]) -> None:
+    """Warn about the topics to which more was posted than the handler has read."""
+    for topic, index in next_indexes.items():
+        if (count := int(journal.read(POSTED + topic).get(POSTED + topic, 0)) - index) > 0:
+            journal.warn(f"it has ended with {counted(count, 'unread post')} in topic {topic!r}")
+
+
+def with_advice(ended: Outcome, advice: str) -> Outcome:
+    """Return a failed attempt's outcome with the advice after its error."""
+    if isinstance(ended, Retry | Dead):
+        return replace(ended, error=f"{ended.error}. {advice}")
+    return ended
 
 
 def _suspension(waits: list[Pending]) -> Defer:
@@ -252,13 +302,27 @@ def shutdown_outcome(runtime: Runtime, delivery: Delivery) -> Outcome:
 # ── parents ──
 
 
-def continued_wait(runtime: Runtime, delivery: Delivery) -> Defer | None:
-    """Return the next suspension of a parent whose children have not finished, or None if its handler must run."""
+def continued_wait(runtime: Runtime, delivery: Delivery) -> Outcome | None:
+    """Return the next suspension of a parent whose children have not finished, or None if its handler must run.
+
+    A parent that is chosen to end a deadlock fails.
+    """
     journal = Journal(runtime, delivery)
     try:
-        waits = Children(journal).still_waiting()
-    except TaskMQError:  # the handler's own call reports the error
+        waits = Children(Replay(journal)).still_waiting()
+        if waits and delivery.ordered and (deadlock := _end_deadlock(runtime.store(), delivery.id)) is not None:
+            return deadlock
+    except (TaskMQError, Aborted):  # the handler's own call reports the error
         return None
     finally:
         journal.closed = True
     return _suspension(waits) if waits else None
+
+
+def _end_deadlock(store: Store, task_id: str) -> Dead | None:
+    (task,) = store.get([task_id])
+    cycle = [] if task is None else find_deadlock(store, task)
+    if not cycle or deadlock_victim(cycle).id != task_id:
+        return None
+    log.warning("deadlock: %s; task %s fails to resolve it", describe_deadlock(cycle), task_id)
+    return Dead(DEADLOCK, f"{describe_deadlock(cycle)}. Its children still run: retry it to collect their results")

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -31,8 +32,9 @@ from taskmq._diagnostics.blockers import (
 from taskmq._handlers.inheritance import Heritage
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Returned
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
-from taskmq._utils.ids import new_workflow, number_of, step_id, workflow_of
+from taskmq._utils.ids import is_step, new_workflow, number_of, step_id, workflow_of
 from taskmq._utils.text import counted, failure_text
 from taskmq._workflows.builder import Plan, reject_old_workers
 from taskmq._workflows.recovery import withdraw
@@ -88,7 +90,7 @@ def in_thread(work: Callable[..., T], app: HasStore, *args: Any) -> Coroutine[An
 
 def resolve_step(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments | Ack | Await | Dead | Defer:
     """Return the arguments of a step, or the outcome of a task whose handler is not to be called."""
-    if envelope.guards and _has_expired(store, envelope.guards):
+    if envelope.guards and has_expired(store, envelope.guards):
         cancellation = cancel_own_task(store, delivery.id)
         if supports(store, Unblocking):
             store.check_workflow_in(workflow_of(delivery.id), 0)
@@ -138,7 +140,16 @@ def _skip(store: Store, delivery: Delivery) -> Defer | Dead:
     return cancellation
 
 
-def _has_expired(store: Store, task_ids: Sequence[str]) -> bool:
+def guards_of(items: Sequence[Delivery]) -> list[str]:
+    """Return the ids of the tasks with deadlines that enclose any of a batch's steps."""
+    guards: set[str] = set()
+    for item in items:
+        with suppress(InvalidArgument):  # the attempt reports a damaged body
+            guards.update(decode_envelope(item.body).guards if is_step(item.id) else ())
+    return sorted(guards)
+
+
+def has_expired(store: Store, task_ids: Sequence[str]) -> bool:
     """Return whether one of a step's enclosing tasks has expired, was cancelled or is gone."""
     return any(task is None or task.state in (TaskState.EXPIRED, TaskState.CANCELLED) for task in store.get(task_ids))
 

@@ -243,6 +243,7 @@ async def replay(call: Call) -> Reply:
         state_details = {"state": "queue_deleted"}
         raise ApiError("FAILED_PRECONDITION", "the task's queue is deleted", details=state_details) from None
     revival = Revival(task_id=info.id, available_at=available_at, expected=info.replays)
+    await call.on_thread(call.access.check_retries, [info])
     (revived,) = await call.on_thread(revive_tasks, store, [revival])
     if revived is None:
         raise not_replayable
@@ -276,7 +277,11 @@ async def replay_many(call: Call) -> Reply:
             page = store.search(search)
             stopped_ids = stopped_steps(store, [info.id for info in page.tasks])
             yield from (
-                info for info in page.tasks if info.id not in stopped_ids and call.access.allows_steps(REPLAY, info)
+                info
+                for info in page.tasks
+                if info.id not in stopped_ids
+                and call.access.allows_steps(REPLAY, info)
+                and call.access.allows_retry(info)
             )
             if page.cursor is None:
                 return

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from taskmq._diagnostics.state_names import is_deferred
+from taskmq._long_tasks.entries import BACKOFF
 from taskmq.policy.checkpoints import awaited_keys
 from taskmq.state import TaskState
 from taskmq.transport.base import Line, Store
@@ -18,6 +19,7 @@ def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
     """Make delayed and retrying tasks due, and return whether each was such a task.
 
     A task that is suspended in ``sleep`` or ``receive`` is left unchanged, because it would only continue to wait.
+    The backoff of a step ends.
     """
     if traits_of(store).skips_suspended_tasks:  # a server applies this rule, so its token need not read tasks
         return end_delays(store, task_ids)
@@ -25,7 +27,9 @@ def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
     delayed = [task for task in tasks if task is not None and task.state in (TaskState.SCHEDULED, TaskState.RETRYING)]
     values = stored_values(store, [task.id for task in delayed])
     chosen = [
-        task.id for task, task_values in zip(delayed, values, strict=True) if not awaited_keys(task_values, task.epoch)
+        task.id
+        for task, task_values in zip(delayed, values, strict=True)
+        if all(key.startswith(BACKOFF) for key in awaited_keys(task_values, task.epoch))
     ]
     ended = {task_id for task_id, done in zip(chosen, end_delays(store, chosen), strict=True) if done}
     return [task_id in ended for task_id in task_ids]
