@@ -25,11 +25,11 @@ def test_parent_sees_the_second_failure_of_a_retried_child():
         handle = parent.enqueue()
         with app.worker() as worker:
             worker.drain()
-            child = fail_child(app, "declined")
+            fail_child(app, "declined")
             with pytest.raises(TaskFailed, match="declined"):
                 handle.result(10)
-            child.retry()
-            fail_child(app, "expired card")
             handle.retry()
+            worker.drain()
+            fail_child(app, "expired card")
             with pytest.raises(TaskFailed, match="expired card"):
                 handle.result(10)

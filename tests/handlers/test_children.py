@@ -107,8 +107,8 @@ def test_retried_parent_gets_the_result_of_its_retried_child(app):
     with Sandbox(app) as tasks:
         handle = parent.enqueue()
         tasks.run(raise_errors=False)
-        assert handle.retry()
         assert tasks.enqueued(child)[0].handle.retry()
+        assert handle.retry()
         assert handle.result() == "fixed"
 
 

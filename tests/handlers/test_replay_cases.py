@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -40,17 +39,13 @@ def app():
         yield app
 
 
-def run(app, handler, duration="1d", **options):
+def run(app, handler, duration="12h", **options):
     """Run a handler in a sandbox, and return its task's record."""
     task = app.task(name="handler", **options)(handler)
     with Sandbox(app) as tasks:
         handle = task.enqueue()
         tasks.run(duration, raise_errors=False)
         return handle.info()
-
-
-class Declined(Exception):
-    pass
 
 
 # ── failures ──
@@ -121,7 +116,7 @@ def test_operator_calls_a_final_failure_again_or_ends_a_backoff(app):
     @app.task
     def order():
         try:
-            return current().using(retry=Retry(max_attempts=2, base="1d", cap="1d")).checkpoint("ship", ship)
+            return current().using(retry=Retry(max_attempts=2, base="1h", cap="1h")).checkpoint("ship", ship)
         except OSError as error:
             current().checkpoint("alert", int)
             raise Dead("not shipped") from error
@@ -135,7 +130,7 @@ def test_operator_calls_a_final_failure_again_or_ends_a_backoff(app):
         with pytest.raises(InvalidArgument, match="no stored failure named 'alert'"):
             handle.retry(try_again=["alert"])
         assert handle.retry(try_again=["ship"])
-        tasks.run("2d")
+        tasks.run("2h")
         assert handle.result() == "done"
 
 
@@ -217,10 +212,12 @@ class Receipt:
 @pytest.mark.parametrize("damage", ["class", "type", "key", "child", "message"])
 def test_unreadable_value_ends_the_attempt_whatever_is_caught(damage, monkeypatch):
     app, calls, kinds = App("memory://", encryption_keys=["k" * 43 + "="]), [], [Receipt]
+    declined = type("Declined", (Exception,), {})
+    monkeypatch.setitem(globals(), "Declined", declined)
 
     def charge() -> Annotated[Receipt, Encrypted]:
         if damage == "class":
-            raise Declined
+            raise declined
         return Receipt(1)
 
     child = app.task(name="child")(charge)
@@ -245,8 +242,8 @@ def test_unreadable_value_ends_the_attempt_whatever_is_caught(damage, monkeypatc
         tasks.run()
         calls.clear()
         if damage == "class":
-            monkeypatch.setattr(Declined, "__qualname__", "Renamed")
-            monkeypatch.delattr(sys.modules[__name__], "Declined")
+            declined.__qualname__ = "Renamed"
+            monkeypatch.delitem(globals(), "Declined")
         elif damage == "key":
             monkeypatch.setattr(
                 app.config._keyring,
