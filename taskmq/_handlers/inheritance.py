@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from taskmq._utils.envelope import Envelope
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
+from taskmq.errors import PayloadTooLarge
 from taskmq.message import Delivery, Message
 from taskmq.options import MAX_TAGS, Fields, check_labels
 from taskmq.queue import Partition
@@ -64,6 +66,18 @@ def has_own_priority(priority: int, default_priority: int, *, in_call: bool, in_
     return in_call or priority != default_priority or (in_handler and not default_priority)
 
 
+def _merge_headers(inherited: Mapping[str, str], own: Mapping[str, str], tags: list[str]) -> dict[str, str]:
+    """Return a task's own and inherited headers, without the longest inherited ones if they exceed the size limit."""
+    headers = {**inherited, **own}
+    for name in sorted(inherited.keys() - own.keys(), key=lambda name: (-len(name) - len(inherited[name]), name)):
+        with suppress(PayloadTooLarge):
+            check_labels({"headers": headers, "tags": tags})
+            return headers
+        del headers[name]
+    check_labels({"headers": headers, "tags": tags})
+    return headers
+
+
 def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Message:
     """Return the message with the inherited options that its handler or call has not set.
 
@@ -75,8 +89,7 @@ def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Mes
         # A task's own tags come last, so a deep chain of tasks that has no more room keeps those of its origin.
         inherited_tags = [tag for tag in heritage.tags if tag not in envelope.tags]
         tags = inherited_tags[: max(0, MAX_TAGS - len(envelope.tags))] + envelope.tags
-        headers = {**heritage.headers, **envelope.headers}
-        check_labels({"headers": headers, "tags": tags})
+        headers = _merge_headers(heritage.headers, envelope.headers, tags)
         message = replace(
             message, tags=tuple(tags), body=encode_envelope(replace(envelope, tags=tags, headers=headers))
         )

@@ -21,9 +21,10 @@ from taskmq._handlers.context import IN_CALLER, Context
 from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.stored_log import AttemptLog
 from taskmq._long_tasks.entries import LOG, Entry
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.escaping import sanitize
 from taskmq.errors import TaskMQError
-from taskmq.message import Delivery
+from taskmq.message import BatchDelivery, Delivery
 from taskmq.transport.checkpoints import checkpoints_of
 
 MAX_RUNS = 10
@@ -62,11 +63,18 @@ def _finish(store: Callable[[], object], context: Context, _: object) -> Awaitab
     _records.set(None)
     if not records or getattr(context._host, "worker", None) == IN_CALLER:
         return None
+    if isinstance(context._delivery, BatchDelivery) and not _has_one_owner(context._delivery):
+        return None
     save = partial(_save, store, context._delivery, _last_lines(list(records)))
     asyncio = sys.modules.get("asyncio")
     if asyncio is not None and asyncio._get_running_loop() is not None:
         return run_in_thread(lambda _: save(), None)
     return save()
+
+
+def _has_one_owner(batch: BatchDelivery) -> bool:
+    """Return whether all items have the same partition and tags, so that erasing one customer deletes all of them."""
+    return len({(item.partition, frozenset(decode_envelope(item.body).tags)) for item in batch.items}) == 1
 
 
 def _last_lines(records: Iterable[logging.LogRecord]) -> list[tuple[int, str, str, str]]:

@@ -504,7 +504,8 @@ class Plan:
                 ),
             ]
             if headers:
-                messages = [with_headers(message, headers) for message in messages]
+                new_headers = {name: value for name, value in headers.items() if name not in self.heritage.headers}
+                messages = [with_headers(message, new_headers if gated else headers) for message in messages]
             yield Start(workflow=workflow, messages=messages, stages=piece_stages)
             opening, piece_stages = [], []
 

@@ -15,10 +15,11 @@ from taskmq._actions.replays import discarded_names
 from taskmq._long_tasks import messages
 from taskmq._search import full_id
 from taskmq._utils.durations import TEN_YEARS, seconds
+from taskmq._utils.validation import MAX_CODE_BYTES
 from taskmq.app import App
 from taskmq.cli.checkpoints import parse_value, show_task, start_over_option
 from taskmq.cli.completion import complete_handlers, complete_queues
-from taskmq.cli.errors import OK
+from taskmq.cli.errors import FAILED, OK
 from taskmq.cli.formatters import (
     cancel_outcome,
     check_ids,
@@ -36,6 +37,8 @@ from taskmq.cli.terminal import echo
 from taskmq.control import TaskQuery
 from taskmq.handle import find_task
 from taskmq.state import TaskState
+from taskmq.transport.base import MAX_PAGE_SIZE
+from taskmq.transport.checkpoints import is_remote
 from taskmq.transport.queue_config import queue_names
 
 
@@ -118,30 +121,47 @@ def list_tasks(target: Target, limit: int, as_json: bool, **filters: Any) -> Non
 @click.option("--cancel", "cancels", is_flag=True, help="First cancel the matching tasks that are unfinished.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
-def delete(target: Target, cancels: bool, yes: bool, as_json: bool, **filters: Any) -> None:
+def delete(target: Target, cancels: bool, yes: bool, as_json: bool, **filters: Any) -> int:
     """Delete the finished tasks that match all filters.
 
     Their arguments, results, logs, checkpoints and keys are deleted too. Unfinished tasks remain, and so do the steps
-    whose results an unfinished or failed workflow needs.
+    whose results an unfinished or failed workflow needs. With --cancel, the exit code is 1 if any task remains.
+    A --partition without "!" means both the parallel and the ordered partition of that name.
     """
     if not any(filters.values()):
         raise click.UsageError("pass at least one filter, such as --tag TAG, or --until 0s for all tasks")
     with opened_app(target) as app:
-        tasks = _matching_tasks(app, **filters)
+        if is_remote(app.store):
+            app.store.purge([])  # a server rejects this, and must do so before any task is cancelled
+        states, partition = filters.pop("states"), filters.pop("partition")
+        queries = [app.tasks(state=states, partition=code, **filters) for code in _codes_named(partition)]
         if not yes:
             click.confirm("Delete all matching finished tasks permanently?", abort=True, err=True)
         if cancels:
-            tasks.cancel_all()
+            for query in queries:
+                query.cancel_all()
+        limit_keys = {task.limit.key for query in queries for task in query if task.limit and task.state.terminal}
         deleted = 0
-        while count := tasks.purge_all():  # deleting a failed workflow releases its steps
+        while count := sum(query.purge_all() for query in queries):  # deleting a failed workflow releases its steps
             deleted += count
-        remaining = sum(map(len, tasks.pages()))
+        remaining = len({task.id for query in queries for task in query})
+        kept_keys = [info.key for info in app.store.limits(sorted(limit_keys)[:MAX_PAGE_SIZE])] if limit_keys else []
+    if kept_keys:
+        echo(f"taskmq: limit keys stay until they are idle and their periods end: {', '.join(kept_keys)}", err=True)
     if as_json:
         echo_json({"deleted": deleted, "remaining": remaining})
     else:
         echo(f"deleted: {deleted:,}")
         if remaining:
             echo(f"remaining: {remaining:,}, unfinished or needed by a workflow; taskmq task list shows them")
+    return FAILED if cancels and remaining else OK
+
+
+def _codes_named(partition: str | None) -> list[str | None]:
+    """Return the codes of the parallel and the ordered partition with this name, as far as they can exist."""
+    if partition is None or partition.startswith("!") or len(partition.encode()) >= MAX_CODE_BYTES:
+        return [partition]
+    return [partition, f"!{partition}"]
 
 
 @command.command("show")

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
+import logging
+import threading
 
+import pytest
 from click.testing import CliRunner
 
-from taskmq import App, Dead, TaskState, current
+from taskmq import App, Dead, Limit, TaskState, current
 from taskmq.cli.task import command
+from taskmq.testing.signals import TIMEOUT
 from tests.support.waiting import until
 
 
@@ -38,3 +42,43 @@ def test_delete_erases_one_customers_tasks_with_their_values_and_keys(tmp_path):
         assert [task.id for task in app.tasks()] == [other.id]
         assert app.store.load_checkpoints([finished.id]) == [{}]
         assert not own.enqueue(9).duplicate
+
+
+def test_delete_erases_both_partitions_of_a_name_and_says_what_remains(tmp_path):
+    url, release = f"sqlite:///{tmp_path}/tasks.db", threading.Event()
+    app = App(url)
+
+    @app.task
+    def work(waits: bool) -> None:
+        assert not waits or release.wait(TIMEOUT)
+
+    def erase():
+        arguments = ["delete", "--url", url, "--partition", "acme", "--cancel", "--yes"]
+        return CliRunner().invoke(command, arguments, standalone_mode=False)
+
+    with app, app.worker():
+        work.using(partition="acme", limit=Limit("api:acme", rate="5/h")).enqueue(waits=False).result(TIMEOUT)
+        work.using(ordered_by="acme").enqueue(waits=False).result(TIMEOUT)
+        running = work.using(partition="acme").enqueue(waits=True)
+        until(lambda: running.state() is TaskState.RUNNING)
+        result = erase()
+        assert result.return_value == 1
+        assert "deleted: 2\nremaining: 1" in result.output
+        assert "api:acme" in result.output
+        release.set()
+        until(lambda: running.state().terminal)
+        assert erase().output == "deleted: 1\n"
+
+
+@pytest.mark.parametrize(("tags", "is_stored"), [(["ada", "ada"], True), (["ada", "bob"], False)])
+def test_a_batch_stores_a_log_only_if_its_items_are_erased_together(tags, is_stored):
+    app = App("memory://", task_log=True)
+
+    @app.batch(size=2, wait="20s")
+    def index(names: list[str]) -> None:
+        logging.getLogger("shop").warning("indexing %s", names)
+
+    handles = app.enqueue_many(index.using(tags=[tag]).message(tag) for tag in tags)
+    with app, app.worker():
+        until(lambda: all(handle.state().terminal for handle in handles))
+        assert any(handle.log() for handle in handles) is is_stored

@@ -30,6 +30,7 @@ from taskmq._diagnostics.blockers import (
     ready_near,
 )
 from taskmq._handlers.inheritance import Heritage
+from taskmq._handlers.propagation import Carrier, carried
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Envelope, Returned
 from taskmq._utils.envelope import decode as decode_envelope
@@ -186,10 +187,11 @@ async def keep_publishing(
     import asyncio
 
     workflow, until = new_workflow(), monotonic() + delivery.lease / SECOND
+    carriers = getattr(app, "_carriers", ())
     outage = Outage(f"storing the steps of task {delivery.id}", MIN_RETRY_DELAY, MAX_RETRY_DELAY)
     while True:
         try:
-            return await in_thread(publish, app, delivery, envelope, value, workflow, annotation, inherits)
+            return await in_thread(publish, app, delivery, envelope, value, workflow, annotation, inherits, carriers)
         except TransportError as error:
             remaining_seconds = until - monotonic()
             if remaining_seconds <= 0 or not error.retryable:
@@ -205,11 +207,12 @@ def publish(
     workflow: str,
     annotation: Any = Any,
     inherits: bool = True,
+    carriers: Sequence[Carrier] = (),
 ) -> Await:
     """Store the steps that a handler returned as ``workflow``, and return the outcome of its task.
 
-    If ``inherits`` is true, the steps get the task's options. This raises the same errors as ``app.start``, and is safe
-    to repeat.
+    If ``inherits`` is true, the steps get the task's options. The carriers are called for the first step, and their
+    headers are added to all steps. This raises the same errors as ``app.start``, and is safe to repeat.
     """
     workflows = workflows_in(store)
     plan = Plan(value, annotation=annotation)
@@ -221,8 +224,10 @@ def publish(
     if len(guards) > MAX_GUARDS:  # keep the outermost guard and the innermost ones
         guards = (guards[0], *guards[1 - MAX_GUARDS :])
     try:
-        for piece in plan.pieces(workflow, delivery.id, gated=True, guards=guards):
-            workflows.start_steps(steps_for_live_workers(store, piece))
+        first_steps = [call.message(workflow, gated=True) for call in plan.calls[:1]] if carriers else []
+        with carried(carriers if first_steps else (), first_steps) as headers:
+            for piece in plan.pieces(workflow, delivery.id, gated=True, headers=headers, guards=guards):
+                workflows.start_steps(steps_for_live_workers(store, piece))
     except QueueFull:
         withdraw(store, workflow, with_root=False)
         raise
