@@ -133,7 +133,7 @@ class Journal:
         self.stream = StreamWriter()
         self.lock = threading.RLock()
         self._on_load = on_load
-        self._must_stop = must_stop
+        self._must_stop = self._must_stop_waiting = must_stop
         self._is_last_attempt = is_last_attempt
         self._is_aborted = False
         self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
@@ -172,6 +172,10 @@ class Journal:
             raise error
         if self.suspension:
             raise Suspended
+
+    def begin_ending(self, must_stop: Callable[[], bool]) -> None:
+        """Record that the handler has ended. From now on, ``must_stop`` limits the wait for the end of an outage."""
+        self.ending, self._must_stop_waiting = True, must_stop
 
     def stop_if_asked(self) -> None:
         """Raise Stopped after a cancellation or a timeout, unless that would roll back a finished step."""
@@ -299,7 +303,7 @@ class Journal:
                 if is_last_try:
                     raise
                 is_overdue = not error.retryable or time.monotonic() >= began + max_wait
-            if is_overdue and (self._is_store_available() or self._must_stop()):
+            if is_overdue and (self._is_store_available() or self._must_stop_waiting()):
                 is_last_try = True  # the outage may have ended since the call
             else:
                 failures += 1

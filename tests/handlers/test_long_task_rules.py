@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+import time
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -18,6 +19,7 @@ from taskmq import (
     ConfigError,
     Dead,
     Debounce,
+    Defer,
     InvalidArgument,
     MessageConflict,
     Retry,
@@ -205,6 +207,35 @@ def test_outage_longer_than_the_lease_costs_no_attempt_and_no_event(app, monkeyp
         handle.result()
         assert [event.value for event in handle.events()] == ["shipping"]
         assert calls == ["ship"] * (last_call == "checkpoint")
+
+
+@pytest.mark.simulated
+def test_timeout_during_an_outage_does_not_lose_the_last_cursor_position(monkeypatch):
+    rows, outage_end = [], []
+    with App("memory://", lease=9) as app:
+
+        def fail_during_outage(method):
+            def call(*args):
+                if outage_end and time.monotonic() < outage_end[0]:
+                    raise TransportUnavailable("restarting")
+                return method(*args)
+
+            return call
+
+        for name in ("save_checkpoints", "workers"):
+            monkeypatch.setattr(app.store, name, fail_during_outage(getattr(app.store, name)))
+
+        @app.task(timeout=3)
+        def export():
+            rows.append(current().cursor("rows", 0))
+            if not outage_end:
+                outage_end.append(time.monotonic() + 14)
+                current().advance("rows", 1)
+                raise Defer(0)
+
+        with app.worker():
+            export.enqueue().result(60)
+    assert rows == [0, 1]
 
 
 def test_wait_for_the_end_of_an_outage_ends_when_the_attempt_must_stop(app, monkeypatch):
