@@ -87,12 +87,15 @@ def create_app(run: Run, release: int, *, is_worker: bool) -> App:
     """Return the app of one process. From release 2, handlers have another parameter, and there is a new handler."""
     history = run.history
     keys = ["k" * 43 + "="]
-    app = App("memory://", queues=QUEUES, lease=history.lease, grace=history.grace, encryption_keys=keys, task_log=True)
+    settings = {"lease": history.lease, "grace": history.grace, "defaults": "1.2" if run.generated else "1.1"}
+    app = App("memory://", queues=QUEUES, encryption_keys=keys, task_log=True, **settings)
     _add_work_handlers(app, run, release if is_worker else 2)
     _add_wrappers(app, run)
     _add_hooks(app, run)
     if run.celery is not None:
         run.celery.add_to(app)
+    if run.generated is not None:
+        run.generated.add_to(app)
 
     @app.task(name="filler", retention=0)
     def filler(seconds: float) -> None:

@@ -147,6 +147,8 @@ class History:
         self.specs: dict[str, TaskSpec] = {}
         self.workers: dict[str, WorkerProcess] = {}
         self.attempts: list[Attempt] = []
+        self.generated_tasks: dict[int, Any] = {}
+        """The tasks of ``generated_handlers.py``, by the seeds of their programs."""
         self.incidents: list[Incident] = []
         self.pauses: list[Incident] = []
         self.observations: list[Observation] = []

@@ -24,6 +24,7 @@ from taskmq.transport.registry import open_store
 from tests.simulation.application import QUEUES, UNSERVED_QUEUE, create_app
 from tests.simulation.celery_tasks import HANDLERS as CELERY_HANDLERS
 from tests.simulation.celery_tasks import CeleryProgram, choose_calls
+from tests.simulation.generated_handlers import GeneratedHandlers
 from tests.simulation.history import STORE, History, Incident, TaskSpec, WorkerProcess
 from tests.simulation.network import Connection, Network
 from tests.simulation.operators import PASSWORD, Operator, Producer
@@ -56,6 +57,7 @@ class Run:
         self._clients: list[SimulatedThread] = []
         self._listed = threading.Condition()
         self.celery = CeleryProgram(self) if scenario.has_celery_tasks else None
+        self.generated = GeneratedHandlers(self) if scenario.programs else None
         self._inspector = create_app(self, 2, is_worker=False)
         """The app of the checks, which no incident affects."""
         self._inspector._store = open_store(url, clock=SystemClock())
@@ -71,6 +73,8 @@ class Run:
         producers += [self._start_client("backlog", partial(self._keep_backlog, item)) for item in scenario.backlogs]
         if self.celery is not None:
             producers.append(self._start_client("celery", partial(self.celery.produce, choose_calls(self.random))))
+        if self.generated is not None:
+            producers.append(self._start_client("generator", self.generated.produce))
         self._cause_incidents()
         for producer in producers:
             self._wait_for_exit(producer)

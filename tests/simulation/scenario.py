@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from tests.simulation.features import FEATURES, apply_features, are_compatible
@@ -17,6 +17,7 @@ INCIDENTS = {
 }
 """The incidents that may happen under each of the conditions."""
 TASK_COUNT = 24
+PROGRAM_COUNT = 10
 DURATIONS = (0, 0, 0, 0.002, 0.1, 0.1, 1, 1, 2.5, 7, 14)
 OBSTACLES = ("UnservedQueue", "FarFuture", "SlowMessage", "NewHandler")
 """The features that keep a task waiting until an operator acts."""
@@ -52,6 +53,8 @@ class Scenario:
     preempt_every: int = 0
     has_recurring_schedule: bool = False
     has_celery_tasks: bool = False
+    programs: Sequence[int] = ()
+    """The seeds of the generated handlers that also run (generated_handlers.py)."""
     cancel_delay: float | None = None
     fault: CallFault | None = None
 
@@ -84,6 +87,12 @@ def scenario_of(seed: int, store: str, conditions: str | None = None, favourites
         scenario.backlogs, scenario.load_time = [Backlog("heavy"), Backlog("light")], 25.0
         scenario.prefetches, scenario.pools, scenario.worker_count = (0,), ("threads", "asyncio"), 2
     return scenario
+
+
+def with_programs(scenario: Scenario) -> Scenario:
+    """Replace the workload of a scenario with generated handlers. Its workers and incidents stay."""
+    programs = range(scenario.seed * PROGRAM_COUNT, (scenario.seed + 1) * PROGRAM_COUNT)
+    return replace(scenario, tasks=[], backlogs=[], has_celery_tasks=False, programs=programs)
 
 
 def _choose_tasks(

@@ -46,6 +46,14 @@ def test_promises_hold(store: str, seeds: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("store", "seeds"),
+    [("memory", size("0-19", "0-199")), ("sqlite", size("0-5", "0-59")), ("postgresql", size("0-2", "0-29"))],
+)
+def test_generated_handlers_follow_the_replay_rule(store: str, seeds: str) -> None:
+    simulate(store, "--programs", "--seeds", seeds)
+
+
+@pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[extended] * name.startswith("worker")) for name in OPERATIONS]
 )
 def test_promises_hold_whichever_store_call_fails(name: str) -> None:

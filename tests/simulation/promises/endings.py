@@ -61,7 +61,7 @@ def an_ending_reaches_the_parent_children_and_steps_in_time(history: History) ->
         for task in tasks.values():
             parent = tasks.get(task.parent or "")
             is_asleep = parent and parent.state is TaskState.RETRYING and seconds_of(parent.available_at) > time + 1
-            if task.id in settled and is_asleep:
+            if task.id in settled and is_asleep and parent.handler == "parent":  # others have more waits
                 yield f"the parent {parent.id} still waits at {time:.3f} for {task.id}, which is {task.state}"
             is_cancelled_parent = parent and parent.id in settled and parent.state is TaskState.CANCELLED
             owner = parent if is_cancelled_parent else stopped_workflows.get(task.id[:26])

@@ -59,3 +59,17 @@ def one_transaction_completes_a_task(history: History) -> Iterator[str]:
     for task_id, count in Counter(item.subject for item in history.observed("completed")).items():
         if count > 1 or history.records[task_id].state is not TaskState.SUCCEEDED:
             yield f"{task_id} was completed {count} times, and is {history.records[task_id].state}"
+
+
+def a_generated_handler_follows_the_replay_rule(history: History) -> Iterator[str]:
+    """Its observer has found no fault, it fails only with an error of its own, and only a crash repeats a row."""
+    for task in history.generated_tasks.values():
+        record, faults = history.records[task.task_id], dict(task.faults)
+        if record.state is TaskState.FAILED and not task.was_cut_short:
+            is_expected = task.program.catches or "try_again" in record.error
+            if not (is_expected and record.error.startswith(("StepError", "TaskFailed"))):
+                faults["error"] = record.error
+        if max(task.rows.values(), default=0) > 1 and not task.was_cut_short:
+            faults["cursor"] = f"rows were handled this often: {dict(task.rows)}"
+        if faults:
+            yield f"{task.task_id} (program {task.number}): {faults}\n{task.body}{' | '.join(task.trace)}"
