@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from dataclasses import dataclass
 from typing import Annotated
@@ -9,7 +10,7 @@ from typing import Annotated
 import pytest
 from cryptography.fernet import Fernet
 
-from taskmq import App, Dead, Encrypted, MessageConflict, TaskFailed, current
+from taskmq import App, Dead, Encrypted, MessageConflict, Retry, TaskFailed, current
 from taskmq.client import Client
 from taskmq.client.errors import FailedPrecondition, InvalidArgument, NotFound, PayloadTooLarge
 from taskmq.server.permissions import Grant
@@ -61,6 +62,34 @@ def test_library_worker_is_resumed_by_a_message_over_http(tenant: Running) -> No
                 client.send_message(handle.id, name, 1)
         with pytest.raises(NotFound):
             client.send_message("0" * 32, "approval")
+
+
+def test_compensated_failure_is_final_until_an_operator_asks_for_another_try(tenant: Running) -> None:
+    with App(tenant.url, credentials=tenant.credentials(), defaults="1.2") as app:
+        calls: list[str] = []
+
+        async def ship() -> None:
+            calls.append("ship")
+            if "refund" not in calls:
+                raise OSError("the carrier is down")
+
+        @app.task(retry=Retry(max_attempts=2, base=0.01))
+        async def fulfil() -> None:
+            task = current()
+            try:
+                await asyncio.gather(task.acheckpoint("ship", ship), task.acheckpoint("label", int))
+            except OSError:
+                await task.acheckpoint("refund", calls.append, "refund")
+                raise
+
+        handle = fulfil.enqueue()
+        with app.worker():
+            with pytest.raises(TaskFailed, match="try_again"):
+                handle.result(TIMEOUT)
+            assert calls == ["ship", "refund"]
+            assert handle.retry(try_again=["ship"])
+            handle.result(TIMEOUT)
+        assert calls == ["ship", "refund", "ship"]
 
 
 def test_token_without_read_scope_does_not_learn_an_earlier_message(tenant: Running) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from taskmq import App, Retry, current
 
 app = App(os.environ["LONG_URL"])
+QUOTES = [("slow", 0.2), ("fast", 0)]
 
 
 def note(word: str) -> str:
@@ -32,6 +33,31 @@ async def async_order() -> list[str]:
     charged = await task.acheckpoint("charge", note, "async charge")
     await task.asleep("pause", 0.05)
     return [charged, await task.areceive("approval")]
+
+
+@app.task(retry=Retry(max_attempts=3, base=0.01))
+async def saga() -> list[str]:
+    """Race two steps, refund a failed one, and fail once. Each later run must take the same path."""
+    task = current()
+
+    async def quote(name: str, seconds: float) -> str:
+        await asyncio.sleep(seconds)
+        return note(name)
+
+    def ship() -> None:
+        raise OSError(note("ship"))
+
+    branches = [asyncio.create_task(task.acheckpoint(name, quote, name, delay)) for name, delay in QUOTES]
+    names = [await branch for branch in asyncio.as_completed(branches)]
+    await task.acheckpoint(f"pay {names[0]}", note, f"pay {names[0]}")
+    try:
+        await task.using(retry=Retry(max_attempts=1)).acheckpoint("ship", ship)
+    except OSError:
+        await task.acheckpoint("refund", note, "refund")
+        if task.epoch == 1:
+            raise
+    await task.asleep("pause", 0.05)
+    return names
 
 
 @app.task(retry=Retry(max_attempts=1))

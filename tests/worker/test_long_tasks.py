@@ -49,6 +49,13 @@ def test_suspended_tasks_share_one_slot_and_continue_on_send(tasks: Any, notes: 
     assert notes.read_text().splitlines() == ["charge", "async charge"]
 
 
+@pytest.mark.parametrize("pool", POOLS)
+def test_every_run_takes_the_same_path(tasks: Any, notes: Path, pool: str) -> None:
+    with tasks.app.worker(pool=pool, concurrency=1):
+        names = tasks.saga.enqueue().result(TIMEOUT)
+    assert notes.read_text().splitlines()[2:] == [f"pay {names[0]}", "ship", "refund"]
+
+
 @pytest.mark.parametrize(
     ("pool", "handler"), [*((pool, "export") for pool in POOLS), ("asyncio", "async_export"), ("solo", "async_export")]
 )
