@@ -36,7 +36,7 @@ MAX_THREAD_STEPS = 32
 """The number of functions that one attempt runs in threads at a time."""
 MAX_STORE_CALLS = 4
 """The number of store calls that one attempt makes at a time."""
-PATIENCE = 30.0
+BRANCH_TIMEOUT = 30.0
 """Seconds for which a busy branch delays a suspension, or the outcomes after a call that it may still make."""
 POLL_INTERVAL = 1.0
 """Seconds between polls of parked waits while the attempt keeps running."""
@@ -186,7 +186,7 @@ class Coordinator:
         """Wait for the handler to cancel a call as it did in an earlier run. Return if the call is to be made."""
         while call.failure is not None and call.failure.is_cancellation:
             cancellation, parked = call.failure, _Parked(call.scope, call)
-            self._cancellations[parked] = self.loop.time() + cancellation.delay + PATIENCE
+            self._cancellations[parked] = self.loop.time() + cancellation.delay + BRANCH_TIMEOUT
             try:
                 await self._park(parked)
             finally:
@@ -347,7 +347,7 @@ class Coordinator:
         return [(scope, heap[0][0], heap[0][2]) for scope, heap in self._marked.items()]
 
     def _overcome_obstacle(self) -> bool:
-        """Let a call go on that waits for a stored call which this run does not make. Return whether there was one."""
+        """Wake a call that waits for a stored call which this run does not make. Return whether there was one."""
         if any(parked.pending is HAND_BACK for parked in self._parked):
             return False
         now = self.loop.time()
@@ -362,9 +362,9 @@ class Coordinator:
         order, outcomes = scope.order, [item for item in self._marked.get(scope, []) if not item[2].future.done()]
         if order.next_mark is None or self._is_storing(scope):
             return False
-        is_patient = self._is_patient((scope, order.next_mark))
+        may_wait = self._may_wait_for((scope, order.next_mark))
         is_cancelling = any(parked.scope is scope for parked in self._cancellations)
-        if is_cancelling or (is_patient and self._busy_branches(scope)):
+        if is_cancelling or (may_wait and self._busy_branches(scope)):
             return False
         order.stale_mark = order.next_mark
         new_outcomes = [parked for _, _, parked in sorted(outcomes) if parked.call is not None and parked.call.is_new]
@@ -373,7 +373,7 @@ class Coordinator:
             return self._wake(new_outcomes[0])
         if not outcomes:
             return (parked := _first_of(self._finished_waits.get(scope, []))) is not None and self._wake(parked)
-        if is_patient and any(call.key in self.step_tasks for call in scope.pending) and self._has_working_step():
+        if may_wait and any(call.key in self.step_tasks for call in scope.pending) and self._has_working_step():
             return False
         mark, _, parked = min(outcomes)
         with self._journal.lock:
@@ -384,9 +384,9 @@ class Coordinator:
         """Return whether the next mark belongs to a new result whose write has not returned."""
         return any(call.is_new and call.seen == scope.order.next_mark for call in scope.pending)
 
-    def _is_patient(self, obstacle: object) -> bool:
+    def _may_wait_for(self, obstacle: object) -> bool:
         now = self.loop.time()
-        return now < self._obstacles.setdefault(obstacle, now) + PATIENCE
+        return now < self._obstacles.setdefault(obstacle, now) + BRANCH_TIMEOUT
 
     def _busy_branches(self, scope: Scope) -> list[Task]:
         """Return the tasks of a scope that can still move. The tasks that finished steps have left do not count."""
@@ -421,7 +421,7 @@ class Coordinator:
     # ── suspending ──
 
     def _may_suspend(self) -> bool:
-        """Return whether all branches wait in taskmq calls. After ``PATIENCE``, a busy branch no longer counts."""
+        """Return whether all branches wait in taskmq calls. A busy branch counts until ``BRANCH_TIMEOUT``."""
         needs = [parked.pending for parked in self._parked if not parked.future.done()]
         is_handed_back = HAND_BACK in needs
         if not (is_handed_back or (needs and None not in needs)) or self._has_working_step():
@@ -429,12 +429,12 @@ class Coordinator:
         busy_tasks = self._busy_branches(self.replay.root)
         if is_handed_back or not busy_tasks:  # the next run starts immediately after a hand-back
             return True
-        if self._is_patient(self._delivered_at) or self._handler_task() in busy_tasks:
+        if self._may_wait_for(self._delivered_at) or self._handler_task() in busy_tasks:
             return False
         locations = ", ".join(sorted({location_of(task) for task in busy_tasks}))
         self._journal.warn(
-            f"it was suspended although an await outside a step had not finished after {PATIENCE:g} s, at {locations}: "
-            "move that await into a step, or end its asyncio task before waiting"
+            f"it was suspended although an await outside a step had not finished after {BRANCH_TIMEOUT:g} s, "
+            f"at {locations}: move that await into a step, or end its asyncio task before waiting"
         )
         return True
 
@@ -470,7 +470,7 @@ class Coordinator:
             handler_task.cancel()
 
     def cancel_waits(self) -> None:
-        """Cancel the calls that the handler has left behind. The inner calls of running steps go on."""
+        """Cancel the calls that the handler has left behind. The inner calls of running steps continue."""
         for parked in self._parked:
             if parked.scope is self.replay.root or parked.pending is not None:
                 parked.future.cancel()

@@ -538,5 +538,5 @@ def _advance(replay: Replay, name: str, value: object) -> None:
     journal.check_active()
     if replay.failures:
         entry = journal.get(key)
-        replay.go_on(is_work=True, is_new=entry is None or entry.value != data)
+        replay.note_continuation(is_work=True, is_new=entry is None or entry.value != data)
     journal.advance(key, data)

@@ -23,7 +23,7 @@ def mark_between(lower: Mark, upper: Mark) -> Mark:
 class Order:
     """One run's position among the marks of the handler, or of one step's function.
 
-    ``stale_mark`` is a next mark for which the run has waited in vain, because the code no longer makes that call.
+    ``stale_mark`` is a next mark that the run has not reached, because the code no longer makes that call.
     """
 
     def __init__(self, marks: Iterable[Mark]) -> None:

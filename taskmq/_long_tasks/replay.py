@@ -3,7 +3,7 @@
 A *call* is one checkpoint, spawn or wait. Its *outcome* is its result, its failure or its cancellation. A *scope* is
 one run of the handler, or one try of a step's function, and the rule applies to each scope separately:
 
-* A failure becomes *final* when the scope that has seen it goes on to new work: a step, a child or a cursor position.
+* A failure becomes *final* when the scope that has seen it starts new work: a step, a child or a cursor position.
 * When a scope ends with an exception, its other failures are *reopened*, so that the retry makes those calls again.
 * A failure is *spent* if the step's own policy is used up. Only an operator's retry reopens it.
 
@@ -172,7 +172,7 @@ class Replay:
             failure = self.failures.find(key, scope.name, scope.failure_counts.get(key, 0)) if self.failures else None
             call = Call(key, scope, 0 if entry is None else entry.position, entry, failure)
             if self.failures:
-                self.go_on(is_work=key.startswith(WORK), is_new=entry is None and failure is None, key=key)
+                self.note_continuation(is_work=key.startswith(WORK), is_new=entry is None and failure is None, key=key)
             if is_ordered:
                 self._order(call)
             call.position = call.position or journal.next_position()
@@ -211,7 +211,7 @@ class Replay:
             outcome = call.failure or call.entry
             call.seen = None if outcome is None or call.began is None else outcome.seen
 
-    def go_on(self, *, is_work: bool, is_new: bool, key: str | None = None) -> None:
+    def note_continuation(self, *, is_work: bool, is_new: bool, key: str | None = None) -> None:
         """Apply the rule when the calling code makes a call or sets a cursor. The same ``key`` decides nothing."""
         defaults, scope = self._defaults, self.scope()
         with self.journal.lock:
@@ -339,7 +339,7 @@ class Replay:
                 self.failures.save()
 
     def fail(self, call: Call, error: BaseException, *, spent: int | None = None, is_seen: bool = False) -> None:
-        """Record the exception of a call. It is stored once the scope goes on, or immediately if it is ``spent``."""
+        """Record the exception of a call. It is stored once the scope continues, or immediately if it is ``spent``."""
         failure = Failure.of(error)
         failure.spent = spent
         with self.journal.lock:

@@ -309,12 +309,12 @@ def test_suspension_waits_for_a_branch_in_a_plain_await(app, pool, join):
 
     handle = agent.enqueue()
     with app.worker(pool=pool):
-        until(lambda: handle.state() is TaskState.RETRYING, timeout=concurrency.PATIENCE / 2)
+        until(lambda: handle.state() is TaskState.RETRYING, timeout=concurrency.BRANCH_TIMEOUT / 2)
     assert mails == ["mail"]
 
 
 def test_endless_branch_is_named_when_the_task_is_suspended(app, monkeypatch):
-    monkeypatch.setattr(concurrency, "PATIENCE", 0.01)
+    monkeypatch.setattr(concurrency, "BRANCH_TIMEOUT", 0.01)
 
     @app.task
     async def agent():

@@ -62,7 +62,7 @@ def one_transaction_completes_a_task(history: History) -> Iterator[str]:
 
 
 def a_generated_handler_follows_the_replay_rule(history: History) -> Iterator[str]:
-    """Its observer has found no fault, it fails only with an error of its own, and only a crash repeats a row."""
+    """Its observer has found no fault, it fails only with a planned error, and only a crash repeats a row."""
     for task in history.generated_tasks.values():
         record, faults = history.records[task.task_id], dict(task.faults)
         if record.state is TaskState.FAILED and not task.was_cut_short:
