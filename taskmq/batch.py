@@ -13,6 +13,7 @@ from typing import Any, Generic, Protocol, TypeVar, cast, overload
 import msgspec
 
 from taskmq._handlers.computed_options import Derived
+from taskmq._handlers.encryption import NO_STEP_SECRETS, StepSecrets
 from taskmq._handlers.signature import Signature
 from taskmq._utils.annotations import Encrypted, resolved_annotations, signature_of
 from taskmq._utils.durations import Duration, seconds
@@ -97,11 +98,13 @@ class _BatchHandler(Task[[T], R], Generic[T, R]):
     @cached_property
     def signature(self) -> ItemSignature:
         """The compiled signature of one item."""
-        return ItemSignature(self.name, self.prototype, self._app.config._keyring)
+        return ItemSignature(self.name, self.prototype, self._app.config._keyring, self.aliases)
 
-    def decode_call(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
+    def decode_call(
+        self, args: msgspec.Raw, kwargs: msgspec.Raw, steps: StepSecrets = NO_STEP_SECRETS
+    ) -> tuple[list[Any], dict[str, Any]]:
         """Decode one task's item as a batch of one."""
-        return [self.signature.decode(args, kwargs)[0]], {}
+        return [self.signature.decode(args, kwargs, steps)[0]], {}
 
 
 class BatchTask(_BatchHandler[T, R]):

@@ -20,14 +20,17 @@ from taskmq._celery_terms import celery_attribute
 from taskmq._defaults import STANDARD, Defaults
 from taskmq._diagnostics.explain import why
 from taskmq._handlers import stored_log
-from taskmq._handlers.encryption import NO_KEYS, Keyring
+from taskmq._handlers.ciphertext import Location
+from taskmq._handlers.encryption import NO_KEYS, NO_STEP_SECRETS, Keyring
 from taskmq._handlers.running import about_to_block, about_to_wait
+from taskmq._handlers.signature import Signature
 from taskmq._long_tasks import messages, streams
 from taskmq._long_tasks.listing import list_checkpoints, status_of
 from taskmq._long_tasks.messages import Outgoing
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import Key, check_id, check_int
 from taskmq._workflows.runtime import steps_of, with_progress, with_step_results
+from taskmq._workflows.step_secrets import decrypt_sources, result_annotation, sources_of
 from taskmq.errors import (
     ConfigError,
     OutcomeUnknown,
@@ -132,8 +135,9 @@ class Handle(StoreUser, Generic[R]):
 
         The progress of a workflow is its number of finished steps, out of all its steps.
         """
-        status = status_of(self._store, with_progress(self._store, self.info()))
-        return replace(status, result=self._keyring.decrypt_value(status.result))
+        info = self.info()
+        status = status_of(self._store, with_progress(self._store, info))
+        return status if status.result is None else replace(status, result=self._decrypt_result(info))
 
     def cancel(self) -> TaskState:
         """Cancel the task.
@@ -193,7 +197,7 @@ class Handle(StoreUser, Generic[R]):
             ConfigError: The store does not keep checkpoints.
 
         """
-        self._send(Outgoing.message(name, value, self._keyring), connection)
+        self._send(Outgoing.message(name, value, self._keyring, self.id), connection)
 
     def post(self, topic: str, value: object = None, key: Key | None = None, *, connection: Any = None) -> None:
         """Append a message to a topic, from which each ``current().receive(name, topic=topic)`` takes the next.
@@ -211,7 +215,7 @@ class Handle(StoreUser, Generic[R]):
             ConfigError: The store does not keep checkpoints.
 
         """
-        self._send(Outgoing.post(topic, value, key, self._keyring), connection)
+        self._send(Outgoing.post(topic, value, key, self._keyring, self.id), connection)
 
     def _send(self, outgoing: Outgoing, connection: Any) -> None:
         handlers = self._typed.handlers if isinstance(self._typed, _TypedBy) else {}
@@ -365,6 +369,10 @@ class Handle(StoreUser, Generic[R]):
         return ResultTimeout(f"task {self.id} has not finished within {waited}; it was not cancelled{reason}")
 
     def _result(self, info: TaskInfo) -> R:
+        self._require_success(info)
+        return self._convert_result(info, self._decrypt_result(info))
+
+    def _require_success(self, info: TaskInfo) -> None:
         if info.state is not TaskState.SUCCEEDED:
             cause = ": ".join(text for text in (info.reason, info.error) if text)
             raise TaskFailed(
@@ -374,7 +382,25 @@ class Handle(StoreUser, Generic[R]):
                 reason=info.reason,
                 error=info.error,
             )
-        return cast(R, info.result if info.result is None or self._typed is None else self._typed(info))
+
+    def _convert_result(self, info: TaskInfo, result: Any) -> R:
+        """Convert the decrypted result of a task to the return type of its handler."""
+        if result is None or self._typed is None:
+            return cast(R, result)
+        return cast(R, self._typed(info if result is info.result else replace(info, result=result)))
+
+    def _decrypt_result(self, info: TaskInfo) -> Any:
+        """Return the result of a task as plaintext. For a task with steps, each step's result is decrypted."""
+        if not isinstance(self._typed, _TypedBy) or not isinstance(info.result, dict | list):
+            return info.result
+        keyring, handlers = self._typed.keyring, self._typed.handlers
+        secrets = (
+            NO_STEP_SECRETS
+            if info.returned is None
+            else decrypt_sources(keyring, handlers, sources_of(self._store, info))
+        )
+        location = Location.in_task(info.id, "result")
+        return keyring.decrypt_value(info.result, location, result_annotation(handlers, info.handler), secrets)
 
     ainfo = async_variant(info)
     astatus = async_variant(status)
@@ -454,8 +480,8 @@ class StreamFollower:
             is_idle = now - self._event_at > streams.IDLE_AFTER
             self.pause = streams.MAX_POLL_INTERVAL if is_idle else streams.POLL_INTERVAL
             if self._decrypt:
-                keyring = self._handle._keyring
-                events = [replace(event, value=keyring.decrypt_value(event.value)) for event in events]
+                keyring, location = self._handle._keyring, Location.in_task(self._handle.id, "event")
+                events = [replace(event, value=keyring.decrypt_value(event.value, location)) for event in events]
             return None if self._is_finished and not events else events
         return []
 
@@ -483,9 +509,8 @@ class Decoding(Protocol):
     @property
     def batch_size(self) -> int: ...
 
-    def decode_result(self, value: Any) -> Any:
-        """Convert a stored result to the type of the handler's return annotation."""
-        ...
+    @property
+    def signature(self) -> Signature: ...
 
 
 def typed_by(
@@ -494,7 +519,7 @@ def typed_by(
     decode: Callable[[Any], Any] = lambda result: result,
     defaults: Defaults = STANDARD,
 ) -> Callable[[TaskInfo], Any]:
-    """Return a function that decrypts a task's result, and converts it by its handler or else with ``decode``."""
+    """Return a function that converts a task's decrypted result by its handler or else with ``decode``."""
     return _TypedBy(handlers, keyring, decode, defaults)
 
 
@@ -510,8 +535,8 @@ class _TypedBy:
     def __call__(self, info: TaskInfo) -> Any:
         handler = self.handlers.get(info.handler)
         if handler is None:
-            return self._decode(self.keyring.decrypt_value(info.result))
-        return handler.decode_result(info.result)
+            return self._decode(info.result)
+        return handler.signature.decode_result(info.result)
 
 
 def _of_result(decode: Callable[[Any], Any]) -> Callable[[TaskInfo], Any]:

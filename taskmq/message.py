@@ -1,7 +1,8 @@
 """The two values that pass between app, store and worker: Message (enqueued) and Delivery (claimed).
 
 A message's *digest* is a hash of its content. A store keeps it with the idempotency key, to tell a repeated enqueue
-from a conflict. The *bare* digest leaves out the *labels*: headers, tags and timeouts.
+from a conflict. The *bare* digest leaves out the *labels*: headers, tags and timeouts. Ciphertext differs each
+time, so a digest covers the first of the envelope's ``fingerprints`` instead.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import msgspec
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
-from taskmq._utils.envelope import without_ciphertext
+from taskmq._utils.envelope import fingerprints_of, with_fingerprints, without_ciphertext
 from taskmq.queue import Limit, Partition
 
 if TYPE_CHECKING:
@@ -113,13 +114,19 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         """
         if self.customer is not None:
             return (*msgspec.structs.replace(self, customer=None).digests(), *self.customer_digests())
+        digests = self._own_digests()
+        for variant in other_encryptions(self):
+            digests += variant._own_digests()
+        return digests + self.same
+
+    def _own_digests(self) -> tuple[str, ...]:
         full_digest = self.digest()
         if not self.may_have_labels:
-            return (full_digest, *self.same)
+            return (full_digest,)
         bare = self.bare_digest()
         retention = DEFAULT_RETENTION_OK if self.retention is None else self.retention
         outlives = self.origin is None and self.key_ttl is not None and self.key_ttl > retention
-        return (*((bare, full_digest) if outlives else (full_digest, bare)), *self.same)
+        return (bare, full_digest) if outlives else (full_digest, bare)
 
     def customer_digests(self) -> tuple[str, ...]:
         """Return the digests without the order. Versions up to 1.1 have kept only one of the two partitions."""
@@ -138,7 +145,7 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         """Return the digest that the message would have without labels."""
         if not self.may_have_labels:
             return self.digest()
-        return self.digest_with(NO_LABELS) if self.bare_content is None else _hash(self.bare_content.encode())
+        return self.digest_with(NO_LABELS) if self.bare_content is None else self._content_digest(self.bare_content)
 
     def digest_with(self, labels: Labels) -> str:
         """Return the digest that the message would have with these labels instead of its own."""
@@ -157,12 +164,14 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         if self.origin is not None and self.origin.digest is not None:
             return self.origin.digest
         if self.content is not None:
-            return _hash(self.content.encode())
+            return self._content_digest(self.content)
+        fingerprints = fingerprints_of(self.body)
+        body = with_fingerprints(self.body, fingerprints[:1]) if len(fingerprints) > 1 else self.body
         partition = self.partition
         now = self.run_after == Moment(0, relative=True)
         content = (
             (self.handler, self.version) if self.version else self.handler,
-            without_ciphertext(self.body),
+            without_ciphertext(body),
             self.priority,
             None if now else self.run_after,
             (partition.code, partition.weight, partition.max_running) if partition else None,
@@ -175,9 +184,21 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         )
         return _hash(msgspec.msgpack.encode(content))
 
+    def _content_digest(self, content: str) -> str:
+        return _hash("".join((content, *fingerprints_of(self.body)[:1])).encode())
+
 
 class MessageWithPriority(Message, frozen=True):
     """A message whose call has asked for the default priority, so that a child does not inherit another."""
+
+
+def other_encryptions(message: Message) -> list[Message]:
+    """Return the message as it is compared under each further key of its producer, and as version 1.1 compared it."""
+    fingerprints = fingerprints_of(message.body)
+    if not fingerprints:
+        return []
+    bodies = (with_fingerprints(message.body, fingerprints[start:]) for start in range(1, len(fingerprints) + 1))
+    return [msgspec.structs.replace(message, body=body) for body in bodies]
 
 
 def _hash(content: bytes) -> str:

@@ -393,7 +393,13 @@ class Schedule:
         message = made_by_hand(self.name, version, store.now(), tick, schedule.state.generation)
         existing_task_id = None if tick is None else task_of(schedule, tick)
         if existing_task_id is not None:
-            return Handle(store, existing_task_id, message.queue, duplicate=True, typed=typed_by(self._app.handlers))
+            return Handle(
+                store,
+                existing_task_id,
+                message.queue,
+                duplicate=True,
+                typed=typed_by(self._app.handlers, self._app.config._keyring),
+            )
         handle: Handle[Any] = self._app.enqueue_many([message])[0]
         if not handle.duplicate:
             note_run(store, message, self._app._schedule_connection())

@@ -2,14 +2,17 @@
 
 Call ``taskmq.sentry.instrument(app)`` once. A task that fails permanently sends one event, with the exception of its
 last attempt. Attempts that are retried send none. Each attempt has its own isolation scope, so its user, tags and
-breadcrumbs never appear in another task's event.
+breadcrumbs never appear in another task's event. The events of an attempt that has handled an encrypted value have no
+local variables.
 """
 
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
+from taskmq._handlers.secret_use import SecretUse, watch_secret_use
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
 
@@ -60,9 +63,23 @@ def _enter_scope(context: Context) -> None:
         current = sentry_sdk.Scope.get_current_scope()
     isolation.clear_breadcrumbs()
     isolation.set_new_propagation_context()
+    isolation.add_event_processor(partial(_remove_variables, watch_secret_use()))
     _describe(isolation, context)
     sentry_sdk.Scope.set_isolation_scope(isolation)
     sentry_sdk.Scope.set_current_scope(current)
+
+
+def _remove_variables(secret_use: SecretUse, event: Any, hint: object) -> Any:
+    """Remove the local variables from all stack traces of an event, if the attempt has handled an encrypted value."""
+    if secret_use.has_occurred:
+        for owner in (
+            event,
+            *event.get("exception", {}).get("values", ()),
+            *event.get("threads", {}).get("values", ()),
+        ):
+            for frame in (owner.get("stacktrace") or {}).get("frames", ()):
+                frame.pop("vars", None)
+    return event
 
 
 def _describe(scope: sentry_sdk.Scope, context: Context) -> None:

@@ -16,6 +16,7 @@ from taskmq._long_tasks.child_outcomes import ChildOutcome, children_of, post_of
 from taskmq._utils import envelope
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq._workflows.runtime import ID_LENGTH, PAGE, with_step_results, workflows_in
+from taskmq._workflows.step_secrets import step_digests
 from taskmq.errors import TaskNotFound
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Yield
@@ -165,7 +166,8 @@ def _cancelled_parent_ids(store: Inspect, tasks: Sequence[TaskInfo]) -> list[str
 
 def _outcome_of(store: Inspect, child: TaskInfo) -> ChildOutcome:
     try:
-        return ChildOutcome.of(with_step_results(store, child))
+        child = with_step_results(store, child)
+        return ChildOutcome.of(child, step_digests(store, child))
     except TaskNotFound:  # the parent wakes, reads the child's record, and gets this error itself
         return ChildOutcome(child.id)
 

@@ -12,13 +12,19 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from taskmq._handlers.encryption import HIDDEN_DETAILS, Keyring
+import msgspec
+
+from taskmq._handlers.ciphertext import replace_tokens
+from taskmq._handlers.encryption import HIDDEN_DETAILS
 from taskmq._utils.annotations import signature_of
+from taskmq._utils.envelope import decode_value
 from taskmq.errors import InvalidArgument
 from taskmq.options import check_options
 
 DERIVED = ("key", "limit", "partition", "ordered_by", "debounce")
 """The options that may be given as functions."""
+_MIN_REVEALING_LENGTH = 6
+"""The length from which an encrypted value counts as revealed by a longer text that contains it."""
 
 
 class Placeholder:
@@ -114,25 +120,53 @@ def reject_revealed(
     handler: str,
     options: Mapping[str, Any],
     arguments: bytes,
-    keyring: Keyring,
-    recompute: Callable[[str, set[str]], Any],
+    plaintexts: Mapping[str, bytes],
+    recompute: Callable[[str, Mapping[str, bytes]], Any],
 ) -> None:
     """Raise InvalidArgument if a computed option, which is stored as plaintext, contains an encrypted argument.
 
     The match can be a coincidence, such as the text "customer" and the partition "customer-7". ``recompute`` therefore
-    computes the named option with other values for the given secrets. An option that stays the same reveals nothing.
+    computes the named option with other ``plaintexts`` for the tokens. An option that stays the same reveals nothing.
     """
+    values = {token: decode_value(plaintext) for token, plaintext in plaintexts.items()}
+    public_values = set(_scalars_in(decode_value(replace_tokens(arguments, dict.fromkeys(plaintexts, b"null")))))
+    secret_values = set(_scalars_in(values)) - public_values
     for name, option in options.items():
         text = _stored_text(option)
-        if not isinstance(text, str) or not (secrets := keyring.revealed_values(arguments, text.removeprefix("!"))):
+        if not isinstance(text, str) or not (secrets := _revealed_in(text.removeprefix("!"), secret_values)):
             continue
+        altered = {token: msgspec.json.encode(_alter_secrets(value, secrets)) for token, value in values.items()}
         with suppress(Exception):  # the altered value may not be valid for its type
-            if _stored_text(recompute(name, secrets)) == text:
+            if _stored_text(recompute(name, altered)) == text:
                 continue
         raise InvalidArgument(
             f"the {name} of {handler} would store an encrypted argument as plaintext: compute it from another "
             "argument, or from a keyed hash"
         )
+
+
+def _revealed_in(text: str, secrets: set[str]) -> set[str]:
+    return {secret for secret in secrets if secret == text or (len(secret) >= _MIN_REVEALING_LENGTH and secret in text)}
+
+
+def _scalars_in(data: Any) -> Iterator[str]:
+    if isinstance(data, dict | list):
+        for item in data.values() if isinstance(data, dict) else data:
+            yield from _scalars_in(item)
+    elif data is not None and not isinstance(data, bool):
+        yield str(data)
+
+
+def _alter_secrets(data: Any, secrets: set[str]) -> Any:
+    if isinstance(data, dict):
+        return {name: _alter_secrets(item, secrets) for name, item in data.items()}
+    if isinstance(data, list):
+        return [_alter_secrets(item, secrets) for item in data]
+    if data is None or isinstance(data, bool) or str(data) not in secrets:
+        return data
+    if isinstance(data, str):
+        return data[:-1] + ("2" if data.endswith("1") else "1")
+    return data / 2 + 1 if isinstance(data, float) else data + 1
 
 
 def _stored_text(option: Any) -> Any:

@@ -1,41 +1,66 @@
 """Encrypt the parts of a value that are annotated ``Annotated[T, Encrypted]``, and decrypt them again.
 
-Such a part is stored as ``{"$encrypted": TOKEN}``, where the token is its JSON in the Fernet format of the
-``cryptography`` package. Stores, servers and pages handle it like any other JSON. Encrypting follows the annotations
-and the classes of the value. Decrypting needs neither, so a handler gets plaintext even if its own annotation is plain.
+The annotation decides in both directions. A writer encrypts each annotated part (secret_parts.py) for its location
+(ciphertext.py). A reader that meets an object in the form of ciphertext follows these rules, in this order:
+
+1. A token that was made for this location is decrypted. It proves that a writer with the key had the annotation.
+2. A token from the result of a workflow step is decrypted if the parameter is annotated, or the step has a *grant*: a
+   keyed hash by which a process with the key has connected the two handlers.
+3. A Fernet token of version 1.1 is decrypted where the reader has the annotation, and in values that only a worker
+   writes. A worker therefore encrypts a valid Fernet token again if it occurs in a user's data.
+4. Anything else is an error where the reader has the annotation, and a user's data elsewhere.
+
+An error is marked as permanent if no other key could avoid it.
 """
 
 from __future__ import annotations
 
-import hmac
+import hashlib
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from functools import cached_property, lru_cache
-from typing import TYPE_CHECKING, Annotated, Any
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import lru_cache
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from taskmq._utils.annotations import Encrypted
-from taskmq._utils.envelope import CIPHERTEXT, CIPHERTEXT_KEY, decode_value
-from taskmq._utils.extras import how_to_install
-from taskmq._utils.field_types import (
-    has_encrypted_keys,
-    has_encrypted_part,
-    is_encrypted,
-    part_of,
-    requires_encrypted_part,
+from taskmq._handlers.ciphertext import Key, Location, Path, Slot, find_tokens, header_of
+from taskmq._handlers.control_flow import permanent
+from taskmq._handlers.secret_parts import (
+    SCALARS,
+    encrypted_slots,
+    encrypted_typed_dicts,
+    has_encrypted_class,
+    is_annotated_at,
 )
+from taskmq._handlers.secret_use import record_secret_use
+from taskmq._utils.annotations import Encrypted
+from taskmq._utils.envelope import CIPHERTEXT, FERNET_PREFIX, decode_value
+from taskmq._utils.field_types import has_encrypted_part, is_encrypted, requires_encrypted_part
 from taskmq.errors import EncryptionError, InvalidArgument
-
-if TYPE_CHECKING:
-    from cryptography.fernet import MultiFernet
 
 HIDDEN_DETAILS = "the details are hidden, because the value is encrypted"
 _KEY = re.compile(r"[A-Za-z0-9_+/-]{43}=")
-_SET_KEYS = "set TASKMQ_ENCRYPTION_KEYS or App(encryption_keys=[…])"
-_SCALARS = frozenset({str, int, float, bool, type(None)})
-_MIN_REVEALING_LENGTH = 6
-"""The length from which an encrypted value counts as revealed by a longer text that contains it."""
+_KEY_SETTINGS = "TASKMQ_ENCRYPTION_KEYS or App(encryption_keys=[…])"
+_FERNET_START = f'"{FERNET_PREFIX}'.encode()
+_WITHOUT_ANNOTATION = ("message", "post", "event", "cursor")
+"""The kinds of values for whose writer no annotation can be declared."""
+
+
+class StepSecret(NamedTuple):
+    """A decrypted part of a step's result. ``producer`` is the handler of the step that the reader has asked for."""
+
+    plaintext: bytes
+    producer: str
+
+
+class StepSecrets(NamedTuple):
+    """The encrypted parts of the results that were filled into a value, by token, and the grants of its task."""
+
+    by_token: Mapping[str, StepSecret] = {}
+    grants: Collection[str] = ()
+
+
+NO_STEP_SECRETS = StepSecrets()
 
 
 class Keyring:
@@ -44,101 +69,180 @@ class Keyring:
     def __init__(self, keys: Sequence[str | bytes] = ()) -> None:
         if not isinstance(keys, list | tuple):
             raise InvalidArgument(f"encryption_keys must be a list of keys, not {type(keys).__name__}")
-        self._keys = [key.decode("latin-1") if isinstance(key, bytes) else key for key in keys]
-        for number, key in enumerate(self._keys, 1):
-            if not isinstance(key, str) or not _KEY.fullmatch(key):
+        texts = [key.decode("latin-1") if isinstance(key, bytes) else key for key in keys]
+        for number, text in enumerate(texts, 1):
+            if not isinstance(text, str) or not _KEY.fullmatch(text):
                 raise InvalidArgument(
                     f"encryption key {number} is not 32 bytes in Base64: create one with openssl rand -base64 32"
                 )
+        self._keys = [Key(text) for text in texts]
+        self._keys_by_id = {key.id: key for key in self._keys}
+        self.key_ids = list(self._keys_by_id)
 
-    @cached_property
-    def _fernet(self) -> MultiFernet:
+    def require_key(self) -> Key:
+        """Return the key that encrypts. Raise EncryptionError if there is none."""
         if not self._keys:
-            raise EncryptionError(f"this process has no encryption key: {_SET_KEYS}")
-        try:
-            from cryptography.fernet import Fernet, MultiFernet  # imported lazily: it is an optional dependency
-        except ImportError as error:
-            raise EncryptionError(f"encrypted values need a package: {how_to_install('encryption')}") from error
-        return MultiFernet([Fernet(key.replace("+", "-").replace("/", "_")) for key in self._keys])
+            raise EncryptionError(f"this process has no encryption key: set {_KEY_SETTINGS}")
+        _ = self._keys[0].cipher  # reports a missing package
+        record_secret_use()
+        return self._keys[0]
 
-    def require_key(self) -> None:
-        """Raise EncryptionError unless this keyring can encrypt."""
-        _ = self._fernet
+    # ── encrypting ──
 
-    def encrypt(self, data: bytes, value: Any, annotation: Any = Any) -> bytes:
-        """Return ``data``, the JSON of ``value``, with its encrypted parts replaced by ciphertext."""
-        if not self.may_encrypt(value, annotation):
+    def encrypt(self, data: bytes, value: Any, location: Location, annotation: Any = Any) -> bytes:
+        """Return ``data``, the JSON of ``value``, with its encrypted parts replaced by ciphertext for this location."""
+        is_annotated = annotation is not Any and has_encrypted_part(annotation)
+        if is_annotated and value is not None and type(value) in SCALARS and requires_encrypted_part(annotation):
+            annotation = Annotated[Any, Encrypted]  # a result that does not match its annotation may be the secret part
+        if is_annotated and is_encrypted((annotation,)):
+            return self.require_key().encrypt(data, location, ())
+        typed_dicts = encrypted_typed_dicts() if location.kind in _WITHOUT_ANNOTATION and b"{" in data else ()
+        may_have_fernet_token = bool(self._keys) and location.is_written_by_worker and _FERNET_START in data
+        if not (is_annotated or typed_dicts or may_have_fernet_token or has_encrypted_class(value)):
             return data
         # The list gives the whole value a container, so that it can be replaced like any of its parts.
         document = [decode_value(data)]
-        if value is not None and type(value) in _SCALARS and requires_encrypted_part(annotation):
-            annotation = Annotated[Any, Encrypted]  # a result that does not match its annotation may be the secret part
         try:
-            encrypted_slots = list(_encrypted_places(document, 0, value, (annotation,)))
+            slots = list(encrypted_slots(Slot(document, 0, ()), value, (annotation,), typed_dicts))
         except RecursionError:
             raise InvalidArgument("a value is nested too deeply to find its encrypted fields: flatten it") from None
-        for container, key in encrypted_slots:
-            container[key] = {CIPHERTEXT_KEY: self._fernet.encrypt(msgspec.json.encode(container[key])).decode()}
-        return msgspec.json.encode(document[0]) if encrypted_slots else data
+        self._encrypt_slots(slots, location)
+        if may_have_fernet_token:
+            copies = [slot for slot, token in find_tokens(document) if self._decrypt_fernet(token) is not None]
+            self._encrypt_slots(copies, location)
+            slots += copies
+        return msgspec.json.encode(document[0]) if slots else data
 
-    def may_encrypt(self, value: Any, annotation: Any = Any) -> bool:
-        """Return whether a value must be searched for encrypted parts. Without keys, only its own class is checked."""
-        if annotation is not Any and has_encrypted_part(annotation):
-            return True
-        return type(value) not in _SCALARS and (bool(self._keys) or has_encrypted_part(type(value)))
+    def _encrypt_slots(self, slots: Sequence[Slot], location: Location) -> None:
+        for container, key, path in slots:
+            container[key] = msgspec.Raw(
+                self.require_key().encrypt(msgspec.json.encode(container[key]), location, path)
+            )
 
-    def decrypt(self, data: msgspec.Raw) -> msgspec.Raw:
-        """Return JSON with all ciphertext replaced by plaintext, or the same object if it has no ciphertext."""
+    # ── decrypting ──
+
+    def decrypt(
+        self, data: msgspec.Raw, location: Location, annotation: Any = Any, steps: StepSecrets = NO_STEP_SECRETS
+    ) -> msgspec.Raw:
+        """Return JSON with its ciphertext replaced by plaintext, or the same object if it has no ciphertext."""
         if CIPHERTEXT.search(data) is None:
             return data
-        return msgspec.Raw(CIPHERTEXT.sub(lambda match: self._decrypt_token(match[1]), bytes(data)))
+        document = [decode_value(data)]
+        decrypted = list(self._decrypt_all(document, location, annotation, steps))
+        for slot, _, plaintext in decrypted:
+            slot.container[slot.key] = msgspec.Raw(plaintext)
+        return msgspec.Raw(msgspec.json.encode(document[0])) if decrypted else data
 
-    def decrypt_value(self, value: Any) -> Any:
+    def decrypt_value(
+        self, value: Any, location: Location, annotation: Any = Any, steps: StepSecrets = NO_STEP_SECRETS
+    ) -> Any:
         """Decrypt a value that is already decoded from JSON."""
         if not isinstance(value, dict | list):
             return value
         data = msgspec.Raw(msgspec.json.encode(value))
-        plaintext = self.decrypt(data)
+        plaintext = self.decrypt(data, location, annotation, steps)
         return value if plaintext is data else decode_value(plaintext)
 
-    def _decrypt_token(self, token: bytes) -> bytes:
-        fernet = self._fernet
-        from cryptography.fernet import InvalidToken
+    def plaintexts(self, value: Any, location: Location, annotation: Any = Any) -> dict[str, bytes]:
+        """Return the JSON of each encrypted part of a decoded value, by token."""
+        return {token: plaintext for _, token, plaintext in self._decrypt_all([value], location, annotation)}
 
-        try:
-            return fernet.decrypt(token)
-        except InvalidToken:
+    def secrets_of_steps(self, value: Any, digests: Collection[str] | None = None) -> StepSecrets:
+        """Decrypt the tokens in a decoded value that were made for results: those with these digests, or all."""
+        headers = {token: header_of(token) for _, token in find_tokens([value])}
+        return StepSecrets(
+            {
+                token: StepSecret(self._decrypt_token(token, header.key_id), "")
+                for token, header in headers.items()
+                if header is not None and header.kind == "result" and (digests is None or header.digest in digests)
+            }
+        )
+
+    def _decrypt_all(
+        self, document: list[Any], location: Location, annotation: Any, steps: StepSecrets = NO_STEP_SECRETS
+    ) -> Iterator[tuple[Slot, str, bytes]]:
+        for slot, token in find_tokens(document):
+            if (plaintext := self._decrypt_part(token, location, slot.path, annotation, steps)) is not None:
+                record_secret_use()
+                yield slot, token, plaintext
+
+    def _decrypt_part(
+        self, token: str, location: Location, path: Path, annotation: Any, steps: StepSecrets
+    ) -> bytes | None:
+        """Apply the rules of this module to one token. Return None if it is a user's data."""
+        header = header_of(token)
+        if header is not None and header.matches(location, path):
+            return self._decrypt_token(token, header.key_id)
+        is_annotated = is_annotated_at(annotation, path)
+        if (secret := steps.by_token.get(token)) is not None:
+            if is_annotated or location.kind != "argument" or self._has_grant(steps.grants, location, secret.producer):
+                return secret.plaintext
             raise EncryptionError(
-                "a stored value cannot be decrypted, because its key is missing or its ciphertext was changed: add "
-                "the key that encrypted it to TASKMQ_ENCRYPTION_KEYS or App(encryption_keys=[…])"
-            ) from None
+                f"the result of {secret.producer} is encrypted, and the parameter of {location.owners[0]} that takes "
+                "it is not: annotate that parameter as Encrypted"
+            )
+        if header is None and (is_annotated or location.kind != "argument"):
+            plaintext = self._decrypt_fernet(token)
+            if plaintext is not None and (is_annotated or location.is_written_by_worker):
+                return plaintext
+            if plaintext is not None:
+                raise EncryptionError(
+                    "version 1.1 has encrypted a part of this message: pass type= with the class that annotates it"
+                )
+        if not is_annotated:
+            return None
+        if header is not None:
+            raise permanent(
+                EncryptionError(
+                    f"an encrypted {location.kind} was made for another handler, task or field, so it is not decrypted: "
+                    "send the value itself instead of its ciphertext"
+                )
+            )
+        raise EncryptionError(
+            "a stored value cannot be decrypted, because its key is missing or its ciphertext was changed: add "
+            f"the key that encrypted it to {_KEY_SETTINGS}"
+        )
 
-    def fingerprint(self, data: bytes) -> str:
-        """Return a keyed hash of JSON's plaintext, which changes with an encrypted value and with the first key."""
-        plaintext = bytes(self.decrypt(msgspec.Raw(data)))
-        return hmac.digest(b"fingerprint " + self._keys[0].encode(), plaintext, "sha256").hex()[:32]
+    def _decrypt_token(self, token: str, key_id: str) -> bytes:
+        key = self._keys_by_id.get(key_id)
+        if key is None:
+            known = f"only {', '.join(self.key_ids)}" if self._keys else "no encryption key"
+            raise EncryptionError(
+                f"a stored value needs the encryption key {key_id}, and this process has {known}: add that key to "
+                f"{_KEY_SETTINGS}"
+            )
+        plaintext = key.decrypt(token)
+        if plaintext is None:
+            raise permanent(
+                EncryptionError("a stored value cannot be decrypted, because its ciphertext was changed: send it again")
+            )
+        return plaintext
 
-    def revealed_values(self, data: bytes, text: str) -> set[str]:
-        """Return the values in a text that this JSON has only in encrypted form."""
-        public_values = set(_scalars_in(decode_value(CIPHERTEXT.sub(b"null", data))))
-        secrets = {
-            secret
-            for token in CIPHERTEXT.findall(data)
-            for secret in _scalars_in(decode_value(self._decrypt_token(token)))
-        }
-        return {
-            secret
-            for secret in secrets - public_values
-            if secret == text or (len(secret) >= _MIN_REVEALING_LENGTH and secret in text)
-        }
+    def _decrypt_fernet(self, token: str) -> bytes | None:
+        return next(filter(None, (key.decrypt_fernet(token) for key in self._keys)), None)
 
-    def decrypt_altered(self, data: msgspec.Raw, secrets: set[str]) -> msgspec.Raw:
-        """Return JSON as plaintext, with a slightly different value in the place of each of these secrets."""
+    def fernet_key_id(self, token: str) -> str | None:
+        """Return the id of the key that has made a Fernet token, or None if it is none of these keys."""
+        return next((key.id for key in self._keys if key.decrypt_fernet(token) is not None), None)
 
-        def alter_token(match: re.Match[bytes]) -> bytes:
-            return msgspec.json.encode(_alter_secrets(decode_value(self._decrypt_token(match[1])), secrets))
+    # ── keyed hashes ──
 
-        return msgspec.Raw(CIPHERTEXT.sub(alter_token, bytes(data))) if CIPHERTEXT.search(data) else data
+    def grant(self, location: Location, producer: str) -> str:
+        """Return the grant that lets an argument receive the encrypted results of a handler. This needs a key."""
+        return _grant(self._keys[0], location.owners[0], location.path, producer)
+
+    def _has_grant(self, grants: Collection[str], location: Location, producer: str) -> bool:
+        candidates = (_grant(key, owner, location.path, producer) for key in self._keys for owner in location.owners)
+        return any(candidate in grants for candidate in candidates)
+
+    def call_fingerprints(self, idempotency_key: str, plaintext: bytes) -> tuple[str, ...]:
+        """Return a hash of a call's values under each key. Calls with other idempotency keys get unrelated hashes."""
+        content = msgspec.json.encode(idempotency_key) + plaintext
+        return tuple(key.keyed_hash(b"call", content) for key in self._keys) or (_plain_hash(content),)
+
+    def schedule_fingerprint(self, plaintext: bytes) -> str:
+        """Return a hash of a schedule's values, which also changes with the first key."""
+        return self._keys[0].schedule_hash(plaintext) if self._keys else _plain_hash(plaintext)
 
 
 NO_KEYS = Keyring()
@@ -150,85 +254,14 @@ def keyring_for(keys: tuple[str | bytes, ...]) -> Keyring:
     return Keyring(keys) if keys else NO_KEYS
 
 
-def _encrypted_places(container: Any, key: Any, value: Any, annotations: tuple[Any, ...]) -> Iterator[tuple[Any, Any]]:
-    """Yield the container and key of each part of ``container[key]``, the JSON data of ``value``, to encrypt."""
-    data, kind = container[key], type(value)
-    if annotations and is_encrypted(annotations):
-        yield container, key
-        return
-    if getattr(kind, "__pydantic_root_model__", False):
-        yield from _encrypted_places(container, key, value.root, part_of((kind,), "root").annotations)
-        return
-    if not isinstance(data, dict | list):
-        return
-    if type(data) is dict and len(data) == 1 and not isinstance(value, Mapping) and next(iter(data)).startswith("$"):
-        data_key = next(iter(data))
-        if not part_of((kind,), data_key).names:  # the class tag of an ambiguous union (conversion.py)
-            yield from _encrypted_places(data, data_key, value, annotations)
-            return
-    is_collection = isinstance(value, Mapping | list | tuple | set | frozenset)
-    items = iter(value.values() if isinstance(value, Mapping) else value if is_collection else ())
-    if isinstance(data, dict) and has_encrypted_keys(annotations):
-        yield container, key
-        return
-    annotations = annotations if kind in (dict, list) else (*annotations, kind)
-    for part_key in data if isinstance(data, dict) else range(len(data)):
-        names, part_annotations = part_of(annotations, part_key) if annotations else ((), ())
-        item = next(items, None) if is_collection or not names else getattr(value, names[0], None)
-        if part_annotations or type(item) not in _SCALARS:
-            yield from _encrypted_places(data, part_key, item, part_annotations)
+@lru_cache(1024)
+def _grant(key: Key, handler: str, argument: Path, producer: str) -> str:
+    return key.keyed_hash(b"grant", msgspec.json.encode((handler, argument, producer)))
 
 
-def _scalars_in(data: Any) -> Iterator[str]:
-    if isinstance(data, dict | list):
-        for item in data.values() if isinstance(data, dict) else data:
-            yield from _scalars_in(item)
-    elif data is not None and not isinstance(data, bool):
-        yield str(data)
-
-
-def _alter_secrets(data: Any, secrets: set[str]) -> Any:
-    if isinstance(data, dict):
-        return {name: _alter_secrets(item, secrets) for name, item in data.items()}
-    if isinstance(data, list):
-        return [_alter_secrets(item, secrets) for item in data]
-    if data is None or isinstance(data, bool) or str(data) not in secrets:
-        return data
-    if isinstance(data, str):
-        return data[:-1] + ("2" if data.endswith("1") else "1")
-    return data / 2 + 1 if isinstance(data, float) else data + 1
-
-
-def reject_secrets_with_steps(subject: str, data: bytes, value: Any, annotation: Any = Any) -> None:
-    """Raise InvalidArgument if a value whose steps have been cut out still has data that must be encrypted."""
-    if annotation is Any and _is_blank(value):
-        return
-    for container, key in _encrypted_places([decode_value(data)], 0, value, (annotation,)):
-        if not _is_blank(container[key]):
-            raise InvalidArgument(
-                f"{subject} combines steps with an encrypted value: pass that value to a step as its own argument"
-            )
-
-
-def reject_plaintext_step(name: str, step_annotation: Any, annotation: Any, path: Sequence[int | str]) -> None:
-    """Raise InvalidArgument if a step's result is stored as plaintext, although it is an encrypted part of a result.
-
-    ``annotation`` is the type of that result, and ``path`` leads to the position of the step in it.
-    """
-    annotations: tuple[Any, ...] = (annotation,)
-    for key in path:
-        if not is_encrypted(annotations):
-            annotations = part_of(annotations, key).annotations
-    needs_encryption = any(has_encrypted_part(part, in_classes=False) for part in annotations)
-    if needs_encryption and not has_encrypted_part(step_annotation):
-        raise InvalidArgument(
-            f"the result of the step {name} would be stored as plaintext, but the handler that returns the step has "
-            f"an encrypted result: annotate the result of {name} as Encrypted too"
-        )
-
-
-def _is_blank(data: Any) -> bool:
-    return data is None or (isinstance(data, list) and all(map(_is_blank, data)))
+def _plain_hash(data: bytes) -> str:
+    """Hash the data of a process without keys, in which anything that resembles ciphertext is public."""
+    return hashlib.blake2b(data, digest_size=16).hexdigest()
 
 
 def reject_read_annotation(subject: str, annotation: Any) -> None:

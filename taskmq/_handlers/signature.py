@@ -28,13 +28,16 @@ from typing import Any
 import msgspec
 
 from taskmq._celery_terms import advice_for_option
+from taskmq._handlers.ciphertext import Location, replace_tokens
 from taskmq._handlers.conversion import Converter, base_value, changes, lower_first, parts, schema_of, to_builtins
 from taskmq._handlers.conversion import decode_any as _decode_any
 from taskmq._handlers.conversion import encode as _encode
-from taskmq._handlers.encryption import HIDDEN_DETAILS, NO_KEYS, Keyring, reject_secrets_with_steps
+from taskmq._handlers.encryption import HIDDEN_DETAILS, NO_KEYS, NO_STEP_SECRETS, Keyring, StepSecrets
+from taskmq._handlers.secret_parts import has_encrypted_class, reject_secrets_with_steps
+from taskmq._handlers.secret_use import record_secret_use
 from taskmq._handlers.unwrap import may_fit
 from taskmq._utils.annotations import annotations_of, innermost, resolved_annotations, signature_of
-from taskmq._utils.envelope import CIPHERTEXT, EMPTY_ARGS, EMPTY_KWARGS
+from taskmq._utils.envelope import CIPHERTEXT, EMPTY_ARGS, EMPTY_KWARGS, decode_value
 from taskmq._utils.field_types import has_encrypted_part
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
@@ -55,15 +58,16 @@ class Parameter:
 
     * ``decode``: Converts JSON to the annotated type. Its errors do not name the parameter; those of ``explain`` do.
     * ``atoms``: The types whose values need no check, because they arrive unchanged.
+    * ``may_have_secrets``: Whether values may have encrypted parts. An object may be of a subclass that adds some.
     """
 
     __slots__ = (
-        *("_annotation", "_classes", "_encode", "_fix", "_keyring", "_tagged_codec", "_subject", "_typed"),
-        *("atoms", "decode"),
+        *("_annotation", "_classes", "_encode", "_fix", "_tagged_codec", "_subject", "_typed"),
+        *("atoms", "decode", "may_have_secrets"),
     )
 
-    def __init__(self, name: str, handler: str, annotation: Any, keyring: Keyring = NO_KEYS) -> None:
-        self._annotation, self._keyring = annotation, keyring
+    def __init__(self, name: str, handler: str, annotation: Any) -> None:
+        self._annotation = annotation
         converter = Converter(annotation)
         self._encode, self.decode, self._tagged_codec = converter.encode, converter.decode, converter.tagged_codec
         self._typed = converter.typed
@@ -79,6 +83,7 @@ class Parameter:
                 member for member in _alternatives(annotation) if any(member is atom for atom in _ATOMS)
             )
             self._classes = tuple(set(_named_classes(annotation)))
+        self.may_have_secrets = bool(self._classes)
 
     def encode(self, value: Any) -> bytes:
         """Encode a value as JSON. Raise InvalidArgument if it does not match the annotation or cannot be encoded."""
@@ -88,8 +93,6 @@ class Parameter:
             raise InvalidArgument(f"{self._subject} cannot be sent as JSON: {error}") from error
         if type(value) not in self.atoms:  # atoms are always valid
             self._check(value, data)
-            if self._classes:  # the object may belong to a subclass that has encrypted fields
-                return self._keyring.encrypt(data, value)
         return data
 
     def encode_with_gaps(self, value: Any) -> bytes:
@@ -142,19 +145,19 @@ class EncryptedParameter(Parameter):
 
     __slots__ = ()
 
-    def __init__(self, name: str, handler: str, annotation: Any, keyring: Keyring) -> None:
-        super().__init__(name, handler, annotation, keyring)
-        self.atoms = frozenset()
+    def __init__(self, name: str, handler: str, annotation: Any) -> None:
+        super().__init__(name, handler, annotation)
+        self.atoms, self.may_have_secrets = frozenset(), True
 
     def encode(self, value: Any) -> bytes:
-        """Encode a value as JSON, and encrypt it. Raise InvalidArgument if it does not match the annotation."""
+        """Encode a value as JSON. Raise InvalidArgument if it does not match the annotation."""
         try:
             data = self._encode(value)
             self._check(value, data)
         except _ENCODE_ERRORS:
             pass  # the error is raised below, so that it has no context with the value
         else:
-            return self._keyring.encrypt(data, value, self._annotation)
+            return data
         raise self._mismatch()
 
     def explain(self, data: msgspec.Raw | bytes) -> None:
@@ -178,6 +181,7 @@ class _ShiftablePositional:
     def __init__(self, parameter: Parameter) -> None:
         self._parameter = parameter
         self.encode_with_gaps = parameter.encode_with_gaps
+        self.may_have_secrets = parameter.may_have_secrets
 
     def encode(self, value: Any) -> bytes:
         try:
@@ -200,11 +204,15 @@ class _ShiftablePositional:
 class Signature:
     """The compiled signature of one handler. Any mismatch raises InvalidArgument with the handler's name.
 
-    If ``function`` is None, the handler is unknown and any JSON data is accepted.
+    If ``function`` is None, the handler is unknown and any JSON data is accepted. ``aliases`` are the handler's
+    former names, for which stored arguments may have been encrypted.
     """
 
-    def __init__(self, handler: str, function: Callable[..., Any] | None, keyring: Keyring = NO_KEYS) -> None:
+    def __init__(
+        self, handler: str, function: Callable[..., Any] | None, keyring: Keyring = NO_KEYS, aliases: Sequence[str] = ()
+    ) -> None:
         self._handler = handler
+        self._names = (handler, *aliases)
         self.keyring = keyring
         self._function = function
         self._signature = _signature(function)
@@ -218,7 +226,7 @@ class Signature:
         self._variadic_keywords: Parameter | None = None
         for name, parameter in self._signature.parameters.items():
             kind = EncryptedParameter if name in encrypted_names else Parameter
-            compiled = kind(name, handler, hints.get(name, Any), keyring)
+            compiled = kind(name, handler, hints.get(name, Any))
             if parameter.kind is parameter.VAR_POSITIONAL:
                 self._variadic = compiled
             elif parameter.kind is parameter.VAR_KEYWORD:
@@ -230,6 +238,9 @@ class Signature:
         # Element n has the required and the allowed keyword names of a call with n positional arguments.
         self._keywords_by_arity = _keyword_names_by_arity(self._signature, len(self._positional))
         self._atoms = [parameter.atoms for parameter in self._positional]
+        self._may_encrypt_positional = any(
+            parameter.may_have_secrets for parameter in (*self._positional, self._variadic) if parameter is not None
+        )
         self._min_args_without_keywords = next(
             (n for n, (missing, _) in enumerate(self._keywords_by_arity) if not missing), sys.maxsize
         )
@@ -268,6 +279,11 @@ class Signature:
         ]
         return hashlib.blake2b(repr(parameters).encode("utf-8", "replace"), digest_size=3).hexdigest()
 
+    @cached_property
+    def key_mark(self) -> str:
+        """A six-digit hash of ``mark`` and the ids of the encryption keys."""
+        return hashlib.blake2b(repr((self.mark, sorted(self.keyring.key_ids))).encode(), digest_size=3).hexdigest()
+
     @property
     def named_parameters(self) -> list[inspect.Parameter]:
         """The handler's parameters, except ``*args`` and ``**kwargs``."""
@@ -302,9 +318,12 @@ class Signature:
         matches_signature = self._bind(args, kwargs) or self._reject_moved_secrets(args)
         wire_args, wire_kwargs = EMPTY_ARGS, EMPTY_KWARGS
         if args:
-            wire_args = msgspec.Raw(
-                b"[%b]" % b",".join([p.encode(value) for p, value in self._with_parameters(args, matches_signature)])
-            )
+            pairs = self._with_parameters(args, matches_signature)
+            if self._may_encrypt_positional:
+                by_position = [self._encode_argument(position, *pair) for position, pair in enumerate(pairs)]
+            else:
+                by_position = [parameter.encode(value) for parameter, value in pairs]
+            wire_args = msgspec.Raw(b"[%b]" % b",".join(by_position))
         if kwargs:
             wire_kwargs = msgspec.Raw(b"{%b}" % b",".join([self._encode_keyword(*item) for item in kwargs.items()]))
         return wire_args, wire_kwargs
@@ -315,7 +334,7 @@ class Signature:
         """Encode a call whose ``gaps`` (positions or names) await step results. They are checked once filled in."""
         matches_signature = self._bind(args, kwargs) or self._reject_moved_secrets(args)
         by_position = [
-            parameter.encode_with_gaps(value) if position in gaps else parameter.encode(value)
+            parameter.encode_with_gaps(value) if position in gaps else self._encode_argument(position, parameter, value)
             for position, (parameter, value) in enumerate(self._with_parameters(args, matches_signature))
         ]
         by_name = [
@@ -325,6 +344,45 @@ class Signature:
             for name, value in kwargs.items()
         ]
         return msgspec.Raw(b"[%b]" % b",".join(by_position)), msgspec.Raw(b"{%b}" % b",".join(by_name))
+
+    def _encode_argument(self, slot: int | str, parameter: Parameter | _ShiftablePositional, value: Any) -> bytes:
+        """Encode and encrypt the argument that has this position or name."""
+        data = parameter.encode(value)
+        if type(parameter) is EncryptedParameter:
+            return self.keyring.encrypt(data, value, self.location_of(slot), parameter._annotation)
+        if parameter.may_have_secrets and has_encrypted_class(value):
+            return self.keyring.encrypt(data, value, self.location_of(slot))
+        return data
+
+    def location_of(self, slot: int | str) -> Location:
+        """Return the location of the argument that has this position or name."""
+        return Location("argument", self._names, (slot,))
+
+    def _annotation_of(self, slot: int | str) -> Any:
+        if isinstance(slot, str):
+            parameter = self._keyword_parameters.get(slot) or self._variadic_keywords
+        else:
+            parameter = self._positional[slot] if slot < len(self._positional) else self._variadic
+        return Any if parameter is None else parameter._annotation
+
+    def decrypt_argument(self, slot: int | str, value: Any) -> Any:
+        """Decrypt a stored argument that is already decoded from JSON."""
+        return self.keyring.decrypt_value(value, self.location_of(slot), self._annotation_of(slot))
+
+    def plaintexts(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> dict[str, bytes]:
+        """Return the JSON of each encrypted part of these encoded arguments, by token."""
+        if self.keyring is NO_KEYS or not (CIPHERTEXT.search(args) or CIPHERTEXT.search(kwargs)):
+            return {}
+        plaintexts: dict[str, bytes] = {}
+        for slot, value in (*enumerate(decode_value(args)), *decode_value(kwargs).items()):
+            plaintexts |= self.keyring.plaintexts(value, self.location_of(slot), self._annotation_of(slot))
+        return plaintexts
+
+    def compared_plaintext(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> bytes:
+        """Return the plaintext of a call if its digest omits parts that have the form of ciphertext, or else b""."""
+        if not (CIPHERTEXT.search(args) or CIPHERTEXT.search(kwargs)):
+            return b""
+        return replace_tokens(b"[%b,%b]" % (args, kwargs), self.plaintexts(args, kwargs))
 
     def _reject_moved_secrets(self, args: Sequence[Any]) -> bool:
         """Raise InvalidArgument if it is unknown which positional arguments to encrypt. Otherwise return False."""
@@ -344,27 +402,41 @@ class Signature:
         except Exception:  # the slow path produces a proper error
             return None
 
-    def decode(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
+    def decode(
+        self, args: msgspec.Raw, kwargs: msgspec.Raw, steps: StepSecrets = NO_STEP_SECRETS
+    ) -> tuple[list[Any], dict[str, Any]]:
         """Decode the positional and keyword arguments for the handler. Raise EncryptionError if a key is missing."""
         if self._encrypts_result:  # the handler must not run if its result cannot be stored
             self.keyring.require_key()
+        elif self._encrypts_arguments:  # also if a caller without the handler's code has sent plaintext
+            record_secret_use()
         if CIPHERTEXT.search(args) or CIPHERTEXT.search(kwargs):
-            return self._decode_encrypted(self.keyring.decrypt(args), self.keyring.decrypt(kwargs))
+            return self._decode_encrypted(args, kwargs, steps)
         if self._decode_positional is not None and kwargs is EMPTY_KWARGS:
             try:
                 return list(self._decode_positional(args)), {}
             except Exception:  # decode them one by one to get a proper error
-                return self._decode_each(args, kwargs)
-        return self._decode_each(args, kwargs)
+                return self._decode_each(*self._split_arguments(args, kwargs))
+        return self._decode_each(*self._split_arguments(args, kwargs))
 
-    def _decode_encrypted(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
-        """Decode decrypted arguments. They may be the encrypted results of steps, for parameters that are plain."""
+    def _decode_encrypted(
+        self, args: msgspec.Raw, kwargs: msgspec.Raw, steps: StepSecrets
+    ) -> tuple[list[Any], dict[str, Any]]:
+        """Decrypt and decode arguments. They may be the encrypted results of steps, for parameters that are plain."""
+
+        def decrypt(slot: int | str, data: msgspec.Raw) -> msgspec.Raw:
+            return self.keyring.decrypt(data, self.location_of(slot), self._annotation_of(slot), steps)
+
+        raw_args, raw_kwargs = self._split_arguments(args, kwargs)
+        plain_args = [decrypt(position, data) for position, data in enumerate(raw_args)]
+        plain_kwargs = {name: decrypt(name, data) for name, data in raw_kwargs.items()}
         with suppress(InvalidArgument):
-            return self._decode_each(args, kwargs)
+            return self._decode_each(plain_args, plain_kwargs)
         raise InvalidArgument(f"the arguments do not match {self._handler}{self._signature}; {HIDDEN_DETAILS}")
 
-    def _decode_each(self, args: msgspec.Raw, kwargs: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
-        raw_args, raw_kwargs = self._split_arguments(args, kwargs)
+    def _decode_each(
+        self, raw_args: list[msgspec.Raw], raw_kwargs: dict[str, msgspec.Raw]
+    ) -> tuple[list[Any], dict[str, Any]]:
         matches_signature = self._bind(raw_args, raw_kwargs)
         try:
             return (
@@ -391,9 +463,7 @@ class Signature:
         return dict(bound.arguments)
 
     def by_name(self, args: msgspec.Raw, kwargs: msgspec.Raw, gaps: Collection[int | str] = ()) -> dict[str, Any]:
-        """Decode arguments by parameter name, omitting those with gaps and flattening ``**kwargs``."""
-        if self._encrypts_arguments or self.keyring is not NO_KEYS:
-            args, kwargs = self.keyring.decrypt(args), self.keyring.decrypt(kwargs)
+        """Decode plaintext arguments by parameter name, omitting those with gaps and flattening ``**kwargs``."""
         raw_args, raw_kwargs = self._split_arguments(args, kwargs)
         pairs = enumerate(self._with_parameters(raw_args, self._bind(raw_args, raw_kwargs)))
         values = [_GAP if position in gaps else parameter.decode(raw) for position, (parameter, raw) in pairs]
@@ -420,30 +490,33 @@ class Signature:
         except msgspec.DecodeError as error:
             raise InvalidArgument(f"the stored arguments of {self._handler} are damaged: {error}") from error
 
-    def encode_result(self, value: Any) -> bytes | None:
-        """Encode a handler's result as JSON, or return None for None. A wrong return annotation is not an error."""
+    def encode_result(self, value: Any, task_id: str = "") -> bytes | None:
+        """Encode a task's result as JSON, or return None for None. A wrong return annotation is not an error."""
         if value is None:
             return None
         if type(value) in _ATOMS and not self._encrypts_result:
             return _encode_unencrypted(self._result, value, self._result_error)
-        return encode_value(self._result, value, self._result_error, self.keyring)
+        return encode_value(self._result, value, self._result_error, self.keyring, Location.in_task(task_id, "result"))
 
     @property
     def result_annotation(self) -> Any:
         """The handler's return annotation, or Any."""
         return self._result.annotation
 
+    def decrypt_any_result(self, value: Any) -> Any:
+        """Decrypt a result of this handler without knowing its task. The caller vouches for the value's origin."""
+        steps = self.keyring.secrets_of_steps(value)
+        return self.keyring.decrypt_value(value, Location.in_task("", "result"), self.result_annotation, steps)
+
     def decode_result(self, value: Any) -> Any:
-        """Convert a stored result to the annotated return type, or return it unchanged if it does not match."""
-        value = self.keyring.decrypt_value(value)
+        """Convert a decrypted result to the annotated return type, or return it unchanged if it does not match."""
         try:
             return self._result.decode(_encode(value))
         except Exception:  # a class that validates itself may raise anything
             return value
 
     def matches_result(self, value: Any) -> bool:
-        """Return whether a stored result can be converted to the annotated return type."""
-        value = self.keyring.decrypt_value(value)
+        """Return whether a decrypted result can be converted to the annotated return type."""
         try:
             self._result.decode(_encode(value))
         except Exception:  # a class that validates itself may raise anything
@@ -487,7 +560,7 @@ class Signature:
 
     def _encode_keyword(self, name: str, value: Any) -> bytes:
         """Encode a keyword argument as a member of a JSON object."""
-        data = self._keyword_parameter(name).encode(value)
+        data = self._encode_argument(name, self._keyword_parameter(name), value)
         try:
             return b"%b:%b" % (_encode(name), data)
         except UnicodeEncodeError as error:
@@ -504,17 +577,15 @@ def _signature(function: Callable[..., Any] | None) -> inspect.Signature:
         return _ANYTHING
 
 
-def encode_value(converter: Converter, value: Any, error_prefix: str, keyring: Keyring = NO_KEYS) -> bytes:
+def encode_value(converter: Converter, value: Any, error_prefix: str, keyring: Keyring, location: Location) -> bytes:
     """Encode and encrypt a value, or raise InvalidArgument with a message that begins with ``error_prefix``."""
-    if not keyring.may_encrypt(value, converter.annotation):
-        return _encode_unencrypted(converter, value, error_prefix)
     try:
         data = _encode_unencrypted(converter, value, error_prefix)
     except InvalidArgument:
         if has_encrypted_part(converter.annotation):
             raise InvalidArgument(f"{error_prefix}; {HIDDEN_DETAILS}") from None
         raise
-    return keyring.encrypt(data, value, converter.annotation)
+    return keyring.encrypt(data, value, location, converter.annotation)
 
 
 def _encode_unencrypted(converter: Converter, value: Any, error_prefix: str) -> bytes:

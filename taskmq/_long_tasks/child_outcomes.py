@@ -52,12 +52,14 @@ class ChildOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str | None = None
     excess_size: int = 0
     """The size of a result that is too large to be copied."""
+    step_digests: tuple[str, ...] = ()
+    """The locations of the encrypted values that the child's steps have contributed to its result."""
 
     @classmethod
-    def of(cls, task: TaskInfo) -> ChildOutcome:
+    def of(cls, task: TaskInfo, step_digests: tuple[str, ...] = ()) -> ChildOutcome:
         """Return the outcome in the record of a finished task."""
         result = msgspec.Raw(msgspec.json.encode(task.result))
-        return cls(task.id, task.handler, task.epoch, task.state, result, task.reason, task.error)
+        return cls(task.id, task.handler, task.epoch, task.state, result, task.reason, task.error, 0, step_digests)
 
 
 parse_outcome = msgspec.json.Decoder(ChildOutcome).decode

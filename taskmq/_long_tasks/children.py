@@ -35,7 +35,6 @@ from taskmq._long_tasks.waits import FOREVER, Wait
 from taskmq._utils.clock import SECOND
 from taskmq._utils.durations import Duration
 from taskmq._utils.envelope import decode as decode_envelope
-from taskmq._utils.envelope import decode_value
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import short
@@ -290,9 +289,7 @@ class Children:
 
     def _copy(self, child_id: str, task: TaskInfo | None) -> None:
         journal, store = self.journal, self.journal.open_store()
-        outcome = (
-            ChildOutcome(child_id) if task is None else ChildOutcome.of(journal.runtime.spawner.result_of(store, task))
-        )
+        outcome = ChildOutcome(child_id) if task is None else journal.runtime.spawner.outcome_of(store, task)
         post = post_of(journal.delivery.id, outcome)
         if journal.retrying(lambda: journal.checkpoints().send_message(*post)).status == "full":
             raise InvalidArgument(
@@ -442,8 +439,10 @@ class ResultsWait(Wait):
     def _check_types(self, outcomes: Sequence[ChildOutcome]) -> None:
         """End the attempt if a result no longer has the type with which the handler first got it."""
         journal, entry = self.journal, self.journal.get(self.key)
-        matches = journal.runtime.spawner.matches
-        misfit = next((item for item in outcomes if not matches(item.handler, decode_value(item.result))), None)
+        spawner = journal.runtime.spawner
+        misfit = next(
+            (item for item in outcomes if not spawner.matches(item.handler, spawner.decrypt_result(item))), None
+        )
         if entry is not None and misfit is None and not entry.checked:
             journal.defer(self.key, replace(entry, checked=True))
         elif entry is not None and misfit is not None and entry.checked:
@@ -466,7 +465,9 @@ class ResultsWait(Wait):
             raise permanent(InvalidArgument(text))
         task = TaskInfo(
             id=outcome.id, queue="", handler=outcome.handler, state=outcome.state, priority=0, seq=0, attempt=0,
-            max_attempts=0, epoch=outcome.epoch, result=decode_value(outcome.result), reason=outcome.reason,
-            error=outcome.error,
+            max_attempts=0, epoch=outcome.epoch, reason=outcome.reason, error=outcome.error,
         )  # fmt: skip
-        return self.journal.runtime.spawner.handle(outcome.id, "")._result(task)
+        spawner = self.journal.runtime.spawner
+        handle = spawner.handle(outcome.id, "")
+        handle._require_success(task)
+        return handle._convert_result(task, spawner.decrypt_result(outcome))

@@ -9,15 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, TypedDict, cast
+from typing import Annotated, Any, TypedDict, cast
 
 import msgspec
 
+from taskmq._handlers.ciphertext import Location, same_message
 from taskmq._handlers.conversion import Converter, decode_any
-from taskmq._handlers.encryption import NO_KEYS, Keyring
+from taskmq._handlers.encryption import Keyring
+from taskmq._handlers.secret_parts import calls_encrypting_function
 from taskmq._handlers.signature import encode_value, return_annotation
 from taskmq._long_tasks.order import Mark
-from taskmq._utils.envelope import decode_value, without_ciphertext
+from taskmq._utils.annotations import Encrypted
+from taskmq._utils.envelope import decode_value
 from taskmq._utils.nesting import retry_with_empty_stack
 from taskmq._utils.validation import check_text, short
 from taskmq.errors import InvalidArgument, PayloadTooLarge
@@ -180,10 +183,15 @@ def check_entry(text: str) -> Entry:
 
 
 def encode(
-    subject: str, value: Any, converter: Converter = UNTYPED, limit: int = MAX_VALUE_BYTES, keyring: Keyring = NO_KEYS
+    subject: str,
+    value: Any,
+    keyring: Keyring,
+    location: Location,
+    converter: Converter = UNTYPED,
+    limit: int = MAX_VALUE_BYTES,
 ) -> msgspec.Raw:
     """Encode a value as JSON. Raise InvalidArgument if that is impossible or the value is too large."""
-    data = encode_value(converter, value, f"{subject} cannot be stored as JSON", keyring)
+    data = encode_value(converter, value, f"{subject} cannot be stored as JSON", keyring, location)
     if len(data) > limit:
         raise PayloadTooLarge(
             f"{subject} is {len(data):,} bytes, and the limit is {limit:,}: "
@@ -237,12 +245,12 @@ def _record_type(fields: tuple[tuple[str, Any], ...]) -> Any:
 
 
 def same_value(first: msgspec.Raw, second: msgspec.Raw) -> bool:
-    """Return whether two JSON documents are equal apart from the order of their keys and their encrypted values."""
-    return first == second or _canonical(first) == _canonical(second)
+    """Return whether two messages are equal apart from the order of their keys."""
+    return first == second or same_message(_canonical(first), _canonical(second))
 
 
 def _canonical(data: msgspec.Raw) -> bytes:
-    return without_ciphertext(msgspec.json.encode(decode_any(data), order="sorted"))
+    return msgspec.json.encode(decode_any(data), order="sorted")
 
 
 def converter_for(annotation: Any) -> Converter:
@@ -257,5 +265,8 @@ _cached_converter = lru_cache(512)(Converter)
 
 
 def result_converter(function: Callable[..., Any]) -> Converter:
-    """Return the converter for a function's return annotation."""
-    return converter_for(return_annotation(function))
+    """Return the converter for a function's return annotation. A lambda around an encrypted result is encrypted."""
+    annotation = return_annotation(function)
+    if annotation is Any and calls_encrypting_function(function):
+        annotation = Annotated[Any, Encrypted]
+    return converter_for(annotation)

@@ -673,7 +673,7 @@ class Journal:
     def complete(self, value: Any, connection: Any) -> None:
         """Make the task's success part of the caller's transaction."""
         store = self.open_store()
-        result = (self.runtime.encode_result(self.delivery.handler, value) or b"null").decode()
+        result = (self.runtime.encode_result(self.delivery, value) or b"null").decode()
         self._require_joining("complete()")
         if self.runtime.assumes_commit():
             self.completion = result
@@ -717,7 +717,7 @@ class _Reading:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, EncryptionError):
-            error.args = (f"{describe_call(self._key)} needs an encryption key: {error}",)
+            error.args = (f"{describe_call(self._key)}: {error}",)
             self._journal.abort(error)
         if isinstance(error, Exception) and not isinstance(error, TaskMQError):
             text = (

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from taskmq._defaults import STANDARD, Defaults
+from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.encryption import NO_KEYS, Keyring
 from taskmq._long_tasks import entries as values
 from taskmq._long_tasks.entries import RECEIVE, Entry, parse_entry
@@ -44,24 +45,22 @@ class Outgoing(NamedTuple):
     advice: str
 
     @classmethod
-    def message(cls, name: str, value: Any, keyring: Keyring = NO_KEYS) -> Outgoing:
+    def message(cls, name: str, value: Any, keyring: Keyring = NO_KEYS, task_id: str = "") -> Outgoing:
         """Return a message for ``receive(name)``."""
         key, label = values.key_of(MESSAGE, "message", name), f"message {name!r}"
-        return cls(key, values.encode(label, value, keyring=keyring), label, "use a new name for a new message")
+        data = values.encode(label, value, keyring, Location("message", (task_id,), (name,), key))
+        return cls(key, data, label, "use a new name for a new message")
 
     @classmethod
-    def post(cls, topic: str, value: Any, key: Key | None, keyring: Keyring = NO_KEYS) -> Outgoing:
+    def post(cls, topic: str, value: Any, key: Key | None, keyring: Keyring = NO_KEYS, task_id: str = "") -> Outgoing:
         """Return a message for a topic. Without a key it gets a random one, so that the store call may be repeated."""
         stem = values.key_of(POST, "topic", topic)
         text = None if key is None else check_key("the key of a post", as_text(key))
         digest = new_id() if text is None else hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
         label = f"a post to topic {topic!r}" + ("" if text is None else f" with the key {short(text)}")
-        return cls(
-            f"{stem}{SEPARATOR}{digest}",
-            values.encode(label, value, keyring=keyring),
-            label,
-            "use a new key for a new post",
-        )
+        post_key = f"{stem}{SEPARATOR}{digest}"
+        data = values.encode(label, value, keyring, Location("post", (task_id,), (topic,), post_key))
+        return cls(post_key, data, label, "use a new key for a new post")
 
 
 def check_recipient(store: object, task: TaskInfo, key: str, batch_handlers: Container[str] = ()) -> None:

@@ -15,7 +15,10 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
 
+from msgspec import Raw
+
 from taskmq._async import run_in_thread
+from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.encryption import reject_read_annotation
 from taskmq._long_tasks import entries as values
@@ -30,9 +33,10 @@ from taskmq._long_tasks.streams import MAX_EVENT_BYTES
 from taskmq._long_tasks.waits import Receive, Sleep, TopicReceive
 from taskmq._utils.durations import Duration
 from taskmq._utils.validation import short
-from taskmq.errors import InvalidArgument, TaskMQError
+from taskmq.errors import EncryptionError, InvalidArgument, TaskMQError
 from taskmq.handle import Handle
 from taskmq.message import Delivery, Message
+from taskmq.policy.checkpoints import MAX_VALUE_BYTES
 from taskmq.policy.retry import Retry
 from taskmq.state import Progress
 
@@ -439,7 +443,9 @@ class LongTaskMethods:
         journal.check_active()
         journal.checkpoints()
         with permanent_errors():
-            journal.emit(values.encode("the event", value, limit=MAX_EVENT_BYTES, keyring=journal.runtime.keyring))
+            journal.emit(
+                _encode(journal, "the event", value, Location.in_task(journal.delivery.id, "event"), MAX_EVENT_BYTES)
+            )
 
     async def aemit(self, value: object) -> None:
         """Async variant of ``emit``."""
@@ -516,6 +522,14 @@ class StepOptions:
         return await AsyncStep(step, self._context._open_coordinator(), call, self._connection).run()
 
 
+def _encode(journal: Journal, subject: str, value: object, location: Location, limit: int = MAX_VALUE_BYTES) -> Raw:
+    """Encode an event or the value of a cursor. Without an encryption key, end the attempt."""
+    try:
+        return values.encode(subject, value, journal.runtime.keyring, location, limit=limit)
+    except EncryptionError as error:
+        journal.abort(error)
+
+
 def _cursor(journal: Journal, name: str, default: Any, kind: Any) -> Any:
     with permanent_errors():
         key = values.key_of(CURSOR, "cursor", name)
@@ -526,7 +540,9 @@ def _cursor(journal: Journal, name: str, default: Any, kind: Any) -> Any:
         journal.check_room(key)
         return default
     with journal.reading(key):
-        data = journal.runtime.keyring.decrypt(data)
+        data = journal.runtime.keyring.decrypt(
+            data, Location.in_task(journal.delivery.id, "cursor", name), kind or type(default)
+        )
     return values.decode_like(data, default) if kind is None else values.decode(data, values.converter_for(kind))
 
 
@@ -534,7 +550,9 @@ def _advance(replay: Replay, name: str, value: object) -> None:
     journal = replay.journal
     with permanent_errors():
         key = values.key_of(CURSOR, "cursor", name)
-        data = values.encode(f"the value of cursor {name!r}", value, keyring=journal.runtime.keyring)
+        data = _encode(
+            journal, f"the value of cursor {name!r}", value, Location.in_task(journal.delivery.id, "cursor", name)
+        )
     journal.check_active()
     if replay.failures:
         entry = journal.get(key)

@@ -23,6 +23,7 @@ from taskmq.state import TaskInfo
 from taskmq.transport.traits import traits_of
 
 if TYPE_CHECKING:
+    from taskmq._long_tasks.child_outcomes import ChildOutcome
     from taskmq._long_tasks.transactions import Transaction
     from taskmq.handle import Handle
     from taskmq.transport.base import Store
@@ -53,8 +54,12 @@ class Spawner(Protocol):
     handle: Callable[[str, str], Handle[Any]]
     """Takes a task's id and queue, and returns a handle whose result has the type that its handler declares."""
 
-    def result_of(self, store: Store, task: TaskInfo) -> TaskInfo:
-        """Return a finished child with the results of the steps that it has returned."""
+    def outcome_of(self, store: Store, task: TaskInfo) -> ChildOutcome:
+        """Return the outcome of a finished child, with the results of the steps that it has returned."""
+        ...
+
+    def decrypt_result(self, outcome: ChildOutcome) -> Any:
+        """Return a child's result as plaintext JSON data."""
         ...
 
     def matches(self, handler: str, result: Any) -> bool:
@@ -80,7 +85,7 @@ class Runtime:
     keyring = NO_KEYS
     defaults = STANDARD
 
-    def __init__(self, store: Callable[[], Store], encode_result: Callable[[str, Any], bytes | None]) -> None:
+    def __init__(self, store: Callable[[], Store], encode_result: Callable[[Delivery, Any], bytes | None]) -> None:
         self.store = store
         self.encode_result = encode_result
         self.transaction: Callable[[], Transaction | None] = lambda: None

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import Signal, permanent, permanent_errors
 from taskmq._handlers.conversion import lower_first
 from taskmq._handlers.encryption import HIDDEN_DETAILS
@@ -61,6 +62,7 @@ class Step:
         self.pause = 0.0
         self.has_retries = retry is not None
         self._converter = values.result_converter(function)
+        self._location = Location("checkpoint", (self.journal.delivery.id,), (name,))
         self._retry = retry
         self._result: Any = None
 
@@ -82,7 +84,7 @@ class Step:
 
     def _decode(self, entry: Entry) -> Any:
         with self.journal.reading(self.key):
-            data = self.journal.runtime.keyring.decrypt(entry.value)
+            data = self.journal.runtime.keyring.decrypt(entry.value, self._location, self._converter.annotation)
         try:
             return self._converter.decode(data)
         except Exception as error:  # a class that validates itself may raise anything
@@ -138,9 +140,9 @@ class Step:
         journal = self.journal
         self.replay.end_try(scope, self.call.scope, None)
         try:
-            keyring = journal.runtime.keyring
-            data = values.encode(f"the result of checkpoint {self.name!r}", result, self._converter, keyring=keyring)
-            plaintext = keyring.decrypt(data)
+            keyring, location = journal.runtime.keyring, self._location
+            data = values.encode(f"the result of checkpoint {self.name!r}", result, keyring, location, self._converter)
+            plaintext = keyring.decrypt(data, location)
             try:
                 self._result, is_checked = self._converter.decode(plaintext), True
             except Exception:  # the annotation is wrong, which is no reason to lose the result

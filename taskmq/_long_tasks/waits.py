@@ -17,6 +17,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.conversion import lower_first
 from taskmq._handlers.encryption import HIDDEN_DETAILS, reject_read_annotation
@@ -247,6 +248,7 @@ class Receive(Wait):
             reject_read_annotation(f"message {name!r}", kind)
         self._name = name
         self._type = kind
+        self._location = Location.in_task(self.journal.delivery.id, "message", name)
         self._message: Entry | None = None
 
     def _end(self, now: int) -> int | None:
@@ -301,7 +303,7 @@ class Receive(Wait):
         if message.timed_out:
             raise TimeoutError(f"message {self._name!r} did not arrive in time")
         with self.journal.reading(self.key):
-            data = self.journal.runtime.keyring.decrypt(message.value)
+            data = self.journal.runtime.keyring.decrypt(message.value, self._location, self._type or Any)
         if self._type is None:
             return values.decode(data, values.UNTYPED)
         entry = self.journal.get(self.key) or Entry()
@@ -331,6 +333,7 @@ class TopicReceive(Receive):
         super().__init__(replay, name, timeout, until, kind)
         with permanent_errors():
             self._topic = check_text("the topic", topic, MAX_NAME_BYTES)
+        self._location = Location.in_task(self.journal.delivery.id, "post", topic)
         self._next_indexes = next_indexes
         """The index of each topic's next message, shared by the waits of the attempt."""
         self._polled_index = self._index = 0

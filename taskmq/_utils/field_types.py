@@ -48,6 +48,12 @@ def part_of(annotations: tuple[Any, ...], key: int | str) -> Part:
     return Part(tuple(names), tuple(annotation for annotation in inner if annotation not in _WITHOUT_FIELDS))
 
 
+def root_annotations(annotations: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Return the annotations of the values that the pydantic root models among these annotations are stored as."""
+    models = tuple(member for member in _alternatives(annotations) if getattr(member, "__pydantic_root_model__", False))
+    return part_of(models, "root").annotations
+
+
 def has_positions(annotations: tuple[Any, ...]) -> bool:
     """Return whether the elements of a list with one of these annotations can differ in name or annotation."""
     for annotation in _alternatives(annotations):

@@ -32,14 +32,15 @@ import msgspec
 from taskmq._actions.retries import retry_for_workflow
 from taskmq._diagnostics.blockers import awaits_turn
 from taskmq._handlers.computed_options import Placeholder
-from taskmq._handlers.encryption import reject_plaintext_step, reject_secrets_with_steps
+from taskmq._handlers.encryption import NO_KEYS
 from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.inheritance import Heritage, inherit
 from taskmq._handlers.propagation import Carrier, carried, with_headers
+from taskmq._handlers.secret_parts import reject_plaintext_step, reject_secrets_with_steps
 from taskmq._handlers.signature import Signature
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.durations import TEN_YEARS, Moment
-from taskmq._utils.envelope import Envelope, Place, Returned
+from taskmq._utils.envelope import Envelope, Place, Returned, with_fingerprints
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.field_types import has_encrypted_part
@@ -136,6 +137,15 @@ class Call:
         """The numbers of the steps whose failure it waits for."""
         return [call.number for when, call in self.edges if when == "failed"][:MAX_TRIGGERS]
 
+    @property
+    def grants(self) -> tuple[str, ...]:
+        """The keyed hashes that let its parameters receive encrypted results without being annotated."""
+        signature = self.signature
+        if signature.keyring is NO_KEYS:
+            return ()
+        connections = dict.fromkeys((gap.path[0], call.name) for gap in self.gaps for call in gap.calls)
+        return tuple(signature.keyring.grant(signature.location_of(slot), producer) for slot, producer in connections)
+
     def message(
         self, workflow: str, *, gated: bool, guards: Sequence[str] = (), triggers: Sequence[int] = ()
     ) -> Message:
@@ -147,6 +157,7 @@ class Call:
             optional=tuple(_optional(self.gaps)),
             guards=tuple(guards),
             triggers=tuple(triggers),
+            grants=self.grants if workflow and self.gaps else (),  # the content for a key has no workflow
             **self.fields.envelope,
         )
         fields = {**self.fields.message, "retention": STEP_RETENTION}
@@ -541,8 +552,20 @@ class Plan:
         labels = Heritage(tags=self.heritage.tags, headers=self.heritage.headers)
         keyed_root = self._with_content(root, labels)
         if labels.tags or labels.headers:  # in earlier releases, steps inherited no labels
-            return msgspec.structs.replace(keyed_root, same=(self._with_content(root, Heritage()).digest(),))
-        return keyed_root
+            keyed_root = msgspec.structs.replace(keyed_root, same=(self._with_content(root, Heritage()).digest(),))
+        return self._with_fingerprints(keyed_root, root.key)
+
+    def _with_fingerprints(self, root: Message, key: str) -> Message:
+        """Return the root with the keyed hashes of the encrypted arguments of its steps, if there are any."""
+        plaintext_hash, keyring = blake2b(), None
+        for call in self.calls:
+            if plaintext := call.signature.compared_plaintext(call.args, call.kwargs):
+                plaintext_hash.update(plaintext)
+                keyring = call.signature.keyring
+        if keyring is None:
+            return root
+        fingerprints = keyring.call_fingerprints(key, plaintext_hash.digest())
+        return msgspec.structs.replace(root, body=with_fingerprints(root.body, fingerprints))
 
     def _with_content(self, root: Message, labels: Heritage) -> Message:
         """Return the root with the digests of the whole workflow, whose steps inherit these labels.
@@ -559,7 +582,7 @@ class Plan:
 
     def _contents(self, root: Message) -> Iterator[Message]:
         """Yield the content that an idempotency key compares: the root and the steps, without the workflow's id."""
-        envelope = msgspec.structs.replace(decode_envelope(root.body), returned=self.returned(""))
+        envelope = msgspec.structs.replace(decode_envelope(root.body), returned=self.returned(""), fingerprints=())
         yield msgspec.structs.replace(root, body=encode_envelope(envelope), content=None, bare_content=None)
         for call in self.calls:
             yield call.message("", gated=False)

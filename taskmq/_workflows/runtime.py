@@ -9,7 +9,7 @@ names the workflow, and has the value into which the results of the steps are fi
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -56,6 +56,18 @@ def workflows_in(store: Inspect) -> Workflows:
 # ── values ──
 
 
+class Source(NamedTuple):
+    """A task whose result was filled into a value, and may have encrypted parts.
+
+    ``producer`` is the handler of the step that the value names. That step is this task, or has returned it.
+    """
+
+    task_id: str
+    handler: str
+    result: Any
+    producer: str
+
+
 def with_step_results(store: Inspect, task: TaskInfo) -> TaskInfo:
     """Return the task with its result built from its steps, if it has any. Raise TaskNotFound for a missing step."""
     if task.returned is None or task.state is not TaskState.SUCCEEDED:
@@ -63,28 +75,35 @@ def with_step_results(store: Inspect, task: TaskInfo) -> TaskInfo:
     return msgspec.structs.replace(task, result=value_of(store, task.returned))
 
 
-def value_of(store: Inspect, returned: Returned) -> Any:
+def value_of(store: Inspect, returned: Returned, sources: list[Source] | None = None) -> Any:
     """Return a value with the results of its steps filled in."""
-    return fill(msgspec.json.decode(returned.value), returned.places, store, returned.workflow, returned.optional)
+    value = msgspec.json.decode(returned.value)
+    return fill(value, returned.places, store, returned.workflow, returned.optional, sources)
 
 
 def fill(
-    value: Any, placeholders: Sequence[Place], store: Inspect, workflow: str, optional: Collection[int] = ()
+    value: Any,
+    placeholders: Sequence[Place],
+    store: Inspect,
+    workflow: str,
+    optional: Collection[int] = (),
+    sources: list[Source] | None = None,
 ) -> Any:
     """Put the results of a workflow's steps into a value, including the steps that those steps have returned.
 
+    The steps whose results are lists or objects are appended to ``sources``.
     Raises TaskNotFound if the record of a step is missing, unless its position in ``placeholders`` is in ``optional``.
     """
     # The list gives the whole value a container, so that it can be replaced like any of its parts.
     top = [value]
-    unfilled: list[tuple[Any, int | str, Sequence[Place], str, Collection[int]]] = [
-        (top, 0, placeholders, workflow, optional)
+    unfilled: list[tuple[Any, int | str, Sequence[Place], str, Collection[int], str]] = [
+        (top, 0, placeholders, workflow, optional, "")
     ]
     while unfilled:
-        container, key, placeholders, workflow, optional = unfilled.pop()
+        container, key, placeholders, workflow, optional, producer = unfilled.pop()
         step_numbers = sorted({number for placeholder in placeholders for number in placeholder.numbers()})
         results = {
-            number: (task.result, task.returned if task.state is TaskState.SUCCEEDED else None)
+            number: (task.result, task.returned if task.state is TaskState.SUCCEEDED else None, task.handler)
             for number, task in WorkflowView(store, workflow, ()).read(step_numbers)
             if task is not None
         }
@@ -93,10 +112,14 @@ def fill(
             for at, index, number in _slots(container, key, placeholder):
                 if number not in results and position not in optional:
                     raise _missing_step_error(workflow, number)
-                at[index], returned = results.get(number, (None, None))
+                at[index], returned, handler = results.get(number, (None, None, ""))
                 if returned is not None:
                     at[index] = msgspec.json.decode(returned.value)
-                    unfilled.append((at, index, returned.places, returned.workflow, returned.optional))
+                    unfilled.append(
+                        (at, index, returned.places, returned.workflow, returned.optional, producer or handler)
+                    )
+                elif sources is not None and isinstance(at[index], (dict, list)):
+                    sources.append(Source(step_id(workflow, number), handler, at[index], producer or handler))
     return top[0]
 
 

@@ -7,11 +7,14 @@ import math
 import re
 from collections.abc import Iterator
 from dataclasses import fields
+from functools import partial
 from typing import Any
 
 import msgspec
 
+from taskmq._handlers.ciphertext import Location, find_tokens
 from taskmq._handlers.encryption import NO_KEYS, Keyring
+from taskmq._handlers.signature import Signature
 from taskmq._utils.envelope import decode
 from taskmq.django.framework import Task, TaskError, TaskResult, TaskResultStatus
 from taskmq.django.values import return_value
@@ -79,11 +82,27 @@ def _copy_task(task: Task, changes: dict[str, Any]) -> Task:
     return copy
 
 
+def _decrypt(info: TaskInfo, task: Task, keyring: Keyring) -> TaskInfo:
+    """Return a task's record with its arguments and result as plaintext."""
+    if next(find_tokens([[info.args, info.kwargs, info.result]]), None) is None:
+        return info
+    signature = Signature(info.handler, partial(task.func, None) if task.takes_context else task.func, keyring)
+    if info.returned is None:
+        result = keyring.decrypt_value(info.result, Location.in_task(info.id, "result"), signature.result_annotation)
+    else:
+        result = signature.decrypt_any_result(info.result)
+    return msgspec.structs.replace(
+        info,
+        args=[signature.decrypt_argument(position, value) for position, value in enumerate(info.args)],
+        kwargs={name: signature.decrypt_argument(name, value) for name, value in info.kwargs.items()},
+        result=result,
+    )
+
+
 def to_result(info: TaskInfo, task: Task, backend: str, keyring: Keyring) -> TaskResult:
     """Convert a task's record to Django's TaskResult for the definition ``task``."""
     if keyring is not NO_KEYS:
-        args, kwargs, value = keyring.decrypt_value([info.args, info.kwargs, info.result])
-        info = msgspec.structs.replace(info, args=args, kwargs=kwargs, result=value)
+        info = _decrypt(info, task, keyring)
     changes: dict[str, object] = {"queue_name": info.queue, "backend": backend}
     if info.priority != to_priority(task.priority):
         changes["priority"] = from_priority(info.priority)

@@ -17,9 +17,9 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq._utils.envelope import decode as decode_envelope
-from taskmq._utils.envelope import decode_value, without_ciphertext
+from taskmq._utils.envelope import decode_value, fingerprints_of, without_ciphertext
 from taskmq.errors import IdempotencyConflict
-from taskmq.message import Labels, Message
+from taskmq.message import Labels, Message, other_encryptions
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Inspect, Receipt
 
@@ -89,11 +89,12 @@ def _with_known_digests(
     tasks = {**seen, **dict(zip(missing_ids, store.get(missing_ids), strict=True))}
     for message_id, holder in holders.items():
         message, task = batch[message_id], tasks.get(holder)
-        holder_digest = None if task is None else digest(message, task)
-        if holder_digest is None or holder_digest in message.digests():
+        variants = [] if task is None else [digest(variant, task) for variant in (message, *other_encryptions(message))]
+        new_digests = set(filter(None, variants)).difference(message.digests())
+        if not new_digests:
             explain(conflict, message, holder, task or batch.get(holder))
             raise conflict
-        batch[message_id] = replace(message, same=(*message.same, holder_digest))
+        batch[message_id] = replace(message, same=(*message.same, *sorted(new_digests)))
     return [batch[message.id] for message in messages]
 
 
@@ -121,7 +122,8 @@ def differences(message: Message, task: TaskInfo | Message) -> tuple[str, ...]:
         requested_start = begin if message.run_after is None else max(begin, message.run_after.at(begin))
         if requested_start != task.available_at:
             names.append("delay")
-    return tuple(names) or ("options",)
+    # The record does not show whether an encrypted value or one of those options differs.
+    return tuple(names) or (("arguments", "options") if fingerprints_of(message.body) else ("options",))
 
 
 def _content_fields(task: TaskInfo | Message) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from itertools import groupby
 from types import TracebackType
 
+from taskmq._handlers.secret_use import has_used_secrets
 from taskmq._utils import envelope
 from taskmq.errors import InvalidArgument
 from taskmq.logs import safe_traceback
@@ -84,9 +85,15 @@ def describe(error: BaseException) -> str:
 
 
 def write_trace(record: logging.LogRecord) -> bool:
-    """A logging filter that formats a record's exception with ``trace``, whichever formatter is used."""
+    """A logging filter that formats a record's exception with ``trace``, whichever formatter is used.
+
+    If the attempt has handled an encrypted value, the record keeps only that text. A log handler could otherwise read
+    the variables of the traceback's frames, as Sentry's does.
+    """
     if record.exc_info and record.exc_info[1] is not None:
         record.exc_text = safe_traceback(trace(record.exc_info[1]))
+        if has_used_secrets():
+            record.exc_info = None
     return True
 
 

@@ -126,7 +126,7 @@ class BatchClassifier:
                 ended = self._item_failure(delivery, entry)
             else:
                 try:
-                    ended = Ack(self._classifier.encode_result(self._attempt.task, entry))
+                    ended = Ack(self._classifier.encode_result(self._attempt.task, delivery, entry))
                 except InvalidArgument as invalid:
                     ended = self._item_failure(delivery, InvalidBatchResult(str(invalid)))
             self._outcomes.append(ended)

@@ -1,6 +1,7 @@
 """Decide the outcome of an attempt from what its handler has returned or raised. The store applies that outcome.
 
-A *misfit* is a task whose arguments do not match this worker's signature of the handler.
+A *misfit* is a task whose arguments do not match this worker's signature of the handler, or that needs an
+encryption key which this worker lacks.
 """
 
 from __future__ import annotations
@@ -65,12 +66,12 @@ class Classifier:
         self.misfit_wait = round(config.misfit_wait_s * SECOND)
         self.on_error: Callable[[Delivery, BaseException], object] = lambda delivery, error: None
 
-    def of_plain_result(self, task: Task[..., Any], result: Any) -> outcome.Ack | None:
+    def of_plain_result(self, task: Task[..., Any], delivery: Delivery, result: Any) -> outcome.Ack | None:
         """Return the success with this result, or None if it is a batch's list, has steps or cannot be stored."""
         if task.batch_size:
             return None
         try:
-            return outcome.Ack(self.encode_result(task, result))
+            return outcome.Ack(self.encode_result(task, delivery, result))
         except InvalidArgument:
             return None
 
@@ -101,9 +102,9 @@ class Classifier:
             return invalid_result(attempt.delivery, error)
         return self.of_failure(attempt, error, "failed")
 
-    def encode_result(self, task: Task[..., Any], result: Any) -> bytes | None:
+    def encode_result(self, task: Task[..., Any], delivery: Delivery, result: Any) -> bytes | None:
         """Encode a task's result. Raise InvalidArgument if it cannot be stored."""
-        data = task.signature.encode_result(result)
+        data = task.signature.encode_result(result, delivery.id)
         if data is not None and len(data) > self._max_result:
             raise PayloadTooLarge(
                 f"the result of {task.name} is {len(data):,} bytes; {self._max_result:,} are allowed "
@@ -156,6 +157,12 @@ class Classifier:
             log.warning("task %s (%s) failed, attempt %d: %s", *task, delivery.attempt, text, exc_info=error)
         return ended
 
+    def of_fatal_error(self, attempt: Execution, error: Exception) -> Outcome:
+        """Return the outcome of an attempt that a call of a long task has ended, whatever the handler has caught."""
+        if isinstance(error, EncryptionError) and not control_flow.is_permanent(error) and self.misfit_wait:
+            return self.of_misfit(attempt.task, attempt.delivery, attempt.envelope, error)
+        return self.of_error(attempt, error)
+
     def of_misfit(
         self, task: Task[..., Any], delivery: Delivery, envelope: Envelope, error: InvalidArgument
     ) -> Outcome:
@@ -163,23 +170,21 @@ class Classifier:
 
         The task waits for ``misfit_wait`` (an hour by default), counted from the first mismatch.
         """
-        if isinstance(error, EncryptionError):
-            return self._retry_for_key(task, delivery, error)
         now = delivery.lease_until - delivery.lease  # the store's time at the claim
         last = envelope.misfit
         # Keep the deadline if the previous claim also ended in a mismatch.
         until = last.until if last is not None and last.epoch == delivery.epoch - 1 else now + self.misfit_wait
-        version = version_for_others(delivery.version, task.signature.mark)
+        needs_key = isinstance(error, EncryptionError)
+        if needs_key and control_flow.is_permanent(error):
+            return self.of_unusable_arguments(delivery, error)
+        version = version_for_others(delivery.version, task.signature.key_mark if needs_key else task.signature.mark)
+        if needs_key and version is None and self.misfit_wait:  # another worker of the task's version may have the key
+            log.warning("task %s (%s) is deferred: %s", delivery.id, delivery.handler, error)
+            return outcome.Defer(INTERNAL_ERROR_DELAY)
         if now >= until or version is None:
             return self.of_unusable_arguments(delivery, error)
         misfit = Misfit(self._worker, outcome.storable(str(error))[:MAX_MISFIT], until, delivery.epoch)
         return outcome.Leave(version, encode_envelope(msgspec.structs.replace(envelope, misfit=misfit)), misfit)
-
-    def _retry_for_key(self, task: Task[..., Any], delivery: Delivery, error: EncryptionError) -> Outcome:
-        """Retry a task whose values this worker cannot decrypt or encrypt. Another worker may have the key."""
-        log.error("task %s (%s) cannot run, attempt %d: %s", delivery.id, delivery.handler, delivery.attempt, error)
-        delay = max(INTERNAL_ERROR_DELAY, task.retry.delay(delivery.attempt, self._rng))
-        return retry_or_dead(delivery, delay, describe(error), "")
 
     def of_unusable_arguments(self, delivery: Delivery, error: InvalidArgument) -> Outcome:
         """Fail a task whose arguments no worker can use."""

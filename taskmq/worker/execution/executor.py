@@ -40,6 +40,7 @@ from taskmq._utils.envelope import Envelope
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._workflows.builder import has_steps
 from taskmq._workflows.runtime import ROOT
+from taskmq._workflows.step_secrets import decrypt_sources
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.outcome import Outcome
@@ -118,7 +119,8 @@ class Executor:
         self._report = report
         self._host = host
         self.runtime = Runtime(
-            lambda: app.store, lambda name, value: self.classifier.encode_result(app.handlers[name], value)
+            lambda: app.store,
+            lambda delivery, value: self.classifier.encode_result(app.handlers[delivery.handler], delivery, value),
         )
         self.classifier: Classifier = Classifier(
             app.config, app.hooks, self.runtime, rng or Random(), host.worker if host else ""
@@ -275,7 +277,7 @@ class Executor:
 
             ended = None
             if error is None and context._journal is None and attempt.stop is None and not self._hooks.after_run:
-                ended = _NOTHING if result is None else self.classifier.of_plain_result(attempt.task, result)
+                ended = _NOTHING if result is None else self.classifier.of_plain_result(attempt.task, delivery, result)
             if ended is None:
                 ended = yield from self._conclude(attempt, result, error)
         finally:
@@ -367,7 +369,8 @@ class Executor:
             delivery.reported_cost = 0  # the handler is not called
             return cast(Outcome, resolved)
         try:
-            attempt.args, attempt.kwargs = attempt.task.decode_call(resolved.args, resolved.kwargs)
+            secrets = decrypt_sources(self.runtime.keyring, self._handlers, resolved.sources, attempt.envelope.grants)
+            attempt.args, attempt.kwargs = attempt.task.decode_call(resolved.args, resolved.kwargs, secrets)
         except InvalidArgument as misfit:
             return self.classifier.of_misfit(attempt.task, delivery, attempt.envelope, misfit)
         return attempt
@@ -438,7 +441,7 @@ class Executor:
                 if journal.has_renewed and attempt.delivery.attempt > 1 and not attempt.context._saw_last_attempt:
                     attempt.delivery = msgspec.structs.replace(attempt.delivery, attempt=1)
                 if journal.fatal is not None:
-                    ended = self.classifier.of_error(attempt, journal.fatal)
+                    ended = self.classifier.of_fatal_error(attempt, journal.fatal)
             if error is not None:
                 error = control_flow.unwrap_signal(error)
             if ended is None and type(attempt.delivery) is BatchDelivery:
@@ -469,7 +472,7 @@ class Executor:
         if result is None:
             return _NOTHING
         try:
-            return outcome.Ack(self.classifier.encode_result(attempt.task, result))
+            return outcome.Ack(self.classifier.encode_result(attempt.task, attempt.delivery, result))
         except InvalidArgument as invalid:
             if not has_steps(result):
                 return invalid_result(attempt.delivery, invalid)

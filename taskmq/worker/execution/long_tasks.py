@@ -19,8 +19,10 @@ from msgspec.structs import replace
 
 from taskmq._diagnostics.blockers import deadlock_victim, describe_deadlock, find_deadlock
 from taskmq._handlers import control_flow
+from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import Aborted, Stopped, Suspended
 from taskmq._handlers.inheritance import has_own_priority
+from taskmq._long_tasks.child_outcomes import ChildOutcome
 from taskmq._long_tasks.children import Children
 from taskmq._long_tasks.entries import LAST_PROGRESS, json_entry
 from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending, renewal_in
@@ -28,8 +30,10 @@ from taskmq._long_tasks.replay import Replay
 from taskmq._long_tasks.retries import prepare_retry
 from taskmq._long_tasks.runtime import Runtime, in_own_thread
 from taskmq._utils.clock import monotonic
+from taskmq._utils.envelope import CIPHERTEXT, decode_value
 from taskmq._utils.text import counted
 from taskmq._workflows.runtime import DEADLOCK, with_step_results
+from taskmq._workflows.step_secrets import result_annotation, step_digests
 from taskmq.errors import LeaseLost, TaskMQError
 from taskmq.handle import Handle, typed_by
 from taskmq.message import Delivery, Message, MessageWithPriority
@@ -64,12 +68,27 @@ class AppSpawner:
         self.handle: Callable[[str, str], Handle[Any]] = lambda task_id, queue: Handle(
             runtime.store, task_id, queue, False, typed_by(handlers, runtime.keyring, defaults=runtime.defaults)
         )
+        self._runtime = runtime
         self._handlers = handlers
         self._default_priority = default_priority
 
-    def result_of(self, store: Store, task: TaskInfo) -> TaskInfo:
-        """Return a finished child with the results of the steps that it has returned."""
-        return with_step_results(store, task)
+    def outcome_of(self, store: Store, task: TaskInfo) -> ChildOutcome:
+        """Return the outcome of a finished child, with the results of the steps that it has returned."""
+        task = with_step_results(store, task)
+        return ChildOutcome.of(task, step_digests(store, task))
+
+    def decrypt_result(self, outcome: ChildOutcome) -> Any:
+        """Return a child's result as plaintext JSON data."""
+        result, keyring = decode_value(outcome.result), self._runtime.keyring
+        if CIPHERTEXT.search(outcome.result) is None:
+            return result
+        location, annotation = (
+            Location.in_task(outcome.id, "result"),
+            result_annotation(self._handlers, outcome.handler),
+        )
+        return keyring.decrypt_value(
+            result, location, annotation, keyring.secrets_of_steps(result, outcome.step_digests)
+        )
 
     def matches(self, handler: str, result: Any) -> bool:
         """Return whether a child's result matches the return type of its handler, or that handler is unknown."""

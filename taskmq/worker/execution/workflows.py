@@ -32,14 +32,14 @@ from taskmq._diagnostics.blockers import (
 from taskmq._handlers.inheritance import Heritage
 from taskmq._handlers.propagation import Carrier, carried
 from taskmq._utils.clock import SECOND, monotonic
-from taskmq._utils.envelope import Envelope, Returned
+from taskmq._utils.envelope import CIPHERTEXT, Envelope, Returned
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import is_step, new_workflow, number_of, step_id, workflow_of
 from taskmq._utils.text import counted, failure_text
 from taskmq._workflows.builder import Plan, reject_old_workers
 from taskmq._workflows.recovery import withdraw
-from taskmq._workflows.runtime import DEADLOCK, PAGE, ROOT, START, STEPS, culprit, fill, workflows_in
+from taskmq._workflows.runtime import DEADLOCK, PAGE, ROOT, START, STEPS, Source, culprit, fill, workflows_in
 from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound, TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Await, Dead, Defer
@@ -65,10 +65,11 @@ MAX_DOUBLINGS = 16
 
 
 class Arguments(NamedTuple):
-    """A handler's arguments, as JSON."""
+    """A handler's arguments, as JSON, and the steps that may have contributed ciphertext."""
 
     args: msgspec.Raw
     kwargs: msgspec.Raw
+    sources: Sequence[Source] = ()
 
 
 def root() -> None:
@@ -161,13 +162,19 @@ def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments
         return Arguments(envelope.args, envelope.kwargs)
     placeholders, workflow, optional = envelope.places, workflow_of(delivery.id), set(envelope.optional)
     wire = []
+    sources: list[Source] = []
     # A placeholder's path begins with an index for a positional argument, and with a name for a keyword argument.
     for kind, values in ((int, envelope.args), (str, envelope.kwargs)):
         positions = [at for at, placeholder in enumerate(placeholders) if isinstance(placeholder.path[0], kind)]
         own_optional = [position for position, at in enumerate(positions) if at in optional]
         try:
             value = fill(
-                msgspec.json.decode(values), [placeholders[at] for at in positions], store, workflow, own_optional
+                msgspec.json.decode(values),
+                [placeholders[at] for at in positions],
+                store,
+                workflow,
+                own_optional,
+                sources,
             )
             wire.append(msgspec.Raw(msgspec.json.encode(value)))
         except TaskNotFound as error:
@@ -177,7 +184,7 @@ def arguments(store: Store, delivery: Delivery, envelope: Envelope) -> Arguments
     size = len(wire[0]) + len(wire[1])
     if size > MAX_ARGUMENTS:
         raise InvalidArgument(f"the results that it takes are {size:,} bytes; {MAX_ARGUMENTS:,} are allowed")
-    return Arguments(*wire)
+    return Arguments(wire[0], wire[1], sources if any(map(CIPHERTEXT.search, wire)) else ())
 
 
 async def keep_publishing(
