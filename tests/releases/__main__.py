@@ -30,6 +30,8 @@ WITHOUT_STORE = "6114b79"
 """The memory store of this release predates schedules and workflows, and uses helpers that the next one replaced."""
 RESPECTS_BUDGETS = ("4f55eea9",)
 """The releases whose workers never start a task with a budget. A worker of 6114b79 on Redis ignores the budget."""
+DEFAULTS = {"4f55eea9": "1.0"}
+"""The value of the setting ``defaults`` that the programs of a release need."""
 NEEDS_SERVER = re.compile(
     "redis|valkey|postgres|pgbouncer|maria|mysql|amqp|rabbit|nginx|browser|strangers|server_probe|other_languages"
 )
@@ -123,6 +125,8 @@ def _pytest(release: str, part: str, folder: Path, options: argparse.Namespace) 
     selection = f"not ({NEEDS_SERVER.pattern.replace('|', ' or ')})" + (options.k and f" and ({options.k})")
     command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-rfE", "-p", "release_plugin", "-n", options.n]
     environment = os.environ | {"TASKMQ_TESTED_RELEASE": release}
+    if release in DEFAULTS:
+        environment["TASKMQ_DEFAULTS"] = DEFAULTS[release]
     process = subprocess.run([*command, "-k", selection, *files], cwd=project, env=environment, check=False)
     return process.returncode == 0 or (process.returncode == 5 and bool(options.k))  # 5: no test was selected
 
