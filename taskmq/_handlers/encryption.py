@@ -194,7 +194,7 @@ class Keyring:
         if header is not None:
             raise permanent(
                 EncryptionError(
-                    f"an encrypted {location.kind} was made for another handler, task or field, so it is not decrypted: "
+                    f"an encrypted {location.kind} was made for another handler, task or field: "
                     "send the value itself instead of its ciphertext"
                 )
             )

@@ -116,7 +116,7 @@ def encrypted_slots(
 
 
 def _has_keys_of(data: dict[str, Any], typed_dict: Any) -> bool:
-    hints = {name: hint for name, hint in fields_by_key(typed_dict).values()}
+    hints = dict(fields_by_key(typed_dict).values())
     # With postponed annotations, ``__required_keys__`` includes the keys that are marked as NotRequired.
     required = {
         name for name in typed_dict.__required_keys__ if typing.get_origin(hints.get(name)) is not typing.NotRequired

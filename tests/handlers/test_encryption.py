@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Coroutine
+from contextlib import nullcontext
 from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, TypedDict
@@ -12,6 +13,7 @@ from uuid import UUID
 import msgspec
 import pydantic
 import pytest
+from cryptography.fernet import Fernet
 
 from taskmq import (
     App,
@@ -22,6 +24,7 @@ from taskmq import (
     IdempotencyConflict,
     InvalidArgument,
     Limit,
+    MessageConflict,
     Retry,
     TaskFailed,
     TaskState,
@@ -222,26 +225,106 @@ def test_a_worker_without_the_key_never_calls_the_handler_and_rotation_works(key
     url = f"sqlite:///{tmp_path}/tasks.db"
     producer, record, _ = clinic(url, KEY)
     with producer:
-        retried, failed = record.using(retry=Retry(max_attempts=100)).enqueue(SECRET), record.enqueue(SECRET)
+        handle = record.enqueue(SECRET)
+        producer.schedule("nightly", record.message(SECRET), every="1d")
         app, _, calls = clinic(url, *keys)
         with app, app.worker():
-            until(lambda: retried.info().attempts and failed.state() is TaskState.FAILED)
-        assert calls == []
-        assert "TASKMQ_ENCRYPTION_KEYS" in failed.info().error
-        assert failed.retry()
-        retried.run_now()
+            until(lambda: handle.info().misfit)
+        assert (calls, handle.state(), handle.info().attempt) == ([], TaskState.QUEUED, 0)
+        assert "TASKMQ_ENCRYPTION_KEYS" in handle.info().misfit.error
         app, _, calls = clinic(url, OTHER_KEY, KEY)
         with app, app.worker():
-            until(lambda: calls == [SECRET, SECRET])
+            handle.result(TIMEOUT)
+            (finding,) = [finding for finding in app.doctor() if finding.check == "encryption"]
+        assert calls == [SECRET]
+        assert "1 task and 1 schedule; it is key 2 of this app" in finding.text
 
 
-def test_a_changed_ciphertext_never_reaches_even_an_untyped_handler(app):
-    _, record, _ = clinic("memory://", KEY)
-    (ciphertext,) = msgspec.json.decode(record.message(SECRET).body)["args"]
-    untyped = app.task(name="untyped", retry=Retry(max_attempts=1))(lambda value: value)
-    assert untyped.apply(ciphertext) == SECRET
-    with pytest.raises(TaskFailed, match="ciphertext was changed"):
-        untyped.apply({"$encrypted": ciphertext["$encrypted"][:-8] + "AAAAAAAA"})
+def test_a_missing_key_for_a_checkpoint_uses_no_attempt(tmp_path):
+    def look_up() -> Secret:
+        return SECRET
+
+    def treat() -> int:
+        name = current().checkpoint("name", lambda: look_up())
+        current().receive("continue")
+        return len(name)
+
+    updated, lagging = (App(f"sqlite:///{tmp_path}/tasks.db", encryption_keys=[key]) for key in (KEY, OTHER_KEY))
+    task, _ = (app.task(name="treat", retry=Retry(max_attempts=1))(treat) for app in (updated, lagging))
+    with updated, lagging:
+        with updated.worker():
+            handle = task.enqueue()
+            until(lambda: len(handle.checkpoints()) == 2 and handle.state() is not TaskState.RUNNING)
+        assert SECRET not in repr(handle.checkpoints())
+        handle.send("continue")
+        with lagging.worker():
+            until(lambda: handle.info().misfit)
+        with updated.worker():
+            assert handle.result(TIMEOUT) == len(SECRET)
+
+
+def test_copied_or_changed_ciphertext_is_never_decrypted(app):
+    @app.task
+    def record(text: Secret) -> Secret:
+        return text
+
+    @app.task
+    def other(text: Secret) -> None: ...
+
+    @app.task
+    def echo(value: Any) -> Any:
+        return value
+
+    @app.task
+    def fan_out(value: Any) -> Any:
+        return [echo.step(value), record.step(SECRET)]
+
+    @app.task
+    def parent(value: Any) -> bool:
+        return current().results([current().spawn("child", fan_out.message(value))]) == [[value, SECRET]]
+
+    with Sandbox(app) as sandbox:
+        handle = record.enqueue(SECRET)
+        handle.result()
+        argument, result = handle.info().args[0], handle.info().result
+        for ciphertext in (argument, result):
+            assert echo.enqueue(ciphertext).result() == ciphertext
+            assert parent.enqueue(ciphertext).result()
+        changed = {"$encrypted": argument["$encrypted"][:-8] + "AAAAAAAA"}
+        handles = [app.ref(other.name).enqueue(argument), app.ref(record.name).enqueue(changed)]
+        sandbox.run(raise_errors=False)
+        assert "another handler" in handles[0].info().error
+        assert "ciphertext was changed" in handles[1].info().error
+
+
+def test_ciphertext_of_version_1_1_opens_only_where_it_is_annotated(app):
+    @app.task
+    def record(patient: Patient) -> bool:
+        return patient.name == SECRET
+
+    @app.task
+    def echo(value: Any) -> Any:
+        return value
+
+    ciphertext = {"$encrypted": Fernet(KEY).encrypt(msgspec.json.encode(SECRET)).decode()}
+    with Sandbox(app):
+        assert app.ref(record.name).enqueue({"number": 1, "name": ciphertext}).result()
+        assert echo.enqueue(ciphertext).result() == ciphertext
+
+
+@pytest.mark.parametrize("wrap", [lambda value: value, lambda value: [value], lambda value: {"ward": (value,)}])
+@pytest.mark.parametrize("value", [Patient(1, SECRET), Pair(1, SECRET), Form(number=1, name=SECRET)], ids=repr)
+@pytest.mark.parametrize("keys", [[], [KEY]], ids=["without keys", "with a key"])
+def test_a_message_is_encrypted_at_any_depth_and_compared_by_its_plaintext(keys, value, wrap):
+    with App("memory://", encryption_keys=keys) as app:
+        handle = app.task(name="wait")(lambda: None).enqueue()
+        with nullcontext() if keys else pytest.raises(EncryptionError):
+            handle.send("visitor", wrap(value))
+            handle.send("visitor", wrap(value))
+            handle.send("patient", Patient(1, SECRET))
+            with pytest.raises(MessageConflict):
+                handle.send("patient", Patient(1, "other"))
+        assert SECRET not in repr(app.store.load_checkpoints([handle.id]))
 
 
 def test_keys_are_checked_without_being_shown(monkeypatch):
@@ -268,16 +351,19 @@ def test_a_handler_whose_result_cannot_be_encrypted_is_not_called():
     assert calls == []
 
 
-def test_an_encrypted_value_is_not_content_of_a_key_but_changes_a_schedule(app):
+def test_an_encrypted_value_is_content_of_a_key_and_changes_a_schedule(app):
     @app.task
     def record(number: int, text: Secret) -> None: ...
 
     record.using(key="once").enqueue(1, SECRET)
-    assert record.using(key="once", tags=["again"]).enqueue(1, "other").duplicate
-    with pytest.raises(IdempotencyConflict):
-        record.using(key="once").enqueue(2, SECRET)
+    assert record.using(key="once", tags=["again"]).enqueue(1, SECRET).duplicate
+    for arguments in ((2, SECRET), (1, "other")):
+        with pytest.raises(IdempotencyConflict):
+            record.using(key="once").enqueue(*arguments)
     app.start(record.step(1, SECRET), key="workflow")
     assert app.start(record.step(1, SECRET), key="workflow").duplicate
+    with pytest.raises(IdempotencyConflict):
+        app.start(record.step(1, "other"), key="workflow")
 
     for text, version in ((SECRET, 1), (SECRET, 1), ("other", 2)):
         assert app.schedule("nightly", record.message(1, text), every="1d").info().version.number == version
@@ -384,7 +470,8 @@ def test_an_option_that_depends_on_a_secret_is_rejected_for_every_type(app, valu
 
 
 @pytest.mark.parametrize("keys", [[], [KEY]], ids=["without keys", "with a key"])
-def test_plain_data_with_the_name_of_the_marker_stays_data(keys):
+@pytest.mark.parametrize("text", ["yes", "QUJD" * 30, "gAAAAA" + "B" * 94, "taskmq2." + "0" * 100])
+def test_plain_data_with_the_name_of_the_marker_stays_data(keys, text):
     app = App("memory://", encryption_keys=keys)
 
     @app.task
@@ -392,9 +479,9 @@ def test_plain_data_with_the_name_of_the_marker_stays_data(keys):
         return body
 
     with Sandbox(app):
-        assert echo.using(key="once").enqueue({"$encrypted": "yes"}).result() == {"$encrypted": "yes"}
+        assert echo.using(key="once").enqueue({"$encrypted": text}).result() == {"$encrypted": text}
         with pytest.raises(IdempotencyConflict):
-            echo.using(key="once").enqueue({"$encrypted": "no"})
+            echo.using(key="once").enqueue({"$encrypted": text + "no"})
 
 
 @pytest.mark.parametrize(

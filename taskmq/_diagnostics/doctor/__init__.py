@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from itertools import chain
 
 from taskmq._diagnostics.doctor.checks import CHECKS, handlers, partitions, without_workers
+from taskmq._diagnostics.doctor.encryption import examine_keys
 from taskmq._diagnostics.doctor.facts import ExaminedApp, read, read_facts, read_queue_facts, unusable
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding, QuickCheckup, Store
@@ -23,7 +24,7 @@ def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[F
     """Return all findings, errors first. A store failure is reported as a finding and not raised.
 
     ``write=False`` skips the write test. ``quick`` is for callers that poll: it skips the integrity check of a whole
-    SQLite file, and does not scan all waiting steps for stalled workflows.
+    SQLite file, and scans neither for stalled workflows nor for the encryption keys in use.
     """
     try:
         store = app.store
@@ -35,6 +36,8 @@ def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[F
         findings += _writable(store)
     facts = read_facts(app, store, findings, quick)
     findings += chain.from_iterable(check(facts) for check in CHECKS)
+    if not quick:
+        findings += read(lambda: examine_keys(store, facts.schedules, app.config._keyring), findings)
     if any(finding.check == "housekeeping" for finding in findings):  # the cause of the wait, with the better fix
         findings = [finding for finding in findings if finding.check != "backlog"]
     # a stable sort keeps the order of the checks
