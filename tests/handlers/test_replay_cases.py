@@ -245,11 +245,7 @@ def test_unreadable_value_ends_the_attempt_whatever_is_caught(damage, monkeypatc
             declined.__qualname__ = "Renamed"
             monkeypatch.delitem(globals(), "Declined")
         elif damage == "key":
-            monkeypatch.setattr(
-                app.config._keyring,
-                "_fernet",
-                App("memory://", encryption_keys=["j" * 43 + "="]).config._keyring._fernet,
-            )
+            monkeypatch.setattr(app.config._keyring, "_keys_by_id", {})
         else:
             kinds[0] = charge.__annotations__["return"] = int
             monkeypatch.setattr(child.signature, "_result", app.task(name="new")(charge).signature._result)

@@ -18,7 +18,7 @@ from taskmq.testing.sql_servers import postgres_server
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("6114b79", "a19ad39", "4f55eea9", "388bc299", "388bc299")
+RELEASES = ("6114b79", "a19ad39", "4f55eea9", "388bc299")
 """The commits of 0.1.0 (the first two), 1.0.0 and 1.1.0."""
 TIMEOUT = 120.0
 GROUPS = ("plain", "delayed", "retry", "limited", "large", "ordered")
