@@ -115,9 +115,15 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         if self.customer is not None:
             return (*msgspec.structs.replace(self, customer=None).digests(), *self.customer_digests())
         digests = self._own_digests()
-        for variant in other_encryptions(self):
+        for variant in self._other_encryptions():
             digests += variant._own_digests()
         return digests + self.same
+
+    def _other_encryptions(self) -> list[Message]:
+        """Return the message as it is compared under each further key of its producer, and as 1.1 compared it."""
+        fingerprints = fingerprints_of(self.body)
+        bodies = (with_fingerprints(self.body, fingerprints[start:]) for start in range(1, len(fingerprints) + 1))
+        return [msgspec.structs.replace(self, body=body) for body in bodies]
 
     def _own_digests(self) -> tuple[str, ...]:
         full_digest = self.digest()
@@ -190,15 +196,6 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
 
 class MessageWithPriority(Message, frozen=True):
     """A message whose call has asked for the default priority, so that a child does not inherit another."""
-
-
-def other_encryptions(message: Message) -> list[Message]:
-    """Return the message as it is compared under each further key of its producer, and as version 1.1 compared it."""
-    fingerprints = fingerprints_of(message.body)
-    if not fingerprints:
-        return []
-    bodies = (with_fingerprints(message.body, fingerprints[start:]) for start in range(1, len(fingerprints) + 1))
-    return [msgspec.structs.replace(message, body=body) for body in bodies]
 
 
 def _hash(content: bytes) -> str:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import decode_value, fingerprints_of, without_ciphertext
 from taskmq.errors import IdempotencyConflict
-from taskmq.message import Labels, Message, other_encryptions
+from taskmq.message import Labels, Message
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Inspect, Receipt
 
@@ -89,7 +89,9 @@ def _with_known_digests(
     tasks = {**seen, **dict(zip(missing_ids, store.get(missing_ids), strict=True))}
     for message_id, holder in holders.items():
         message, task = batch[message_id], tasks.get(holder)
-        variants = [] if task is None else [digest(variant, task) for variant in (message, *other_encryptions(message))]
+        variants = (
+            [] if task is None else [digest(variant, task) for variant in (message, *message._other_encryptions())]
+        )
         new_digests = set(filter(None, variants)).difference(message.digests())
         if not new_digests:
             explain(conflict, message, holder, task or batch.get(holder))
