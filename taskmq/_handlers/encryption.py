@@ -69,13 +69,13 @@ class Keyring:
     def __init__(self, keys: Sequence[str | bytes] = ()) -> None:
         if not isinstance(keys, list | tuple):
             raise InvalidArgument(f"encryption_keys must be a list of keys, not {type(keys).__name__}")
-        texts = [key.decode("latin-1") if isinstance(key, bytes) else key for key in keys]
-        for number, text in enumerate(texts, 1):
+        encoded_keys = [key.decode("latin-1") if isinstance(key, bytes) else key for key in keys]
+        for number, text in enumerate(encoded_keys, 1):
             if not isinstance(text, str) or not _KEY.fullmatch(text):
                 raise InvalidArgument(
                     f"encryption key {number} is not 32 bytes in Base64: create one with openssl rand -base64 32"
                 )
-        self._keys = [Key(text) for text in texts]
+        self._keys = [Key(text) for text in encoded_keys]
         self._keys_by_id = {key.id: key for key in self._keys}
         self.key_ids = list(self._keys_by_id)
 
@@ -206,9 +206,9 @@ class Keyring:
     def _decrypt_token(self, token: str, key_id: str) -> bytes:
         key = self._keys_by_id.get(key_id)
         if key is None:
-            known = f"only {', '.join(self.key_ids)}" if self._keys else "no encryption key"
+            own_keys = f"only {', '.join(self.key_ids)}" if self._keys else "no encryption key"
             raise EncryptionError(
-                f"a stored value needs the encryption key {key_id}, and this process has {known}: add that key to "
+                f"a stored value needs the encryption key {key_id}, and this process has {own_keys}: add that key to "
                 f"{_KEY_SETTINGS}"
             )
         plaintext = key.decrypt(token)

@@ -66,30 +66,30 @@ def generate(random):
 def define_routes(app, annotation, value):
     """Return functions that each send the value along one route, and return a task that should have it as result."""
 
-    def annotated(function, kind=annotation):
+    def annotate(function, kind=annotation):
         function.__annotations__ = dict.fromkeys([*function.__code__.co_varnames[:1], "return"], kind)
         return function
 
     options = {"partition": CUSTOMER, "retry": Retry(max_attempts=1)}
 
     @app.task(**options, limit=Limit(CUSTOMER, n=5))
-    @annotated
+    @annotate
     def echo(item):
         logging.getLogger("shop").warning("working for %s", CUSTOMER)
         return item
 
     @app.task(**options)
-    @annotated
+    @annotate
     def fan_out(item):
         return echo.step(echo.step(item))
 
     def echo_all(items):
         return items
 
-    batch = app.batch(size=2, wait=0)(annotated(echo_all, list[annotation]))
+    batch = app.batch(size=2, wait=0)(annotate(echo_all, list[annotation]))
 
     @app.task(**options)
-    @annotated
+    @annotate
     def long_task(item):
         task = current()
         task.checkpoint("function", echo.function, item)
@@ -101,7 +101,7 @@ def define_routes(app, annotation, value):
         return task.result(task.spawn("child", fan_out.message(item)))
 
     @app.task(**options)
-    @annotated
+    @annotate
     def fail(item):
         raise ConnectionError("offline")
 
