@@ -19,7 +19,7 @@ import hashlib
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
-from typing import Annotated, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -33,7 +33,6 @@ from taskmq._handlers.secret_parts import (
     is_annotated_at,
 )
 from taskmq._handlers.secret_use import record_secret_use
-from taskmq._utils.annotations import Encrypted
 from taskmq._utils.envelope import CIPHERTEXT, FERNET_PREFIX, decode_value
 from taskmq._utils.field_types import has_encrypted_part, is_encrypted, requires_encrypted_part
 from taskmq.errors import EncryptionError, InvalidArgument
@@ -92,9 +91,9 @@ class Keyring:
     def encrypt(self, data: bytes, value: Any, location: Location, annotation: Any = Any) -> bytes:
         """Return ``data``, the JSON of ``value``, with its encrypted parts replaced by ciphertext for this location."""
         is_annotated = annotation is not Any and has_encrypted_part(annotation)
-        if is_annotated and value is not None and type(value) in SCALARS and requires_encrypted_part(annotation):
-            annotation = Annotated[Any, Encrypted]  # a result that does not match its annotation may be the secret part
-        if is_annotated and is_encrypted((annotation,)):
+        is_scalar = value is not None and type(value) in SCALARS
+        # A scalar result that does not match its annotation may be the secret part.
+        if is_annotated and (is_encrypted((annotation,)) or (is_scalar and requires_encrypted_part(annotation))):
             return self.require_key().encrypt(data, location, ())
         typed_dicts = encrypted_typed_dicts() if location.kind in _WITHOUT_ANNOTATION and b"{" in data else ()
         may_have_fernet_token = bool(self._keys) and location.is_written_by_worker and _FERNET_START in data
@@ -125,8 +124,11 @@ class Keyring:
         self, data: msgspec.Raw, location: Location, annotation: Any = Any, steps: StepSecrets = NO_STEP_SECRETS
     ) -> msgspec.Raw:
         """Return JSON with its ciphertext replaced by plaintext, or the same object if it has no ciphertext."""
-        if CIPHERTEXT.search(data) is None:
+        if (match := CIPHERTEXT.search(data)) is None:
             return data
+        if len(match[0]) == len(data):  # the whole value is encrypted, so there is nothing to search
+            plaintext = self._decrypt_part(match[1].decode(), location, (), annotation, steps)
+            return data if plaintext is None else msgspec.Raw(plaintext)
         document = [decode_value(data)]
         decrypted = list(self._decrypt_all(document, location, annotation, steps))
         for slot, _, plaintext in decrypted:
@@ -163,7 +165,6 @@ class Keyring:
     ) -> Iterator[tuple[Slot, str, bytes]]:
         for slot, token in find_tokens(document):
             if (plaintext := self._decrypt_part(token, location, slot.path, annotation, steps)) is not None:
-                record_secret_use()
                 yield slot, token, plaintext
 
     def _decrypt_part(
@@ -184,6 +185,7 @@ class Keyring:
         if header is None and (is_annotated or location.kind != "argument"):
             plaintext = self._decrypt_fernet(token)
             if plaintext is not None and (is_annotated or location.is_written_by_worker):
+                record_secret_use()
                 return plaintext
             if plaintext is not None:
                 raise EncryptionError(
@@ -211,6 +213,7 @@ class Keyring:
                 f"a stored value needs the encryption key {key_id}, and this process has {own_keys}: add that key to "
                 f"{_KEY_SETTINGS}"
             )
+        record_secret_use()
         plaintext = key.decrypt(token)
         if plaintext is None:
             raise permanent(

@@ -47,7 +47,8 @@ from taskmq.django import get_app
 
 ROOT = "/admin/taskmq/dashboard/"
 call_command("migrate", verbosity=0)
-for command in (["check", "--fail-level=WARNING"], ["makemigrations", "--check"], ["dumpdata"], ["dumpdata", "--all"]):
+checks = (["check", "--fail-level=WARNING"], ["makemigrations", "taskmq", "--check"])
+for command in (*checks, ["dumpdata"], ["dumpdata", "--all"]):
     call_command(*command, stdout=io.StringIO())
 print("anonymous", Client().get(ROOT).status_code)
 for permission in ("", "view_dashboard", "change_dashboard"):

@@ -1,0 +1,1 @@
+"""The migrations of the model that has no table."""
