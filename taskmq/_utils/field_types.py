@@ -69,6 +69,14 @@ _WITHOUT_FIELDS = (Any, ..., object, str, int, float, bool, bytes, type(None))
 
 def is_encrypted(annotations: tuple[Any, ...]) -> bool:
     """Return whether one of these annotations, or a member of its union, is marked as ``Encrypted``."""
+    try:
+        return _is_encrypted(annotations)
+    except TypeError:  # an annotation can contain unhashable metadata
+        return _is_encrypted.__wrapped__(annotations)
+
+
+@lru_cache(maxsize=1024)
+def _is_encrypted(annotations: tuple[Any, ...]) -> bool:
     metadata: list[Any] = []
     _alternatives(annotations, metadata)
     return any(item is Encrypted or isinstance(item, Encrypted) for item in metadata)
