@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from taskmq._actions.schedule_options import with_inherited
 from taskmq._handlers.hooks import Hooks
 from taskmq._registry import Registry, wrapped_options
 from taskmq._utils.validation import check_name
@@ -41,6 +42,7 @@ def store_schedule(
     """Create or update a schedule in the store. Remember a recurring one that a module creates when it is imported."""
     trigger = take_trigger(options)
     definition = _with_aborted_tag(app, make_definition(app._registry.without_handler_key(message), trigger, options))
+    definition = with_inherited(definition, app._registry.handlers)
     put(app.store, name, definition, connection)
     if not isinstance(trigger, Once) and _is_importing():
         app._created_on_import[name] = definition

@@ -31,6 +31,7 @@ class PublishingApp(Protocol):
     def _enqueue_store(self) -> Store: ...
 
     def _open_store(self) -> Store: ...
+    def _record_limits(self) -> None: ...
 
 
 def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) -> list[Message]:
@@ -97,4 +98,6 @@ def publish(app: PublishingApp, messages: Sequence[Message], connection: Any) ->
             republish = partial(idempotency.publish, store, send=send)
             receipt = external_ids.resolve_collision(app._open_store(), message, receipt, republish)
         handles.append(Handle(store, receipt.id, message.queue, receipt.duplicate, app._typed))
+    if messages[0].limit is not None and connection is None:  # the caller's transaction may hold SQLite's write lock
+        app._record_limits()
     return handles

@@ -11,6 +11,7 @@ from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
+from taskmq._actions.limit_definitions import record_copies
 from taskmq._async import async_variant
 from taskmq._config.app_config import Config, ConfigSettings
 from taskmq._config.arguments import as_config, log_sqlite_path, with_worker_defaults
@@ -100,6 +101,7 @@ class App:
         self._created_on_import: dict[str, Definition] = {}
         self._store: Store | None = None
         self._closed = False
+        self._has_recorded_limits = False
         self._enqueue_groups: EnqueueGroups | None = None
         renew_in_forks(self, App._make_lock)
 
@@ -641,7 +643,7 @@ class App:
         return PartitionControl(self._open_store, check_name("queue", queue), check_code(as_text(code)))
 
     def limit(self, key: str | int | UUID) -> LimitControl:
-        """Return an object for inspecting, pausing and resuming a limit key.
+        """Return an object for inspecting, pausing and configuring a limit key.
 
         Raises:
             InvalidArgument: The key is invalid.
@@ -749,6 +751,12 @@ class App:
     def _enqueue_store(self) -> Store:
         """Return the store for enqueueing. If it is not open yet, wait for a server that is restarting."""
         return self._store or retry_while_unreachable(self._open, RESTART_TIMEOUT)
+
+    def _record_limits(self) -> None:
+        """Record the handlers' constant limits once, after a task with a limit has been enqueued."""
+        if not self._has_recorded_limits:
+            self._has_recorded_limits = True
+            record_copies(self._enqueue_store, dict(self.handlers))
 
     def _open(self) -> Store:
         with self._opening:

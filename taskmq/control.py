@@ -6,13 +6,14 @@ Every method that calls the store has an async variant, such as ``await app.queu
 from __future__ import annotations
 
 import dataclasses
+import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from re import Pattern
 from types import EllipsisType
 from typing import Any
 
-from taskmq._actions import early_start, retries
+from taskmq._actions import early_start, limit_definitions, retries
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
@@ -25,11 +26,13 @@ from taskmq._utils.validation import check_code, check_id, check_int, check_key,
 from taskmq._workflows import purge as purging
 from taskmq.errors import InvalidArgument
 from taskmq.options import refuse_unknown
-from taskmq.queue import Partition, QueueConfig
+from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, LimitInfo, PartitionInfo, QueueStats, Store
 from taskmq.transport.limit_control import SUPPORTED_STORES, ControlsLimits, ResetsPartitions
 from taskmq.transport.markers import require, supports
+
+log = logging.getLogger("taskmq.app")
 
 PAGE = 100
 """The number of tasks that one store call acts on, and the size of the first page."""
@@ -442,9 +445,35 @@ class LimitControl(StoreUser):
         if info is not None and info.paused_until is not None:
             early_start.run_deferred(self._store, self.key, info.paused_until)
 
+    def configure(
+        self, *, n: int | None = None, rate: Rate | str | None = None, budget: Budget | str | None = None
+    ) -> None:
+        """Replace these numbers for all current and future tasks of the key, until ``reset`` is called.
+
+        A key that ends with ``*`` stands for each key with that prefix. A warning is logged if no task uses the key, or
+        if a waiting task costs more than the budget.
+
+        Args:
+            n: The maximum number of concurrently running tasks.
+            rate: How often tasks may start.
+            budget: The total cost per period. It applies only to tasks whose ``Limit`` has a budget.
+
+        Raises:
+            InvalidArgument: A number is out of range, or none is given.
+
+        """
+        for warning in limit_definitions.configure(self._store, Limit(self.key, n, rate, budget)):
+            log.warning("%s", warning)
+
+    def reset(self) -> bool:
+        """Remove the numbers of ``configure``, so that those in the code apply again. Return False if it has none."""
+        return limit_definitions.reset(self._store, self.key)
+
     ainfo = async_variant(info)
     apause = async_variant(pause)
     aresume = async_variant(resume)
+    aconfigure = async_variant(configure)
+    areset = async_variant(reset)
 
 
 def busy_limits(store: Store, after: str | None, limit: int) -> list[LimitInfo]:

@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from taskmq._utils.envelope import Misfit
+from taskmq.queue import Limit
 
 MAX_REASON = 2000
 """The maximum length of a dead letter's reason, in characters."""
@@ -93,6 +94,12 @@ class Leave(Yield, frozen=True, tag="leave"):
     version: str
     body: bytes
     misfit: Misfit | None = None
+
+
+class WithLimit(Yield, frozen=True, tag="with_limit"):
+    """Return a task that has no limit, and give it the limit of its handler. Only ``DefinesLimits`` stores get this."""
+
+    limit: Limit
 
 
 class Dead(msgspec.Struct, frozen=True, tag="dead"):

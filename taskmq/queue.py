@@ -347,6 +347,13 @@ class Limit:
         budget = "" if self.budget is None else f", budget={self.budget!r}, cost={self.cost}"
         return f"Limit(key={self.key!r}, n={self.n}, rate={self.rate!r}{budget})"
 
+    def _with_numbers(self, n: int | None, rate: Rate | None, budget: Budget | None) -> Limit:
+        """Return a limit with other bounds that are known to be valid. Its cost stays, even above the budget."""
+        limit = object.__new__(Limit)
+        for name, value in (("key", self.key), ("n", n), ("rate", rate), ("budget", budget), ("cost", self.cost)):
+            object.__setattr__(limit, name, value)
+        return limit
+
     @property
     def _has_timers(self) -> bool:
         return self.rate is not None or self.budget is not None

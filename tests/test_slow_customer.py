@@ -40,6 +40,22 @@ def test_raised_weight_gives_a_parked_backlog_more_of_the_budget() -> None:
     assert started.total() == 40
 
 
+def test_raised_budget_applies_to_the_backlog() -> None:
+    app, started = App("memory://"), Counter[str]()
+
+    @app.task(limit=Limit("llm", budget="100/m", cost=10), partition=lambda customer: customer)
+    def summarize(customer: str) -> None:
+        started[customer] += 1
+
+    with Sandbox(app) as sandbox:
+        app.enqueue_many(summarize.message(customer) for customer in ["slow", "other"] * 100)
+        sandbox.run("1s")
+        app.limit("llm").configure(budget="600/m")
+        sandbox.run("1s")
+    assert started.total() == 60
+    assert started["slow"] == pytest.approx(30, abs=1)
+
+
 def test_resumed_key_starts_the_task_that_paused_it_but_no_failed_one() -> None:
     app, responses = App("memory://"), [500, 429]
 

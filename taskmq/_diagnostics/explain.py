@@ -26,6 +26,7 @@ from taskmq.policy.quota import Allowance
 from taskmq.queue import Limit, Rate
 from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Line, PartitionInfo, QueueStats, Store, WorkerInfo
+from taskmq.transport.limit_rules import stored_rules
 
 MAX_NAMED = 3
 _STEP_ERROR = re.compile(r"^(\S+) ended FAILED: (?:(?:max_attempts|failed): )?")
@@ -117,6 +118,11 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if task.state is TaskState.WAITING:
         yield Reason("state", _waits(store, task), "steps")
         return
+    limit = None if task.limit is None else stored_rules(store).current(task.limit)
+    if limit is not None and (budget := limit._budget) and (limit.cost or 0) > budget.amount:
+        text = f"its cost of {limit.cost:,} is above the whole budget of its limit {limit.key}, which is now {budget}"
+        remedy = f"raise it in the code or with taskmq limit configure {shlex.quote(limit.key)} --budget"
+        yield Reason("limit", f"{text}: {remedy}", "resource_rate")
     due = _time(task.available_at)
     suspension = _awaited_checkpoint(checkpoints)
     if suspension is not None:
@@ -141,7 +147,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         yield _handler_known(task, workers)
     if task.state is TaskState.RETRYING and suspension is None:
         yield Reason("due", _describe_retry(task) + finished, "not_due", task.available_at)
-    limit_reasons = list(_limit_reasons(store, task))
+    limit_reasons = [] if limit is None else list(_limit_reasons(store, task, limit))
     yield from (reason for reason in limit_reasons if reason.rule != "parked")
     if (shared := customer or partition) is not None and shared.max_running is not None:
         yield _full_partition(shared)
@@ -353,11 +359,9 @@ def _describe_retry(task: TaskInfo) -> str:
     return f"its attempt {task.attempt} failed; it will be retried at {_time(task.available_at)}"
 
 
-def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
-    """Evaluate the concurrency and rate limits of the task's limit key."""
-    if task.limit is None:
-        return
-    key, limit, rate = task.limit.key, task.limit.n, task.limit.pace
+def _limit_reasons(store: Store, task: TaskInfo, current: Limit) -> Iterator[Reason]:
+    """Evaluate the task's current limit."""
+    key, limit, rate = current.key, current.n, current.pace
     info = next(iter(store.limits([key])), None)
     running, parked = (0, 0) if info is None else (info.running, info.parked)
     if info is not None and info.paused_until is not None:
@@ -368,9 +372,9 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
             text = f"its limit {key} is paused until {_time(info.paused_until)}, by a handler or an operator"
             yield Reason("limit", text, "resource_rate", info.paused_until)
         return
-    if info is not None and (budget := task.limit._budget) and info.spent + (task.limit.cost or 0) > budget.amount:
+    if info is not None and (budget := current._budget) and info.spent + (current.cost or 0) > budget.amount:
         usage = f"{info.spent:,} of {budget.amount:,} are spent, and each cost counts for about {budget.per:g} s"
-        text = f"its cost of {task.limit.cost:,} does not fit the budget of its limit {key} yet: {usage}"
+        text = f"its cost of {current.cost:,} does not fit the budget of its limit {key} yet: {usage}"
         yield Reason("limit", text, "resource_rate")
         return
     full = limit is not None and running >= limit
@@ -392,7 +396,7 @@ def _limit_reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         )
         yield Reason("limit", text, "resource_rate", opens_at)
     elif task.parked and not full:
-        text = f"it waits its turn in the backlog of its limit {key} ({describe_limit(task.limit)})"
+        text = f"it waits its turn in the backlog of its limit {key} ({describe_limit(current)})"
         yield Reason("limit", text, "parked")
     elif not full:
         text = (

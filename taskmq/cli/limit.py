@@ -1,4 +1,4 @@
-"""``taskmq limit``: list, pause and resume limit keys."""
+"""``taskmq limit``: list, pause and configure limit keys."""
 
 from __future__ import annotations
 
@@ -7,12 +7,16 @@ from itertools import islice
 
 import click
 
+from taskmq._actions import limit_definitions
+from taskmq._diagnostics.explain import describe_limit
 from taskmq._utils.validation import check_key
+from taskmq.cli.errors import NOT_FOUND, CliError
 from taskmq.cli.output import RowLimit, duration, echo_json, echo_table, iso, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import MAX_LIMIT_KEYS, LimitControl, busy_limits
 from taskmq.policy.limits import UNTIL_RESUMED
+from taskmq.queue import Limit
 from taskmq.transport.base import LimitInfo, Store
 
 _key = click.argument("key", metavar="KEY")
@@ -21,7 +25,7 @@ _COLUMNS = ("key", "running", "backlog", "longest wait", "spent", "state")
 
 @click.group("limit")
 def command() -> None:
-    """List, pause and resume limit keys."""
+    """List, pause and configure limit keys."""
 
 
 @command.command("list")
@@ -70,6 +74,56 @@ def resume(target: Target, key: str) -> None:
     with opened_store(target) as store:
         LimitControl(store, check_key("limit key", key)).resume()
     echo(f"limit {key} is open")
+
+
+@command.command("configure")
+@target_options
+@_key
+@click.option("--max-running", "n", metavar="N", type=int, help="The number of tasks that may run: the limit's n.")
+@click.option("--rate", metavar="RATE", help="How often tasks may start, such as 100/m.")
+@click.option("--budget", metavar="BUDGET", help="The total cost per period, such as 60000/m.")
+def configure(target: Target, key: str, n: int | None, rate: str | None, budget: str | None) -> None:
+    """Replace the numbers of all current and future tasks of a key.
+
+    They apply until "taskmq limit reset", whatever the code declares. A KEY that ends with * is a prefix.
+    """
+    if n is None and rate is None and budget is None:
+        raise click.UsageError("pass --max-running, --rate or --budget")
+    bounds = Limit(key, n, rate, budget)
+    with opened_store(target) as store:
+        for warning in limit_definitions.configure(store, bounds):
+            echo(f"taskmq: {warning}", err=True)
+    echo(f"limit {key} is set to: {describe_limit(bounds)}")
+
+
+@command.command("reset")
+@target_options
+@_key
+def reset(target: Target, key: str) -> None:
+    """Remove the numbers of "taskmq limit configure".
+
+    The numbers in the code apply again.
+    """
+    with opened_store(target) as store:
+        if not LimitControl(store, check_key("limit key", key)).reset():
+            raise CliError(f"limit {key} has no settings of an operator", NOT_FOUND)
+    echo(f"limit {key} follows the code again")
+
+
+@command.command("settings")
+@target_options
+@json_option
+def settings(target: Target, as_json: bool) -> None:
+    """List the numbers that operators and App(limits=…) have set."""
+    with opened_store(target) as store:
+        rows = limit_definitions.list_settings(store)
+    if not as_json:
+        echo_table(
+            ("key", "set by", "numbers"), [(key, source, describe_limit(bounds)) for key, source, bounds in rows]
+        )
+        return
+    for key, source, bounds in rows:
+        echo_json({"key": key, "set_by": source, "n": bounds.n, "rate": bounds.pace, "budget": bounds._budget})
 
 
 def _busy_keys(store: Store, after: str | None, page_size: int) -> Iterator[LimitInfo]:

@@ -14,6 +14,7 @@ from functools import partial
 from types import EllipsisType
 from typing import Any, Protocol
 
+from taskmq._actions.limit_definitions import list_settings
 from taskmq._actions.purges import WAITING
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_id
@@ -29,7 +30,7 @@ from taskmq.control import (
 )
 from taskmq.django.deferred import Freed
 from taskmq.options import refuse_unknown
-from taskmq.queue import Partition, QueueConfig
+from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
 from taskmq.transport.queue_config import StoredConfig, change
@@ -223,6 +224,17 @@ class DjangoLimitControl(LimitControl):
         if duration is not None:
             microseconds("pause duration", duration, 0.0, TEN_YEARS)  # reject it now, and not after the commit
         self._app._after_commit(partial(super().pause, duration))
+
+    def configure(
+        self, *, n: int | None = None, rate: Rate | str | None = None, budget: Budget | str | None = None
+    ) -> None:
+        Limit(self.key, n, rate, budget)  # validates the numbers
+        self._app._after_commit(partial(super().configure, n=n, rate=rate, budget=budget))
+
+    def reset(self) -> bool:
+        was_set = any(setting[:2] == (self.key, "operator") for setting in list_settings(self._store))
+        self._app._after_commit(super().reset)
+        return was_set
 
     def resume(self) -> None:
         self._app._after_commit(super().resume)

@@ -27,6 +27,11 @@ Between queues
     busy queue gets a turn eventually. After room was left for some time, a busy queue *rests* three times as long. A
     queue without workers therefore delays a key once, by a second.
 
+Current limits
+    A list is identified by the limit that its tasks have stored, but they are compared with their *current* limit
+    (transport/limit_rules.py). A front whose cost is above its current budget is *postponed*: it leaves the list for a
+    while, so that it holds up only its ordered partition.
+
 Stores keep the parked tasks, and ``LineState`` with each key. ``lua/include/key_line.lua`` is a port of this module.
 """
 
@@ -49,6 +54,8 @@ FIRST_HOLD, MAX_HOLD = 1_000_000, 64_000_000
 REST_FACTOR = 3
 GRANT_LIFETIME = 60_000_000
 """How long an unused grant holds room. Afterwards its lane may still start a task without waiting for another turn."""
+POSTPONEMENT = 30_000_000
+"""How long a task that costs more than its whole budget stays out of its list."""
 MAX_GRANTS = 2 * MAX_PARKED
 """How many grants a list remembers, including those that no longer hold room."""
 FRONT_TAG = 0
@@ -109,6 +116,10 @@ class ParkedTasks(Protocol):
 
     def make_front_ready(self, list_id: ListId) -> WaitingTask | None:
         """Move the front's task to its ready list, call ``KeyLine.unpark``, and return its lane's next task, if any."""
+        ...
+
+    def postpone_front(self, list_id: ListId, until: int) -> WaitingTask | None:
+        """Like ``make_front_ready``, but delay the task as its handler's ``Defer`` would."""
         ...
 
     def set_tag(self, list_id: ListId, seq: int, tag: int) -> None:
@@ -232,14 +243,16 @@ class KeyLine:
     """One limit key: its usage, its pause and the lists that wait for it.
 
     ``paused_until`` is 0 unless the key is paused, or its lists have not been resumed since the pause ended.
+    ``current`` returns the current limit for a stored one, and is None if there are no rules.
     """
 
-    __slots__ = ("_blocked_priority", "_has_started", "lists", "paused_until", "state", "usage")
+    __slots__ = ("_blocked_priority", "_has_started", "current", "lists", "paused_until", "state", "usage")
 
     def __init__(self, usage: KeyUsage, state: LineState | None = None) -> None:
         self.usage = usage
         self.state = state or LineState()
         self.paused_until = 0
+        self.current: Callable[[Limit], Limit] | None = None
         self.lists: dict[str, ParkedList] = {}
         self._has_started: dict[str, bool] = {}
         """The lists that the current claim has examined, and whether it has started a task with one of their grants."""
@@ -247,6 +260,14 @@ class KeyLine:
         """The highest priority of the tasks that the current claim is about to park for a budget."""
 
     # ── the store's view ──
+
+    def limit_of(self, list_id: ListId) -> Limit:
+        """Return the current limit of a list's tasks."""
+        return list_id.limit if self.current is None else self.current(list_id.limit)
+
+    def correct_cost(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
+        """Call ``KeyUsage.correct_cost`` for a task that has stored this limit."""
+        self.usage.correct_cost(limit if self.current is None else self.current(limit), cost, claimed_at, started_ago)
 
     def add_stored_list(self, parked_list: ParkedList) -> None:
         """Add a list that the store has read. If an earlier version has changed the key, the list has no waiter."""
@@ -282,20 +303,22 @@ class KeyLine:
         if parked_list.is_due:
             return None
         waiter = self.state.waiters[parked_list.id.name]
-        opens_at = waiter.deferred_until or self.usage.room_at(parked_list.id.limit, 1, waiter.cost)
+        opens_at = waiter.deferred_until or self.usage.room_at(self.limit_of(parked_list.id), 1, waiter.cost)
         return None if opens_at == NEVER else max(opens_at, IN_THE_PAST)
 
     def expected_turns(self, parked_list: ParkedList) -> int:
         """Return how many tasks a list will probably return when it is served, but at least 1."""
         cost = self.state.waiters[parked_list.id.name].cost
-        return max(1, self.usage.estimate_starts(parked_list.id.limit, cost, min(parked_list.parked, MAX_PARKED)))
+        return max(
+            1, self.usage.estimate_starts(self.limit_of(parked_list.id), cost, min(parked_list.parked, MAX_PARKED))
+        )
 
     # ── events that may make lists due ──
 
     def _refresh(self, except_queue: str | None = None) -> None:
         """After a change, make the lists due whose fronts fit, or may be saving for a task that cannot start."""
         for name, parked_list in self.lists.items():
-            waiter, limit = self.state.waiters[name], parked_list.id.limit
+            waiter, limit = self.state.waiters[name], self.limit_of(parked_list.id)
             if waiter.queue != except_queue:
                 waiter.deferred_until = 0
                 must_be_read = waiter.is_stale and limit.budget is not None
@@ -305,7 +328,7 @@ class KeyLine:
     def release(self) -> None:
         """Free a slot."""
         for name, parked_list in self.lists.items():
-            limit = parked_list.id.limit
+            limit = self.limit_of(parked_list.id)
             if limit.budget is not None and limit.n == self.usage.running:  # the list may now begin to save
                 self.state.waiters[name].is_stale = True
         self.usage.running -= 1
@@ -331,11 +354,24 @@ class KeyLine:
                 self.resume()
                 parked_list.is_due, waiter.deferred_until = True, 0
 
+    def follow_rules(self, refill_time: int) -> None:
+        """Make all lists due, because their current limits may have changed.
+
+        Tokens that were taken under a rate with a longer period count only until the current rates would have refilled
+        an empty bucket. ``refill_time`` is that time for the tasks that are not parked, or 0 if it is unknown.
+        """
+        for name, parked_list in self.lists.items():
+            waiter, rate = self.state.waiters[name], self.limit_of(parked_list.id).pace
+            waiter.is_stale, waiter.deferred_until, parked_list.is_due = True, 0, True
+            refill_time = max(refill_time, key_rate.refill_time(rate) if rate else 0)
+        if refill_time:
+            self.usage.booked_until = min(self.usage.booked_until, self.usage.now + refill_time)
+
     def recheck_fronts(self, queue: str) -> None:
         """Make the lists of a queue due that save for a task, because a partition of the queue has stopped."""
         for name, parked_list in self.lists.items():
             waiter = self.state.waiters[name]
-            if waiter.queue == queue and parked_list.id.limit.budget is not None:
+            if waiter.queue == queue and self.limit_of(parked_list.id).budget is not None:
                 waiter.is_stale = parked_list.is_due = True
 
     def revoke(self, list_id: ListId, task: WaitingTask) -> None:
@@ -360,19 +396,20 @@ class KeyLine:
     def may_start(self, list_id: ListId, task: WaitingTask, is_own: IsOwn) -> bool:
         """Return whether a claim may start a ready task. The claim must end with ``finish_claim``."""
         self._has_started.setdefault(list_id.name, False)
-        waiter, has_budget = self.state.waiters.get(list_id.name), list_id.limit.budget is not None
+        waiter, limit = self.state.waiters.get(list_id.name), self.limit_of(list_id)
+        has_budget = limit.budget is not None
         if waiter is not None and waiter.grant_for(task) is not None:
-            may_start = self.paused_until <= self.usage.now and self.usage.room_at(list_id.limit, 1, task.cost) == NOW
+            may_start = self.paused_until <= self.usage.now and self.usage.room_at(limit, 1, task.cost) == NOW
         else:
             is_behind = has_budget and task.priority <= self._blocked_priority
             may_start = not is_behind and self._has_room(list_id, task, is_own)
-        if has_budget and not may_start and self.usage.budget_at(list_id.limit, task.cost) != NOW:
+        if has_budget and not may_start and self.usage.budget_at(limit, task.cost) != NOW:
             self._blocked_priority = max(self._blocked_priority, task.priority)
         return may_start
 
     def _has_room(self, list_id: ListId, task: WaitingTask, is_own: IsOwn) -> bool:
         """Return whether a task without a grant fits behind all waiting tasks of its priority."""
-        if self.paused_until > self.usage.now or self.usage.room_at(list_id.limit, 1, task.cost) != NOW:
+        if self.paused_until > self.usage.now or self.usage.room_at(self.limit_of(list_id), 1, task.cost) != NOW:
             return False
         if not self.state.waiters:
             return True
@@ -381,10 +418,10 @@ class KeyLine:
 
     def start(self, list_id: ListId, task: WaitingTask) -> None:
         """Count the start of a task for which ``may_start`` has returned True."""
-        self.usage.start(list_id.limit, task.cost)
+        self.usage.start(self.limit_of(list_id), task.cost)
         if self._take_grant(list_id, task):
             waiter, turns = self.state.waiters[list_id.name], self._turns(list_id.queue, task.priority)
-            turn_length = self._turn_length(list_id.limit, task.cost, waiter.queue_weight)
+            turn_length = self._turn_length(self.limit_of(list_id), task.cost, waiter.queue_weight)
             turns.service = self._service(list_id, task.priority) + turn_length
             waiter.end_hold(FIRST_HOLD, self.usage.now)
             self._has_started[list_id.name] = True
@@ -441,7 +478,7 @@ class KeyLine:
             tag = self._distant_tag(list_id, task.priority)
         parked_list.parked += 1
         if is_new or (-task.priority, tag, task.seq) < waiter.rank:
-            waiter.is_stale = list_id.limit.budget is not None or (waiter.is_stale and not is_new)
+            waiter.is_stale = self.limit_of(list_id).budget is not None or (waiter.is_stale and not is_new)
             waiter.priority, waiter.tag, waiter.seq, waiter.cost = task.priority, tag, task.seq, task.cost
             self._refresh()
         elif had_grant or (waiter.grants and waiter.grants[0].expires_at <= self.usage.now):
@@ -463,11 +500,11 @@ class KeyLine:
 
         ``removed`` has those that were parked. The lane keeps the time that they have waited.
         """
-        waiting_since = self._turns(list_id.queue, first.priority).clock
+        waiting_since, limit = self._turns(list_id.queue, first.priority).clock, self.limit_of(list_id)
         for task in removed:
             if task.priority == first.priority:
-                waiting_since = min(waiting_since, task.tag - self._turn_length(list_id.limit, task.cost, weight))
-        tag = max(FRONT_TAG + 1, waiting_since + self._turn_length(list_id.limit, first.cost, weight))
+                waiting_since = min(waiting_since, task.tag - self._turn_length(limit, task.cost, weight))
+        tag = max(FRONT_TAG + 1, waiting_since + self._turn_length(limit, first.cost, weight))
         if tag >= first.tag:
             return first.tag
         self.state.waiters[list_id.name].is_stale = True
@@ -492,14 +529,15 @@ class KeyLine:
         """Return the virtual time of a turn. A task that costs the key's largest budget takes a whole turn."""
         if (budget := limit._budget) is None:
             return max(1, math.floor(TURN_LENGTH / weight + 0.5))
-        amounts = [other.amount for parked_list in self.lists.values() if (other := parked_list.id.limit._budget)]
-        return max(1, math.floor(TURN_LENGTH * cost / max([budget.amount, *amounts]) / weight + 0.5))
+        budgets = [self.limit_of(parked_list.id)._budget for parked_list in self.lists.values()]
+        amount = max(other.amount for other in (budget, *budgets) if other is not None)
+        return max(1, math.floor(TURN_LENGTH * min(cost, amount) / amount / weight + 0.5))
 
     def _stamp(self, list_id: ListId, task: WaitingTask, weight: int) -> int:
         """Return the tag of a task that has become the first of its lane."""
         turns = self._turns(list_id.queue, task.priority)
         turns.clock += 1
-        return turns.clock + self._turn_length(list_id.limit, task.cost, weight)
+        return turns.clock + self._turn_length(self.limit_of(list_id), task.cost, weight)
 
     def _distant_tag(self, list_id: ListId, priority: int) -> int:
         """Return a tag that the clock reaches only after all tasks of the list have had their turns.
@@ -511,7 +549,7 @@ class KeyLine:
 
     def _service(self, list_id: ListId, priority: int) -> int:
         """Return a queue's service, which is at most as many tasks behind the leader as fit into the key together."""
-        limit = list_id.limit
+        limit = self.limit_of(list_id)
         if budget := limit._budget:
             catch_up = self._turn_length(limit, budget.amount, 1)
         else:
@@ -524,8 +562,8 @@ class KeyLine:
         """Return a queue's service including the grants of this list, and the length of the front's turn."""
         waiter = self.state.waiters[list_id.name]
         grants = [grant for grant in waiter.holding_grants(0, self.usage.now) if grant.priority == waiter.priority]
-        granted = sum(self._turn_length(list_id.limit, grant.cost, waiter.queue_weight) for grant in grants)
-        turn_length = self._turn_length(list_id.limit, waiter.cost, waiter.queue_weight)
+        granted = sum(self._turn_length(self.limit_of(list_id), grant.cost, waiter.queue_weight) for grant in grants)
+        turn_length = self._turn_length(self.limit_of(list_id), waiter.cost, waiter.queue_weight)
         return self._service(list_id, waiter.priority) + granted, turn_length
 
     # ── leaving room ──
@@ -543,7 +581,7 @@ class KeyLine:
         self, list_id: ListId, priority: int, cost: int, is_own: IsOwn, front: Waiter | None
     ) -> _Reserved:
         """Return the room that the ``front`` of a list must leave for others, or with None that of a new task."""
-        reserved = _Reserved(cost)
+        reserved, limit = _Reserved(cost), self.limit_of(list_id)
         first_lists: dict[str, tuple[tuple[int, int, int], ListId, int, int]] = {}
         for name, waiter, demand in self._competitors(list_id, is_own):
             grants = waiter.holding_grants(priority, self.usage.now)[:demand]
@@ -555,9 +593,10 @@ class KeyLine:
             if name not in self.lists or waiter is front or waiter.priority < priority:
                 continue
             other = self.lists[name]
-            slots = ALL if other.id.limit.n is None else other.id.limit.n - self.usage.running
+            other_limit = self.limit_of(other.id)
+            slots = ALL if other_limit.n is None else other_limit.n - self.usage.running
             count = min(demand - len(grants), slots - len(grants), other.parked)
-            fits_at = self._competitor_fits_at(other.id.limit, waiter.cost, list_id.limit) if count > 0 else NEVER
+            fits_at = self._competitor_fits_at(other_limit, waiter.cost, limit) if count > 0 else NEVER
             if fits_at != NEVER and (waiter.queue not in first_lists or waiter.rank < first_lists[waiter.queue][0]):
                 first_lists[waiter.queue] = waiter.rank, other.id, count, fits_at
         for _, other_id, count, fits_at in first_lists.values():
@@ -589,7 +628,9 @@ class KeyLine:
         return (sum(self._next_service(list_id)) - other_service - loses_ties) // other_turn_length
 
     def _fits_at(self, list_id: ListId, reserved: _Reserved) -> int:
-        return max(reserved.blocked_until, self.usage.room_at(list_id.limit, reserved.task_count, reserved.cost))
+        return max(
+            reserved.blocked_until, self.usage.room_at(self.limit_of(list_id), reserved.task_count, reserved.cost)
+        )
 
     # ── serving ──
 
@@ -617,26 +658,35 @@ class KeyLine:
             name = min(due_names, key=lambda name: (not waiters[name].is_stale, waiters[name].rank))
             parked_list, waiter = self.lists[name], waiters[name]
             list_id, waiter.queue_weight = parked_list.id, queue_weight
+            limit = self.limit_of(list_id)
             self._has_started.setdefault(name, False)
             if self.paused_until > self.usage.now:
                 parked_list.is_due = False
                 continue
             # The front of a key's only list matters only if it may start, or if a budget is saved for it.
-            must_be_read = waiter.priority == UNKNOWN or len(self.lists) > 1 or list_id.limit.budget is not None
+            must_be_read = waiter.priority == UNKNOWN or len(self.lists) > 1 or limit.budget is not None
             if not (waiter.is_stale and must_be_read) and self._defer(parked_list, is_own, behind_other_handlers):
                 continue
             front = tasks.front(list_id)
             capped_fronts[name] = front.has_max_running
             is_changed = self._record_front(waiter, front)
             self._turns(queue, waiter.priority)  # an earlier version may have discarded them
-            if not front.can_start and (list_id.limit.budget or self.usage.room_at(list_id.limit, 1, 0) == NOW):
+            if not front.can_start and (limit.budget or self.usage.room_at(limit, 1, 0) == NOW):
                 tasks.make_front_ready(list_id)
+                returned_count += 1
+            elif limit._budget and front.task.cost > limit._budget.amount:
+                self._pass_turn_on(list_id, front, tasks.postpone_front(list_id, self.usage.now + POSTPONEMENT), tasks)
                 returned_count += 1
             elif not is_changed:
                 self._grant(parked_list, front, tasks)
                 returned_count += 1
         for name, has_max_running in capped_fronts.items():
-            if has_max_running and name in self.lists and self.lists[name].id.limit.budget and waiters[name].grants:
+            if (
+                has_max_running
+                and name in self.lists
+                and self.limit_of(self.lists[name].id).budget
+                and waiters[name].grants
+            ):
                 waiters[name].is_stale = True  # the granted tasks may fill the front's partition
         return returned_count
 
@@ -653,8 +703,8 @@ class KeyLine:
     def _defer(self, parked_list: ParkedList, is_own: IsOwn, behind_other_handlers: set[str]) -> bool:
         """Return whether a list's front must wait. If so, record until when, and for whom room is being left."""
         list_id, now = parked_list.id, self.usage.now
-        waiter = self.state.waiters[list_id.name]
-        if self.usage.room_at(list_id.limit, 1, waiter.cost) != NOW:
+        waiter, limit = self.state.waiters[list_id.name], self.limit_of(list_id)
+        if self.usage.room_at(limit, 1, waiter.cost) != NOW:
             parked_list.is_due = False
             return True
         reserved = self._room_to_leave(list_id, waiter.priority, waiter.cost, is_own, waiter)
@@ -662,7 +712,7 @@ class KeyLine:
         if fits_at == NOW:
             return False
         # A task that waits only for slots within its queue needs no timer, because every change there is an event.
-        is_local = not list_id.limit._has_timers and all(at.queue == waiter.queue for at in reserved.waiters.values())
+        is_local = not limit._has_timers and all(at.queue == waiter.queue for at in reserved.waiters.values())
         retry_at = fits_at if is_local else min(fits_at, reserved.expires_at)
         for other in reserved.waiters.values() if reserved.blocked_until == NOW else ():
             if other.queue != waiter.queue:
@@ -684,15 +734,16 @@ class KeyLine:
         grants.append(Grant(task.lane, task.priority, task.cost, self.usage.now + GRANT_LIFETIME))
         del grants[:-MAX_GRANTS]
         turns = self._turns(list_id.queue, task.priority)
-        if front.weight is None:
-            tasks.make_front_ready(list_id)
+        if front.weight is not None:
+            turns.clock = max(turns.clock, front.tag)
+            parked_list.last_tag = max(parked_list.last_tag, front.tag)
+        self._pass_turn_on(list_id, front, tasks.make_front_ready(list_id), tasks)
+
+    def _pass_turn_on(self, list_id: ListId, front: Front, next_task: WaitingTask | None, tasks: ParkedTasks) -> None:
+        """Stamp the next task of a lane whose first task has left."""
+        if front.weight is None or next_task is None:
             return
-        turns.clock = max(turns.clock, front.tag)
-        parked_list.last_tag = max(parked_list.last_tag, front.tag)
-        next_task = tasks.make_front_ready(list_id)
-        if next_task is None:
-            return
-        if front.seq not in (task.seq, next_task.seq):
-            tasks.set_tag(list_id, front.seq, self._distant_tag(list_id, task.priority))
+        if front.seq not in (front.task.seq, next_task.seq):
+            tasks.set_tag(list_id, front.seq, self._distant_tag(list_id, front.task.priority))
         if next_task.tag != FRONT_TAG or next_task.seq == front.seq:
             tasks.set_tag(list_id, next_task.seq, self._stamp(list_id, next_task, front.weight))

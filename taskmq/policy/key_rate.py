@@ -33,6 +33,11 @@ def burst(rate: Rate) -> int:
     return rate.burst or rate.count
 
 
+def refill_time(rate: Rate) -> int:
+    """Return how long an empty bucket takes to fill."""
+    return burst(rate) * _token_interval(rate)
+
+
 def tokens(rate: Rate, booked_until: int, now: int, windows: Sequence[Window] = ()) -> int:
     """Return how many tasks may start at ``now``. Other rates can make this negative."""
     booked_ahead = max(0, booked_until - now)

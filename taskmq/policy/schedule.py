@@ -73,7 +73,8 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The content of a version. ``task`` is each tick's message, without an id. Ticks lie in [start_at, end_at].
 
     With ``misfire="skip"``, ``grace`` is how late a tick may still fire. ``most`` is the maximum number of late ticks
-    that fire in one catch-up.
+    that fire in one catch-up. ``inherited`` names the fields of ``task`` that follow its handler, and is None if an
+    earlier version has stored the definition or if it is declared in code.
     """
 
     task: Message
@@ -85,6 +86,7 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     most: int = MAX_CATCH_UP
     start_at: int | None = None
     end_at: int | None = None
+    inherited: tuple[str, ...] | None = None
 
     def digest(self) -> str:
         """Return a hash of the content. A default value counts as absent."""
@@ -100,8 +102,8 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.trigger.zone if isinstance(self.trigger, Cron) else "UTC"
 
 
-_OPTIONS = fields(Definition)[2:]
-"""The fields of a definition after ``task`` and ``trigger``."""
+_OPTIONS = fields(Definition)[2:-1]
+"""The fields of a definition after ``task`` and ``trigger`` that its digest covers."""
 
 
 class Version(msgspec.Struct, frozen=True):
@@ -466,8 +468,11 @@ def define(schedule: Schedule | None, name: str, definition: Definition, now: in
     """Create or update a schedule that is not declared in code. Return None if its content is unchanged."""
     if schedule is None:
         return _new_schedule(name, definition, now)
-    if schedule.versions[-1].digest == definition.digest():
-        return None
+    if (newest := schedule.versions[-1]).digest == definition.digest():
+        if definition.inherited is None or newest.definition.inherited is not None:
+            return None
+        recorded = replace(newest, definition=replace(newest.definition, inherited=definition.inherited))
+        return schedule._replace(versions=(*schedule.versions[:-1], recorded))
     return _put_in_force(_with_version(schedule, definition, now), schedule, now)
 
 

@@ -22,7 +22,7 @@ from taskmq._utils.ids import new_id
 from taskmq.debounce import for_store
 from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Debouncing, Delivery, Message
-from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Outcome, Retry, Suspend, Yield
+from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Outcome, Retry, Suspend, WithLimit, Yield
 from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.testing.clock import FakeClock
@@ -42,6 +42,7 @@ from taskmq.transport.base import (
 from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
 from taskmq.transport.delays import can_end_delays, end_delays
 from taskmq.transport.limit_control import ControlsLimits, ResetsPartitions
+from taskmq.transport.limit_rules import DefinesLimits, StoredDefinitions, encode_rules, label_of
 from taskmq.transport.markers import supports
 from taskmq.transport.memory import MemoryTransport
 
@@ -80,6 +81,15 @@ limits = st.sampled_from(
     ]
 )
 limit_keys = st.sampled_from(["u:1", "u:2", "u:3"])
+RULES = (
+    "",
+    encode_rules({("u:1", "1"): "3", ("u:1", "2"): label_of(Limit("u:1", rate=Rate(count=1, per=2.0)))}, {"u:2": "1"}),
+    encode_rules({}, {"u:1": label_of(Limit("u:1", rate=Rate.window(2, 5))), "u:*": "2"}),
+    encode_rules({}, {"u:*": label_of(Limit("u", budget=Budget(4, 3)))}),
+    encode_rules({("u:3", label_of(Limit("u:3", budget=Budget(10, 4)))): "1"}, {}),
+    encode_rules({}, {"u:3": label_of(Limit("u:3", budget=Budget(30, 5)))}),
+)
+"""The limit rules of a namespace."""
 REPORTED_COSTS = (None, 1, None, 14, 0)
 """The costs of the settlements in one call, by position."""
 handlers = st.sampled_from(["h", "h", "g"])
@@ -123,6 +133,7 @@ outcomes: st.SearchStrategy[Outcome] = st.one_of(
     st.builds(DeferLimit, delays),
     st.builds(Suspend, delays, key=st.sampled_from(["message:m", "message:m", "sleep:s"])),
     st.builds(Leave, st.sampled_from(["!", "!", "", "v2"]), st.just(encode(Envelope(headers={"left": "once"})))),
+    st.builds(WithLimit, limits.filter(bool)),
     st.builds(Dead, st.just("failed"), st.just("E: gone"), st.sampled_from([None, "Traceback"])),
 )
 
@@ -291,6 +302,11 @@ class StoreMachine(RuleBasedStateMachine):
                 (index, Defer(outcome.delay) if type(outcome) is DeferLimit else outcome) for index, outcome in picks
             ]
         pairs = [(self.held[index % len(self.held)], outcome) for index, outcome in picks] if self.held else []
+        attaches_limits = supports(self.store, DefinesLimits) and not self.apart
+        pairs = [
+            (pair, Yield() if type(outcome) is WithLimit and (pair[0].limit_key or not attaches_limits) else outcome)
+            for pair, outcome in pairs
+        ]
         sides = [
             [
                 Settlement(pair[side], outcome, 1000 * number, REPORTED_COSTS[number % 5])
@@ -404,6 +420,16 @@ class StoreMachine(RuleBasedStateMachine):
                 store.pause_limit(key, duration)
             else:
                 store.resume_limit(key)
+
+    @rule(rules=st.sampled_from(RULES))
+    def define_limits(self, rules: str) -> None:
+        """Replace the limit rules."""
+        for store in (self.model, self.store) if supports(self.store, DefinesLimits) and not self.apart else ():
+            assert supports(store, DefinesLimits)
+            revision = store.limit_definitions().revision
+            assert store.define_limits(StoredDefinitions(revision + 1, "{}", rules), revision)
+            for key in ("u:1", "u:2", "u:3"):
+                store.refresh_limit(key, 0)
 
     @rule(after=st.sampled_from(["", "", "u:1"]), limit=st.integers(1, 3))
     def list_limits(self, after: str, limit: int) -> None:

@@ -11,6 +11,7 @@ from taskmq.transport.checkpoints import Checkpoints, Joining, Sent
 from taskmq.transport.delays import Delays
 from taskmq.transport.endings import ClaimedDeath, Endings, PendingEnding, Post
 from taskmq.transport.limit_control import ControlsLimits, ResetsPartitions
+from taskmq.transport.limit_rules import DefinesLimits, StoredDefinitions
 from taskmq.transport.markers import require, supports
 from taskmq.transport.purge import SupportsPurge
 from taskmq.transport.queue_config import Difference, FollowsApps, NamesQueues
@@ -30,6 +31,7 @@ __all__ = [
     "Checkpoints",
     "ClaimedDeath",
     "ControlsLimits",
+    "DefinesLimits",
     "Delays",
     "Difference",
     "DueSchedules",
@@ -47,6 +49,7 @@ __all__ = [
     "ScheduleTable",
     "Scheduling",
     "Sent",
+    "StoredDefinitions",
     "SupportsPurge",
     "SupportsTransfer",
     "Transactional",

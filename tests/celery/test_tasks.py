@@ -224,6 +224,16 @@ def test_routes_priorities_and_rate_limits_become_options(app: Any, add: Any) ->
         add.apply_async((1,), priority=2)
 
 
+def test_worker_s_rate_limit_applies_to_tasks_that_are_sent_by_name(app: Any) -> None:
+    results = [app.send_task("text") for _ in range(3)]
+    assert [stored(app, result).limit for result in results] == [None] * 3
+    define(app, "text", lambda: "sent", rate_limit="1/h")
+    with load(app).worker():
+        assert get(results[0]) == "sent"
+        until(lambda: all(stored(app, result).parked for result in results[1:]))
+    assert {stored(app, result).limit.key for result in results} == {"celery:text"}
+
+
 @pytest.mark.parametrize(("order", "expected"), [("redis", [9, 7, 0]), ("rabbitmq", [0, 2, 9])])
 def test_priorities_keep_the_order_of_the_old_broker(app: Any, add: Any, order: str, expected: list[int]) -> None:
     app.conf.taskmq_priorities = order

@@ -56,7 +56,8 @@ def test_every_setting_is_in_the_table() -> None:
     """A field of Config or an option of Worker that is not there could be set in code only."""
     own = {"queues": "queue"}
     fields = {own.get(field.name, field.name) for field in dataclasses.fields(Config)}
-    assert fields - {"credentials"} == {*APP}  # taskmq.client finds them in TASKMQ_CREDENTIALS_FILE, too
+    # taskmq.client finds credentials in TASKMQ_CREDENTIALS_FILE, and `taskmq limit configure` replaces limits.
+    assert fields - {"credentials", "limits"} == {*APP}
     assert {*inspect.signature(Worker).parameters} - {"app", "grace"} == {*WORKER}
     assert {*VALUES} == {*SETTINGS}
 

@@ -204,6 +204,16 @@ def room_is_left_forever(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Waiter, "demand_at", lambda *_: 1)
 
 
+@mutant("limit_rules")
+def tasks_keep_their_copies(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(KeyLine, "limit_of", lambda _, list_id: list_id.limit)
+
+
+@mutant("limit_rules")
+def parked_tasks_miss_a_change_of_the_rules(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(KeyLine, "follow_rules", lambda *_: None)
+
+
 @mutant("customers")
 def orders_take_their_own_turns(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(QueueRecord, "_lend_heads", lambda _: None)

@@ -14,6 +14,7 @@ from taskmq._workflows.runtime import ROOT
 from taskmq.policy import key_rate
 from taskmq.state import UNKNOWN, TaskInfo
 from taskmq.transport.base import Finding, PartitionInfo
+from taskmq.transport.customers import earlier_workers
 from taskmq.transport.queue_config import config_drift
 
 SECOND = 1_000_000
@@ -212,8 +213,20 @@ def rates(facts: Facts) -> Iterator[Finding]:
             yield _make_warning(
                 "rates",
                 f"{problem}; {next_start}",
-                "if that is too long, enqueue with a higher rate or a different key",
+                f"if that is too long, run taskmq limit configure {shlex.quote(info.key)} --rate with a higher rate",
             )
+
+
+def changed_limits(facts: Facts) -> Iterator[Finding]:
+    """Report tasks that cost more than their current budgets, and workers that ignore the current numbers."""
+    for limit in facts.limits:
+        if (budget := limit._budget) and (limit.cost or 0) > budget.amount:
+            text = f"tasks with the limit {limit.key} cannot start, because they cost more than its budget of {budget}"
+            fix = f"cancel them, or raise it in the code or with taskmq limit configure {shlex.quote(limit.key)}"
+            yield _make_warning("rates", text, fix)
+    if facts.has_limit_rules and (worker_ids := earlier_workers(facts.workers)):
+        text = f"worker {', '.join(worker_ids[:MAX_NAMES])} applies the numbers that each task was enqueued with"
+        yield _make_warning("versions", f"limits have been changed, but {text}", "upgrade it to this version")
 
 
 def overdue_maintenance(facts: Facts) -> Iterator[Finding]:
@@ -381,6 +394,7 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     backlog,
     partitions,
     rates,
+    changed_limits,
     overdue_maintenance,
     schedules,
     schedule_health,

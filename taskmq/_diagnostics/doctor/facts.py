@@ -28,6 +28,7 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.limit_rules import Rules, stored_rules
 from taskmq.transport.markers import supports
 
 SAMPLE = 100
@@ -89,6 +90,9 @@ class Facts:
     """Workflows that cannot continue without help."""
     paused_keys: Sequence[LimitInfo] = ()
     """The paused limit keys that have parked tasks, among the first busy keys and the keys of the newest tasks."""
+    has_limit_rules: bool = False
+    limits: Sequence[Limit] = ()
+    """The current limits of a sample of the waiting tasks."""
 
     def workers_of(self, queue: str) -> list[WorkerInfo]:
         """Return the live workers that subscribe to a queue."""
@@ -107,7 +111,10 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         return read(lambda: store.find(params).tasks, findings) if store.capabilities.records else []
 
     waiting = find(Find(states=[TaskState.QUEUED], limit=SAMPLE, look=MAX_SCANNED))
-    rated = {task.limit.key: task.limit for task in waiting if task.parked and task.limit and task.limit.rate}
+    (rules,) = read(lambda: [stored_rules(store)], []) or [Rules("")]
+    parked_limits = [rules.current(task.limit) for task in waiting if task.parked and task.limit]
+    rated = {limit.key: limit for limit in parked_limits if limit.rate}
+    delayed = find(Find(states=[TaskState.RETRYING], limit=SAMPLE, look=MAX_SCANNED)) if rules.text else []
     newest = find(Find(limit=1, look=SAMPLE))
     stopped = {
         queue.name: read(partial(store.partitions, queue.name, stopped=True), findings)
@@ -130,6 +137,8 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         schedules=read(lambda: _schedules(app, store), findings),
         workflows=read(lambda: examine_workflows(store, queues, stopped, quick=quick), findings),
         paused_keys=read(lambda: _paused_keys(store, waiting, quick=quick), findings),
+        has_limit_rules=bool(rules.text),
+        limits=[rules.current(task.limit) for task in (*waiting, *delayed) if task.limit],
     )
 
 

@@ -1,9 +1,10 @@
-"""Report schedules that are blocked, conflicting or removed from the code."""
+"""Report schedules that are blocked, conflicting, outdated or removed from the code."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from taskmq._actions.schedule_options import differing_options
 from taskmq._diagnostics.doctor.facts import Facts
 from taskmq._diagnostics.schedule_health import CONFLICT_FIX
 from taskmq.transport.base import Finding
@@ -16,6 +17,13 @@ def schedule_health(facts: Facts) -> Iterator[Finding]:
             yield _make_warning(f"schedule {info.name} is blocked: {info.block.text}", info.block.fix)
         if info.conflict is not None:
             yield _make_warning(f"schedule {info.name}: {info.conflict}", CONFLICT_FIX)
+        definition = info.version.definition
+        keeps_its_copy = definition.inherited is None and not info.declared and info.status != "over"
+        if keeps_its_copy and (options := differing_options(definition.task, facts.handlers)):
+            yield _make_warning(
+                f"schedule {info.name} differs from its handler in {', '.join(options)}, and does not follow the code",
+                "call app.schedule() for it again, with only the options that should differ",
+            )
         if info.removed_from_code:
             yield _make_warning(
                 f"schedule {info.name} still runs, but the app.schedule() call that created it is no longer in the "

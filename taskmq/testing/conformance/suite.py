@@ -51,6 +51,7 @@ FAMILIES = (
         "customers",
         "budgets",
         "limit_control",
+        "limit_rules",
         "parking",
         "missed",
         "partition_limits",

@@ -30,7 +30,7 @@ _FAMILIES = {
     NO_RECORDS: "results progress cancel inspect listings stats watch missed dead_letters control",
     NO_GLOBAL_RULES: "gates queued rates limits key_rates key_turns parking partition_limits capabilities turns "
     "fairness crowds customers "
-    "budgets limit_control",
+    "budgets limit_control limit_rules",
     NO_RUNS: "runs batches",
     f"a broker cannot replace a waiting task; {SUPPORTING_STORES}": "debounce",
     "a dead task never holds its partition": "hold",

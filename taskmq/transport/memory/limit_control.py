@@ -10,6 +10,7 @@ from taskmq.policy import partition_settings
 from taskmq.policy.limits import UNTIL_RESUMED
 from taskmq.transport.inspection import Backlog, LimitInfo
 from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
+from taskmq.transport.limit_rules import StoredDefinitions
 from taskmq.transport.memory.inspect import MemoryInspect
 from taskmq.transport.memory.records import PartitionRecord
 
@@ -28,9 +29,9 @@ class MemoryLimitControl(MemoryInspect):
         for queue, parked, seqs, is_due in self._limits.backlogs(info.key, BACKLOG_SAMPLE):
             tasks = [self._queues[queue].tasks[seq] for seq in seqs]
             since, priority = min((task.ready_at(), task.message.priority) for task in tasks)
-            limit = tasks[0].message.limit
+            limit = tasks[0].limit
             assert limit is not None
-            is_open = is_due and has_room(info, limit, self._limits.now)
+            is_open = is_due and has_room(info, self._limits.rules.current(limit), self._limits.now)
             yield Backlog(
                 queue=queue, parked=parked, since=since, priority=priority, is_open=is_open, cost=limit.cost or 0
             )
@@ -44,6 +45,25 @@ class MemoryLimitControl(MemoryInspect):
         with self._lock:
             self._now()
             self._limits.resume(key)
+            self._work.notify_all()
+
+    def limit_definitions(self) -> StoredDefinitions:
+        with self._lock:
+            self._now()
+            return self._limits.definitions
+
+    def define_limits(self, definitions: StoredDefinitions, seen_revision: int) -> bool:
+        with self._lock:
+            is_current = self.limit_definitions().revision == seen_revision
+            if is_current:
+                self._limits.definitions = definitions
+            return is_current
+
+    def refresh_limit(self, key: str, refill_time: int) -> None:
+        with self._lock:
+            self._now()
+            with self._limits.change(key) as line:
+                line.follow_rules(refill_time)
             self._work.notify_all()
 
     def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:

@@ -19,6 +19,7 @@ from taskmq.policy.order import SEQ, Key
 from taskmq.queue import Limit
 from taskmq.transport.base import LimitInfo
 from taskmq.transport.limit_encoding import terms
+from taskmq.transport.limit_rules import Rules, StoredDefinitions, rules_in
 from taskmq.transport.memory.ready_lists import Spec
 
 
@@ -88,6 +89,7 @@ class Limits:
 
     def __init__(self) -> None:
         self.now = 0
+        self.definitions = StoredDefinitions()
         self._keys: SortedDict[str, KeyLine] = SortedDict()
         self.parked_tasks: dict[ListId, ParkedTasks] = {}
         self._due_keys: dict[str, SortedSet[str]] = {}
@@ -101,10 +103,15 @@ class Limits:
         self._claimed_keys: set[str] = set()
         """The keys that the current claim has examined."""
 
+    @property
+    def rules(self) -> Rules:
+        """The rules that give the current limits."""
+        return rules_in(self.definitions.rules)
+
     def _line(self, key: str) -> KeyLine:
         """Return a key's state at the current time. For an unknown key, the state is not stored."""
         line: KeyLine = self._keys.get(key) or KeyLine(KeyUsage())
-        line.usage.now = self.now
+        line.usage.now, line.current = self.now, self.rules.current if self.definitions.rules else None
         line.prune()
         return line
 
@@ -146,7 +153,7 @@ class Limits:
 
     def correct(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
         """Replace the charge of a finished attempt, before its slot is released."""
-        self._line(limit.key).usage.correct_cost(limit, cost, claimed_at, started_ago)
+        self._line(limit.key).correct_cost(limit, cost, claimed_at, started_ago)
 
     def pause(self, key: str, until: int) -> None:
         """Pause a key."""

@@ -18,6 +18,7 @@ def return_parked(queue: QueueRecord, is_own: IsOwn, maximum: int) -> int:
                 line.withdraw_queue(queue.name)
             else:
                 moved_count += line.serve(queue.name, queue.config.weight, is_own, Fronts(queue), maximum - moved_count)
+    queue.finish_operation()  # an order may have been blocked
     return max(moved_count, opened_count)
 
 
@@ -52,6 +53,24 @@ class Fronts:
         assert partition is not None
         queue.leave(task)
         queue.make_ready(task, partition)
+        queue.update_eligibility(partition)
+        return queue.limits.first_of_lane(list_id, task.lane)
+
+    def postpone_front(self, list_id: ListId, until: int) -> WaitingTask | None:
+        """Delay the front's task, and return the next task of its lane."""
+        queue = self._queue
+        task = queue.tasks[self.front(list_id).task.seq]
+        partition = task.partition
+        assert partition is not None
+        queue.leave(task)
+        task.retry_at = until
+        if partition.ordered or task.is_lent:
+            queue.make_ready(task, partition)
+            queue.block(queue.partitions[task.code], until, task.seq)
+            queue.update_eligibility(queue.partitions[task.code])
+        else:
+            partition.retrying_or_parked += 1
+            queue.wait_until(task, until)
         queue.update_eligibility(partition)
         return queue.limits.first_of_lane(list_id, task.lane)
 

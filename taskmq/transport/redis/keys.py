@@ -20,7 +20,7 @@ below is a literal hash tag. Queue names cannot contain ``*``::
 
     {p}{<q>}:state  {p}{<q>}:line:<spec>  {p}{<q>}:part:<code>  {p}{<q>}:t:<id> …
     {p}{*flow:<workflow>}:waits:<workflow> …   {p}{*flows}:looks
-    {p}{*workers}:workers     {p}{*lock:<name>}:lock:<name>     {p}{*wake}:<q>
+    {p}{*workers}:workers     {p}{*lock:<name>}:lock:<name>     {p}{*wake}:<q>     {p}{*limits}:definitions
 
 ``<q>`` is a queue's name, and ``<code>`` a partition's. ``<spec>`` numbers a combination of a handler, its version and
 whether the task has a limit. The Lua files describe their keys in their opening comments.
@@ -34,10 +34,12 @@ DEFAULT_PREFIX = "taskmq:"
 WORKERS = "*workers"
 WAKE = "*wake"
 WORKFLOWS = "*flows"
+DEFINITIONS = "*limits"
 
 ALONE = (
     *("queues", "live", "changed", "limits", "seq", "workers"),
     *("schedules", "versions", "ticks", "looks", "booked", "samples", "tagged", "rebuild", "endings"),
+    *("defined", "definitions"),
 )
 NAMED_STRUCTURES = (
     *("t", "log", "values", "part", "key", "parked", "limit", "lock", "wake", "line", "turns"),
@@ -89,6 +91,7 @@ class Keys:
         self.seq = self._start + b"seq"
         self.tagged = self._start + b"tagged"
         self.limits = self._start + b"limits"
+        self.defined, self.definitions = self._start + b"defined", self._start + b"definitions"
         self.booked = self._start + b"booked"
         """The sorted set of limit keys by the time when all their rate tokens are replenished."""
         self.schedules, self.versions, self.ticks = (

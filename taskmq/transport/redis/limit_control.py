@@ -13,11 +13,13 @@ from taskmq.queue import Limit
 from taskmq.transport.base import Backlog, LimitInfo
 from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
 from taskmq.transport.limit_encoding import with_terms
+from taskmq.transport.limit_rules import StoredDefinitions, rules_in
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import PARTITION, RedisInspect
+from taskmq.transport.redis.keys import DEFINITIONS
 from taskmq.transport.redis.records import Record
 
-PAUSE_LIMIT = script("pause_limit")
+PAUSE_LIMIT, DEFINE_LIMITS = script("pause_limit"), script("define_limits")
 _ID_OFFSET = 11
 """Where the task's id begins in a ready member (lua/include/format.lua)."""
 
@@ -56,6 +58,7 @@ class RedisLimitControl(RedisInspect):
     def _backlogs(self, key_group: str, infos: Sequence[LimitInfo]) -> Iterator[tuple[str, Backlog]]:
         """Yield the limit key and the backlog of each parked list that these limits have in a key group."""
         keys_in_group, now = self._keys_in(key_group), self.now()
+        rules = rules_in(_decode_definitions(self._runner.command("GET", keys_in_group.defined)).rules)
         replies = self._commands(
             [("MGET", keys_in_group.limit(info.key), keys_in_group.rated(info.key)) for info in infos]
         )
@@ -90,7 +93,8 @@ class RedisLimitControl(RedisInspect):
                     since, priority = min((task.cold.get(b"r") or task.available_at(), task.priority) for task in tasks)
                     cost = tasks[0].cold.get(b"l") or 0  # with a budget, the field "l" is the task's cost
                     limit = with_terms(info.key, terms, cost) if "," in terms else Limit(info.key, int(terms))
-                    is_open = has_room(info, limit, now) and (int(owed) > 0 or float(opens_at or "inf") <= now)
+                    is_due = int(owed) > 0 or float(opens_at or "inf") <= now
+                    is_open = is_due and has_room(info, rules.current(limit), now)
                     yield (
                         info.key,
                         Backlog(
@@ -111,6 +115,25 @@ class RedisLimitControl(RedisInspect):
         for key_group in self._key_groups():
             self._run(PAUSE_LIMIT, key, "resume", key_group=key_group, idempotent=True)
 
+    def limit_definitions(self) -> StoredDefinitions:
+        keys = self._keys_in(self._other_key_group(DEFINITIONS))
+        return _decode_definitions(*self._runner.command("MGET", keys.defined, keys.definitions))
+
+    def define_limits(self, definitions: StoredDefinitions, seen_revision: int) -> bool:
+        arguments = ("define", definitions.revision, definitions.rules, definitions.sources, seen_revision)
+        is_stored = self._run(DEFINE_LIMITS, *arguments, key_group=self._other_key_group(DEFINITIONS), idempotent=True)
+        self._copy_limit_rules(self._key_groups())
+        return bool(is_stored)
+
+    def _copy_limit_rules(self, key_groups: Sequence[str]) -> None:
+        """Give these key groups the current rules. A single server has only one group."""
+
+    def refresh_limit(self, key: str, refill_time: int) -> None:
+        key_groups = self._key_groups()
+        self._copy_limit_rules(key_groups)  # an earlier version may have created a queue
+        for key_group in key_groups:
+            self._run(DEFINE_LIMITS, "refresh", key, refill_time, key_group=key_group, idempotent=True)
+
     def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
         if not self._runner.command("EXISTS", self._keys_in(self._key_group(queue)).of_queue("state", queue)):
             return False
@@ -123,3 +146,8 @@ class RedisLimitControl(RedisInspect):
         if not self._runner.command("EXISTS", self._keys_in(self._key_group(queue)).of_queue("state", queue)):
             return False
         return bool(self._run(PARTITION, "reset", queue, code, key_group=self._key_group(queue), idempotent=True))
+
+
+def _decode_definitions(defined: bytes | None, sources: bytes | None = None) -> StoredDefinitions:
+    revision, newline, rules = (defined or b"0").decode().partition("\n")
+    return StoredDefinitions(int(revision), (sources or b"").decode(), newline + rules)

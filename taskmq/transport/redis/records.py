@@ -22,7 +22,7 @@ import msgspec
 from taskmq._utils import envelope
 from taskmq._utils.durations import Moment
 from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery, Message, Origin
-from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Rerun, Retry, Suspend
+from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Rerun, Retry, Suspend, WithLimit
 from taskmq.policy.partition_fairness import ALL_ZERO, Clocks
 from taskmq.queue import Limit, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
@@ -274,6 +274,9 @@ def _encode_outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
         return "x", (_encode_json(outcome.reason), _optional_json(outcome.error), _optional_json(outcome.traceback))
     if isinstance(outcome, Leave):
         return "l", (outcome.version, outcome.body)
+    if isinstance(outcome, WithLimit):
+        terms = terms_of(outcome.limit)
+        return "k", (outcome.limit.key, terms, str((outcome.limit.cost if terms else outcome.limit.n) or ""))
     return "y", ()
 
 

@@ -34,6 +34,7 @@ from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import TASK_ROW
 
+LIMIT_RULES = "SELECT rules FROM taskmq_limit_settings WHERE namespace=:namespace"
 FREE_KEYS = "DELETE FROM taskmq_keys WHERE queue_id=:queue AND idem_key=:key AND task_id=:task"
 DELETE_KEYS = """
 DELETE FROM taskmq_keys WHERE (queue_id, idem_key) IN (SELECT queue_id, idem_key FROM taskmq_keys
@@ -112,6 +113,9 @@ class BaseSession:
         """Run a query whose rows are needed only later, so that it can share the round trip of another statement."""
         rows = self.query(statement, **parameters)
         return lambda: rows
+
+    def limit_rules(self) -> str:
+        return next((row[0] for row in self.query(LIMIT_RULES)), "")
 
     def send(self) -> None:
         """Send the deferred statements. By default, none are deferred."""

@@ -17,6 +17,7 @@ ADDED_TABLES = (
     "taskmq_checkpoints",
     "taskmq_budgets",
     "taskmq_endings",
+    "taskmq_limit_settings",
 )
 """Tables that an older database may lack (tables.py)."""
 ADDED_TO_FILES = ("taskmq_changes",)

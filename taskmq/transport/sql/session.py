@@ -326,6 +326,10 @@ class Session(Protocol):
         """Lock these keys, and return their rows and lists of parked tasks."""
         ...
 
+    def limit_rules(self) -> str:
+        """Take the lock of ``load_limits``, and return the namespace's limit rules."""
+        ...
+
     def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
         """Replace the state of these keys. Delete a key that has no running tasks, no line and no ``rows``."""
         ...

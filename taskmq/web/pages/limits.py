@@ -16,6 +16,7 @@ from taskmq.queue import Limit
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_PAGE_SIZE, Find, LimitInfo
 from taskmq.transport.limit_control import ControlsLimits, has_room
+from taskmq.transport.limit_rules import Rules, stored_rules
 from taskmq.transport.markers import supports
 from taskmq.web.context import Page, PageContext
 from taskmq.web.formatting import SECOND, clock, count
@@ -49,21 +50,23 @@ def limits(context: PageContext) -> Page:
     except ConfigError as error:
         unavailable = str(error)
     tasks_by_key: dict[str, list[TaskInfo]] = {}
+    rules = Rules("")
     with context.part("the settings of the limits"):
+        rules = stored_rules(store)
         tasks_by_key = _sample_tasks(context, infos)
     variables = {
         "key": key,
-        "limits": [_row(context, info, tasks_by_key.get(info.key, [])) for info in infos],
+        "limits": [_row(context, info, tasks_by_key.get(info.key, []), rules) for info in infos],
         "unavailable": unavailable,
         "after": infos[-1].key if len(infos) == PAGE_SIZE else None,
     }
     return Page("limits.html", "Limits", variables, "/limits")
 
 
-def _row(context: PageContext, info: LimitInfo, tasks: Sequence[TaskInfo]) -> Row:
-    """Describe a key. Only tasks have the settings of a limit, so they come from the best of the sampled ``tasks``."""
+def _row(context: PageContext, info: LimitInfo, tasks: Sequence[TaskInfo], rules: Rules) -> Row:
+    """Describe a key. Its numbers are the current ones of the best of the sampled ``tasks``."""
     first = min(tasks, key=lambda task: (not task.parked, -task.priority, task.seq), default=None)
-    limit = None if first is None else first.limit
+    limit = rules.current(first.limit) if first is not None and first.limit else rules.bounds(info.key)
     status = _pause_status(context, info, tasks) or _backlog_status(context, info, limit)
     return Row(info, status, "" if limit is None else describe_limit(limit), sum(not task.parked for task in tasks))
 

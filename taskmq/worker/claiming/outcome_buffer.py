@@ -14,7 +14,7 @@ import logging
 from itertools import groupby
 from operator import attrgetter
 
-from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Rerun, Retry, Yield
+from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Rerun, Retry, WithLimit, Yield
 from taskmq.worker.claiming.batcher import Batcher
 from taskmq.worker.claiming.isolation import Isolation
 from taskmq.worker.core.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SUCCEEDED, AttemptCounters
@@ -183,7 +183,7 @@ class OutcomeBuffer:
             if outcome_class is Ack:
                 stats.succeeded += len(same_outcome)
                 count_ended(same_outcome, SUCCEEDED)
-            elif outcome_class is Yield or outcome_class is Leave:
+            elif outcome_class is Yield or outcome_class is Leave or outcome_class is WithLimit:
                 stats.handed_back += len(same_outcome)
                 count_ended(same_outcome, HANDED_BACK)
             elif issubclass(outcome_class, Defer):

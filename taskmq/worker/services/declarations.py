@@ -1,4 +1,4 @@
-"""Keep the store in line with the schedules and queue settings in a worker's code.
+"""Keep the store in line with the schedules, queue settings and limits in a worker's code.
 
 A store can lose them while the worker runs: Redis restarts empty, or a database is restored from a backup. The worker
 stores again only what is missing, so the changes of operators and of newer workers stay.
@@ -8,18 +8,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from taskmq._actions.limit_definitions import DeclaredLimits
+from taskmq._actions.schedule_options import follow_handlers
 from taskmq._scheduler import declare, mark_created_on_import, read
 from taskmq._utils.clock import monotonic
-from taskmq.errors import InvalidArgument
-from taskmq.queue import QueueConfig
+from taskmq.errors import ConfigError, InvalidArgument, TaskMQError, TransportError
+from taskmq.queue import Limit, QueueConfig
 from taskmq.schedules import put
+from taskmq.task import Task
 from taskmq.transport.base import Store
 from taskmq.transport.markers import supports
 from taskmq.transport.named_leases import Kind, forget_deletion, was_deleted
 from taskmq.transport.queue_config import FollowsApps, queue_names
 from taskmq.transport.scheduling import ScheduleRow, scheduling
+from taskmq.worker.core.missing_limits import MissingLimits
 
 if TYPE_CHECKING:
     from taskmq.policy.schedule import Definition
@@ -44,12 +48,21 @@ class Declarations:
     * ``declared``: The schedules of ``app.cron`` and ``app.every``.
     * ``created_on_import``: The schedules that ``app.schedule`` created while the app was imported.
     * ``queues``: The queue settings. The worker adds those of each queue that it starts to serve.
+    * ``limits``, ``missing_limits``: The limits, for the store and for claimed tasks that lack them.
     """
 
     def __init__(
-        self, store: Store, declared: Mapping[str, Definition], created_on_import: Mapping[str, Definition]
+        self,
+        store: Store,
+        declared: Mapping[str, Definition],
+        created_on_import: Mapping[str, Definition],
+        handlers: Mapping[str, Task[..., Any]],
+        bounds: Mapping[str, Limit],
     ) -> None:
         self._store = store
+        self.limits = DeclaredLimits(store, handlers, bounds)
+        self.missing_limits = MissingLimits(store, handlers)
+        self._handlers = handlers
         self._declared = declared
         self._created_on_import = {name: created_on_import[name] for name in created_on_import.keys() - declared.keys()}
         self.digests = {name: schedule.digest() for name, schedule in {**declared, **created_on_import}.items()}
@@ -63,6 +76,15 @@ class Declarations:
             for name in self._declared.keys() - stored_names:
                 forget_deletion(self._store, "schedule", name)
         mark_created_on_import(self._store, self._created_on_import)
+
+    def update_schedules(self) -> None:
+        """Give the schedules of ``app.schedule`` the current options of their handlers, when the worker starts."""
+        try:
+            follow_handlers(self._store, self._handlers)
+        except TaskMQError as error:
+            if error.retryable:
+                raise
+            log.debug("cannot compare the schedules with their handlers: %s", error)
 
     def restore_schedules(self) -> None:
         """Store the schedules that are missing, or that were stopped because this worker seemed to be gone."""
@@ -83,7 +105,19 @@ class Declarations:
             put(self._store, name, self._created_on_import[name])
             mark_created_on_import(self._store, [name])
 
-    def restore_queue_settings(self) -> None:
+    def store_limits(self) -> None:
+        """Store the limits when the worker starts. After a failure, ``restore_settings`` does so before any claim."""
+        try:
+            self.limits.store()
+        except (TransportError, ConfigError) as error:
+            log.info("cannot store the app's limits yet: %s", error)
+
+    def restore_settings(self) -> None:
+        """Store the queue settings and the limits that the store lacks."""
+        self._restore_queue_settings()
+        self.limits.store()
+
+    def _restore_queue_settings(self) -> None:
         """Store the settings of the queues that are missing from the store, unless an operator deleted them."""
         queues = self.queues
         if not queues or not supports(self._store, FollowsApps):  # a server keeps the settings of its queues itself

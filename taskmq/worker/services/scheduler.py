@@ -78,6 +78,7 @@ class SchedulerThread:
         self._idle = idle
         # An idle worker lets the maintenance lease expire, so no other worker can be relied on for its ticks.
         self._poller = SchedulePoller(store, lambda: is_leader() or idle.interval is not None)
+        self._are_options_current = False
         self._stopped = Event()
         self._outage = Outage("schedules: the store", POLL_INTERVAL, STANDBY_POLL_INTERVAL, shared_failures)
         self._missing = Outage("the table of schedules", STANDBY_POLL_INTERVAL, STANDBY_POLL_INTERVAL)
@@ -121,6 +122,9 @@ class SchedulerThread:
     def _declare_if_due(self) -> None:
         """Store the worker's schedules at the start, and again whenever they are missing."""
         began = monotonic()
+        if not self._are_options_current:
+            self._declarations.update_schedules()
+            self._are_options_current = True
         if not self._declarations.digests:
             return
         # A declared schedule runs only while its worker is registered, and the record expires during a freeze.

@@ -65,9 +65,10 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 
 def _add_columns(url: str) -> None:
-    """Run only the part of the migration that every operation needs. SQLite runs it when the file is opened."""
+    """Run only the part of the migration that claims need. SQLite runs it when the file is opened."""
     if not url.startswith("sqlite"):
-        open_schema(url, lambda *arguments: replace(store_plan(*arguments), added=(), indexes={})).up()
+        tables = ("taskmq_limit_settings",)
+        open_schema(url, lambda *arguments: replace(store_plan(*arguments), added=tables, indexes={})).up()
 
 
 def test_store_asks_for_the_added_columns(released: str) -> None:

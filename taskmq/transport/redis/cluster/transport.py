@@ -22,7 +22,8 @@ server.
 *Enqueueing to several queues* is atomic only within each queue. A conflict or a full queue rejects only that queue's
 tasks, and the error says what was stored.
 
-*Limits by key* are counted separately in each queue (the ``cross_queue_limits`` limitation).
+*Limits by key* are counted separately in each queue (the ``cross_queue_limits`` limitation). Each queue has a copy of
+the limit rules, which is written when they change and whenever a process adds the queue to the index.
 
 *Waking idle workers.* BLPOP needs all its lists in one slot, so the wake lists of all queues share one dedicated slot.
 A waiting worker sets a short-lived marker in each queue. A script that makes work available reports whether it found
@@ -79,6 +80,7 @@ from taskmq.transport.redis.cluster.selection import Peeked, choose_from, plans
 from taskmq.transport.redis.cluster.workflows import ClusterWorkflows
 from taskmq.transport.redis.inspect import REPLAY
 from taskmq.transport.redis.keys import Keys
+from taskmq.transport.redis.limit_control import DEFINE_LIMITS
 from taskmq.transport.redis.receipts import receipts
 from taskmq.transport.redis.schedules import LocatedSchedule, schedule_args
 from taskmq.transport.redis.transport import (
@@ -274,7 +276,14 @@ class RedisClusterTransport(ClusterWorkflows):
             now = self.now()
             scores = (word for name in names for word in (now, name))
             self._cluster.keep(("ZADD", self._keys.queues, "NX", *scores), self._keys.index)
+            self._copy_limit_rules(names)
             self._indexed.update(names)
+
+    def _copy_limit_rules(self, key_groups: Sequence[str]) -> None:
+        revision, _, rules = self.limit_definitions()
+        if revision and key_groups:
+            calls = [self._call(DEFINE_LIMITS, "copy", revision, rules, key_group=name) for name in key_groups]
+            all_or_error(self._cluster.run_each(calls, idempotent=True))
 
     def _wake_workers(self, wake_counts: Mapping[str, int]) -> None:
         """Wake waiting workers by pushing this many tokens to each queue's wake list."""

@@ -55,7 +55,14 @@ local function process_timers(names, reap_until)
   end
   if skip_claim then return true, true end
   budget = max(3, floor(budget / 4)) -- unpark a few even under a large backlog of timers
-  for i = 1, #names do budget = budget - return_parked(queues[names[i]], budget) end
+  for i = 1, #names do
+    local queue = queues[names[i]]
+    if queue.limited then
+      budget = budget - return_parked(queue, budget)
+      customers.lend_heads(queue) -- an order may have been blocked
+      release_missed_slots(queue)
+    end
+  end
   return has_more or budget == 0, false
 end
 

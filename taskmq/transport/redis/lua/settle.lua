@@ -11,6 +11,7 @@
 --          s  suspend          the argument of d, then the keys that the task waits for (save.lua)
 --          y  yield
 --          l  leave            version, new body
+--          k  with a limit     its key, its terms or "", and its n or cost or ""
 --          x  dead             reason, error, traceback
 --          X  dead, and the worker has a `dead` hook: the arguments of x
 --          w  wait for steps   workflow, new body
@@ -18,7 +19,7 @@
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
-local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, X = 3, w = 2, l = 2, c = 1}
+local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, X = 3, w = 2, l = 2, k = 3, c = 1}
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
 -- waits outside its ready list.
@@ -48,10 +49,10 @@ local function hand_back_rest(queue, task, partition)
   for i = 1, #followers do hand_back(queue, followers[i], partition) end
 end
 
--- Move a task to another version of its handler.
-local function relabel(queue, task, version)
+-- Change a task's `version` or `limit`, which moves it to another spec.
+local function relabel(queue, task, name, text)
   count(queue, 'h' .. task.spec, -1)
-  set_text(task, 'version', version ~= '' and version or nil)
+  set_text(task, name, text ~= '' and text or nil)
   task.spec = spec_of(queue, task.texts)
   task.spec_letters = encode_two(task.spec)
   count(queue, 'h' .. task.spec, 1)
@@ -85,7 +86,7 @@ local function settle(task, kind, ago, ARGV, position, correction)
   if reports_death then kind = 'x' end
   local awaited = kind == 's' and ARGV[position + 1]
   if awaited then kind = 'd' end
-  local is_returned = kind == 'y' or kind == 'l'
+  local is_returned = kind == 'y' or kind == 'l' or kind == 'k'
   -- a run is settled in order
   if partition.ordered and partition.run[1][2] ~= ready_member(task) and not is_returned then return '0' end
   if ago ~= '' then task.started_at = now - ago end
@@ -120,8 +121,13 @@ local function settle(task, kind, ago, ARGV, position, correction)
       .. (ARGV[position + 2] ~= '' and ',"traceback":' .. ARGV[position + 2] or ''), reports_death)
   elseif is_returned then
     if kind == 'l' then
-      relabel(queue, task, ARGV[position])
+      relabel(queue, task, 'version', ARGV[position])
       task.text, task.body = ARGV[position + 1], 1
+    elseif kind == 'k' then
+      relabel(queue, task, 'limit', ARGV[position])
+      set_text(task, 'terms', ARGV[position + 1] ~= '' and ARGV[position + 1] or nil)
+      set(task, 'slots', tonumber(ARGV[position + 2]))
+      queue.limited, queue.dirty = true, true
     end
     make_ready(queue, task, partition)
   elseif kind == 'w' then

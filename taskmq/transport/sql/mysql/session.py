@@ -405,11 +405,12 @@ class MysqlSession(NetworkedSession):
         rows = self._rows(statements.LIMITS_OF.format(numbers(seqs))) if seqs else ()
         return {seq: part(key, n) for seq, key, n in rows}
 
+    def _lock_limits(self) -> None:
+        self._defer(statements.NEW_GUARD, (self.namespace, LIMITS_GUARD))
+        self._defer(statements.GUARD, (self.namespace, [LIMITS_GUARD]))
+
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
-        if not self._limits_locked:
-            self._limits_locked = True
-            self._defer(statements.NEW_GUARD, (self.namespace, LIMITS_GUARD))
-            self._defer(statements.GUARD, (self.namespace, [LIMITS_GUARD]))
+        self._ask_for_limit_rules()
         parameters = (self.namespace, list(keys))
         running, parked = (
             self._defer(statements.LIMITS_RUNNING, parameters),

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, ClassVar, Protocol
 
-from taskmq.transport.sql.base_session import BaseSession
+from taskmq.transport.sql.base_session import LIMIT_RULES, BaseSession
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.networked.clock import DeferredResult, ServerTime
@@ -60,7 +60,8 @@ class NetworkedSession(ServerTime, BaseSession):
         self._pending = begin
         self._prefetched: tuple[list[int], DeferredResult] | None = None
         """The tasks that were prefetched with the lock."""
-        self._limits_locked = False
+        self._limit_rules: Promise[Sequence[Sequence[Any]]] | None = None
+        """The rows of the limit rules, which are requested as soon as the limits are locked."""
 
     def _defer(self, statement: str, parameters: Any = ()) -> DeferredResult:
         """Defer a statement until the next query. Its result is available after that."""
@@ -94,6 +95,20 @@ class NetworkedSession(ServerTime, BaseSession):
             return sent.rows
 
         return rows
+
+    def _lock_limits(self) -> None:
+        """Defer the statements that lock the namespace's limit keys."""
+        raise NotImplementedError
+
+    def _ask_for_limit_rules(self) -> Promise[Sequence[Sequence[Any]]]:
+        """Lock the limit keys and request their rules, unless this transaction has done so."""
+        if self._limit_rules is None:
+            self._lock_limits()
+            self._limit_rules = self.query_later(LIMIT_RULES)
+        return self._limit_rules
+
+    def limit_rules(self) -> str:
+        return next((row[0] for row in self._ask_for_limit_rules()()), "")
 
     def lock_later(self, names: Sequence[str]) -> None:
         self._defer(self.statements.LOCK, {"namespace": self.namespace, "names": list(names)})

@@ -1,4 +1,4 @@
-"""List, pause and resume limit keys. The interface is in ``transport/limit_control.py``.
+"""List, pause and define limit keys. The interfaces are in ``transport/limit_control.py`` and ``limit_rules.py``.
 
 Apart from its budget (budgets.py), the state of a key is in three tables, which limit_state.py writes:
 
@@ -25,6 +25,8 @@ from taskmq.transport.base import (
 )
 from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
 from taskmq.transport.limit_encoding import join, with_terms
+from taskmq.transport.limit_rules import StoredDefinitions, rules_in
+from taskmq.transport.sql.base_session import LIMIT_RULES
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import budgets
@@ -57,6 +59,11 @@ _NEXT_TASKS = f"""
 SELECT coalesce(retry_at, available_at), priority, batch FROM taskmq_tasks
 WHERE handler_id=:handler AND limit_key=:key AND limit_n=:n AND state={PARKED}
 ORDER BY s1, s2, rtag, seq LIMIT {BACKLOG_SAMPLE}
+"""
+_DEFINITIONS = "SELECT revision, sources, rules FROM taskmq_limit_settings WHERE namespace=:namespace"
+_DELETE_DEFINITIONS = "DELETE FROM taskmq_limit_settings WHERE namespace=:namespace"
+_INSERT_DEFINITIONS = """
+INSERT INTO taskmq_limit_settings(namespace, revision, sources, rules) VALUES (:namespace, :revision, :sources, :rules)
 """
 LIMITS = """
 SELECT limit_key, running, (SELECT coalesce(sum(parked), 0) FROM taskmq_parked p
@@ -124,6 +131,16 @@ class SqlLimits:
         self._engine.write(lambda session: resume(session, key))
         self._engine.signal()
 
+    def limit_definitions(self) -> StoredDefinitions:
+        return self._engine.read(lambda queries: _read_definitions(queries.query))
+
+    def define_limits(self, definitions: StoredDefinitions, seen_revision: int) -> bool:
+        return self._engine.write(lambda session: _define(session, definitions, seen_revision))
+
+    def refresh_limit(self, key: str, refill_time: int) -> None:
+        self._engine.write(lambda session: _refresh(session, key, refill_time))
+        self._engine.signal()
+
     def _forget_rates(self, limit: int) -> bool:
         """Delete the state of keys whose tokens, costs and pauses are over. Return whether there may be more."""
         try:
@@ -131,8 +148,6 @@ class SqlLimits:
         except ConfigError:  # an older database without the table
             return False
         if keys:
-            with suppress(ConfigError):  # an older database without the table
-                self._engine.write(lambda session: budgets.forget(session, keys))
             self._engine.write(lambda session: forget_keys(session, keys))
         return len(keys) >= limit
 
@@ -172,6 +187,7 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
     if not keys:
         return list(infos)
     info_of = {info.key: info for info in infos}
+    rules = rules_in(next((row[0] for row in query(LIMIT_RULES)), ""))
     timers = query(_TIMERS, **key_parameters(keys))
     terms = {(key, n): (text, opens_at) for key, n, _, text, opens_at in timers}
     pause_ends = {(key, handler_id): opens_at for key, _, handler_id, text, opens_at in timers if text == TIMER_TERMS}
@@ -189,7 +205,8 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
             since, priority = min((row[0], row[1]) for row in tasks)
             if limit.budget is not None:  # a parked task has its negated cost in ``batch`` (budgets.py)
                 limit = with_terms(key, terms[key, n][0], max(0, -(tasks[0][2] or 0)))
-            is_open = has_room(info_of[key], limit, now) and (owed > 0 or (opens_at is not None and opens_at <= now))
+            is_due = owed > 0 or (opens_at is not None and opens_at <= now)
+            is_open = is_due and has_room(info_of[key], rules.current(limit), now)
             backlogs[key].append(
                 Backlog(
                     queue=queue, parked=parked, since=since, priority=priority, is_open=is_open, cost=limit.cost or 0
@@ -198,25 +215,45 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
     return [replace(info, backlogs=in_order(backlogs.get(info.key, ()))) for info in infos]
 
 
+def _read_definitions(query: Query) -> StoredDefinitions:
+    return next((StoredDefinitions(*row) for row in query(_DEFINITIONS)), StoredDefinitions())
+
+
+def _define(session: Session, definitions: StoredDefinitions, seen_revision: int) -> bool:
+    session.limit_rules()  # takes the lock of the limits
+    if _read_definitions(session.query).revision != seen_revision:
+        return False
+    session.execute(_DELETE_DEFINITIONS)
+    session.execute(_INSERT_DEFINITIONS, **definitions._asdict())
+    return True
+
+
+def _refresh(session: Session, key: str, refill_time: int) -> None:
+    limits = LimitState(session)
+    limits.change_key(key).follow_rules(refill_time)
+    limits.flush()
+
+
 def pause(session: Session, key: str, duration: int | None) -> None:
     """Pause a key for this duration, or until it is resumed."""
     limits = LimitState(session)
-    limits.pause(key, UNTIL_RESUMED if duration is None else session.now() + duration)
+    limits.change_key(key).pause(UNTIL_RESUMED if duration is None else session.now() + duration)
     limits.flush()
 
 
 def resume(session: Session, key: str) -> None:
     """End the pause of a key."""
     limits = LimitState(session)
-    limits.change(Limit(key, 1)).resume()
+    limits.change_key(key).resume()
     limits.flush()
 
 
 def forget_keys(session: Session, keys: Sequence[str]) -> None:
-    """Delete the pauses and the rate state of these keys if they are over."""
+    """Delete the pauses, the spending and the rate state of these keys if they are over."""
     limits = LimitState(session)
     limits.drop_past_pauses(keys)
     limits.flush()
+    budgets.forget(session, keys)
     now = session.now()
     for key in keys:
         session.execute(FORGET_RATES, key=key, now=now)

@@ -84,7 +84,8 @@ def add_lists(line: KeyLine, parked_rows: Sequence[ParkedRow], rate_rows: Sequen
 def needs_timer_row(line: KeyLine, parked_list: ParkedList) -> bool:
     """Return whether a list needs a row in ``taskmq_rates``, for its terms or its timer."""
     is_deferred = 0 < line.state.waiters[parked_list.id.name].deferred_until < NEVER
-    return parked_list.id.limit._has_timers or bool(line.paused_until) or is_deferred
+    has_timers = parked_list.id.limit._has_timers or line.limit_of(parked_list.id)._has_timers
+    return has_timers or bool(line.paused_until) or is_deferred
 
 
 def rows_of(key: str, line: KeyLine) -> KeyRows:

@@ -17,6 +17,7 @@ from taskmq.policy.key_usage import NEVER
 from taskmq.policy.limits import MAX_PARKED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
 from taskmq.queue import Limit
+from taskmq.transport.limit_rules import Rules, rules_in
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.operations import budgets, limit_rows
 from taskmq.transport.sql.rows import (
@@ -43,6 +44,7 @@ class LimitState:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._lines: dict[str, KeyLine] = {}
+        self._rules: Rules | None = None
         self._keys_with_rates: set[str] = set()
         self._keys_with_spending: set[str] = set()
         self._changed_keys: set[str] = set()
@@ -75,8 +77,13 @@ class LimitState:
         parked_rows: defaultdict[str, list[ParkedRow]] = defaultdict(list)
         for row in rows:
             parked_rows[row.limit_key].append(row)
+        if new_keys and not self._lines and (text := self._session.limit_rules()):
+            self._rules = rules_in(text)
         for key in new_keys:
             self._lines[key] = limit_rows.new_line(stored_limits.get(key, LimitRow()), self._session.now())
+            if self._rules is not None:
+                self._lines[key].current = self._rules.current
+                with_rates = [*with_rates, key] if self._rules.adds_rate(key) else with_rates
         with_timers = [key for key in new_keys if limit_rows.has_rate_rows(self._lines[key], parked_rows[key])]
         rate_rows = self._load_rates({*with_rates, *with_timers})
         with_spending = set(with_spending)
@@ -122,10 +129,23 @@ class LimitState:
         self._changed_keys.add(limit.key)
         return self.peek(limit)
 
-    # ── pauses ──
+    def has_timers(self, limit: Limit) -> bool:
+        """Return whether the parked tasks with this limit need a timer, for a rate, a budget or a pause."""
+        if limit._has_timers:
+            return True
+        line = self.peek(limit)
+        return bool(line.paused_until) or (line.current is not None and line.current(limit)._has_timers)
+
+    # ── operators ──
+
+    def change_key(self, key: str) -> KeyLine:
+        """Return the complete state of a key, whatever the limits of its tasks are, and mark it as changed."""
+        self._load({key}, with_rates=[key], with_spending=[key])
+        self._changed_keys.add(key)
+        return self._lines[key]
 
     def pause(self, key: str, until: int) -> None:
-        """Pause a key."""
+        """Pause the key of a task that has been loaded."""
         self._load({key}, with_rates=[key])
         self._changed_keys.add(key)
         self._lines[key].pause(until)

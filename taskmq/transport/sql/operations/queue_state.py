@@ -32,7 +32,7 @@ from taskmq.policy.limits import MAX_SCANNED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
 from taskmq.policy.partition_fairness import Clocks
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import part
+from taskmq.transport.limit_encoding import join, part
 from taskmq.transport.sql.constants import (
     COUNT_READY,
     COUNT_RETRYING,
@@ -296,9 +296,15 @@ class QueueState:
 
     def see_limit(self, limit: Limit) -> None:
         """Make claims on this queue handle limits, and also their timers if this limit needs one."""
-        required_level = RATED if limit._has_timers or self.limits.peek(limit).paused_until else LIMITED
+        required_level = RATED if self.limits.has_timers(limit) else LIMITED
         if self.row.limited < required_level:
             self.row.limited, self.row.dirty = required_level, True
+
+    def attach_limit(self, task: TaskRow, limit: Limit) -> None:
+        """Record that a released task has got a limit. The caller writes its row."""
+        task.limit_key, task.limit_n = join(limit)
+        self._heads.pop(task.seq, None)
+        self.see_limit(limit)
 
     def _release_displaced(self, partition: PartitionRow, head: Key) -> None:
         """Give up the limit slot of an ordered partition's head that a more urgent task has displaced."""

@@ -18,7 +18,7 @@ import msgspec
 from taskmq._utils.envelope import has_parent
 from taskmq._utils.ids import is_step
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery
-from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Outcome, Rerun, Retry, Suspend, Yield
+from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Outcome, Rerun, Retry, Suspend, WithLimit, Yield
 from taskmq.policy import transitions
 from taskmq.policy.checkpoints import SUSPENDED, is_write_once, suspension
 from taskmq.policy.lease import forced_state
@@ -51,6 +51,8 @@ from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import WRITE_BODY
 
 RELABEL = "UPDATE taskmq_tasks SET lane=:lane, handler_id=:handler_id, version=:version, body=:body WHERE seq=:seq"
+
+ATTACH_LIMIT = "UPDATE taskmq_tasks SET lane=:lane, handler_id=:handler_id, limit_key=:key, limit_n=:n WHERE seq=:seq"
 
 RERUN = "UPDATE taskmq_tasks SET body=:body, max_attempts=:max_attempts WHERE seq=:seq"
 
@@ -175,7 +177,7 @@ class SettleBatch:
             task.started_at = self.now - started_ago
         if task.limit_key is not None and item is not None and (limit := task.limit):
             limits = self.queue_states[task.queue_id].limits
-            limits.change(limit).usage.correct_cost(limit, *item.correction())
+            limits.change(limit).correct_cost(limit, *item.correction())
             if type(outcome) is DeferLimit:
                 limits.pause(limit.key, self.now + outcome.delay)
         if task.lane < 0 and isinstance(outcome, Ack):  # unpartitioned, so no partition needs an update
@@ -223,6 +225,8 @@ class SettleBatch:
         else:
             if isinstance(outcome, Leave) and forced is None:
                 self._change_version(task, outcome)
+            elif isinstance(outcome, WithLimit) and forced is None:
+                self._attach_limit(task, outcome)
             elif isinstance(outcome, (Retry, Defer)) and transition.to != "ended":
                 self._set_retry_times(task, transition.due, keeps_position=partition.ordered)
             self.apply_transition(task, transition, item)
@@ -246,16 +250,25 @@ class SettleBatch:
         write_values(self.session, task.id, {SUSPENDED: suspension(task.epoch, outcome.key)})
         return Defer(0 if arrived else outcome.delay)
 
+    def _change_handler_id(self, task: TaskRow, *, version: str | None = None, keyed: bool = False) -> None:
+        """Give a released task the handler id for another ``version``, or with ``keyed`` for tasks with a limit."""
+        queue_state = self.queue_states[task.queue_id]
+        ((name, old_version, was_keyed),) = [
+            handler for handler, handler_id in queue_state.handlers.items() if handler_id == task.handler_id
+        ]
+        task.handler_id = queue_state.handler(name, old_version if version is None else version, keyed or was_keyed)
+        task.lane = queue_state.lane_of(queue_state.lane(task.lane), task.handler_id)
+
+    def _attach_limit(self, task: TaskRow, outcome: WithLimit) -> None:
+        self._change_handler_id(task, keyed=True)
+        self.queue_states[task.queue_id].attach_limit(task, outcome.limit)
+        self.session.execute(
+            ATTACH_LIMIT, seq=task.seq, lane=task.lane, handler_id=task.handler_id, key=task.limit_key, n=task.limit_n
+        )
+
     def _change_version(self, task: TaskRow, outcome: Leave) -> None:
         """Move a released task to another version of its handler."""
-        queue_state = self.queue_states[task.queue_id]
-        ((name, keyed),) = [
-            (name, keyed)
-            for (name, _, keyed), handler_id in queue_state.handlers.items()
-            if handler_id == task.handler_id
-        ]
-        task.handler_id = queue_state.handler(name, outcome.version, keyed)
-        task.lane = queue_state.lane_of(queue_state.lane(task.lane), task.handler_id)
+        self._change_handler_id(task, version=outcome.version)
         self.session.execute(
             RELABEL,
             seq=task.seq,

@@ -12,10 +12,12 @@ from collections.abc import Sequence
 from taskmq.policy.key_line import Front, IsOwn, KeyLine, ListId, WaitingTask
 from taskmq.policy.key_usage import NOW
 from taskmq.policy.limits import MAX_PARKED
-from taskmq.transport.sql.constants import RATED, READY
+from taskmq.transport.sql.constants import COUNT_READY, COUNT_RETRYING, DUE, RATED, READY
 from taskmq.transport.sql.operations.limit_state import waiting_task
 from taskmq.transport.sql.operations.queue_state import QueueState
-from taskmq.transport.sql.rows import ParkedFront, ParkedTurn, TaskRow
+from taskmq.transport.sql.rows import ParkedFront, ParkedTurn, PartitionRow, TaskRow
+
+_POSTPONE = "UPDATE taskmq_tasks SET due_at=:due_at, retry_at=:until WHERE seq=:seq"
 
 
 def return_parked(queue_state: QueueState, is_own: IsOwn, maximum: int) -> int:
@@ -36,6 +38,7 @@ def return_parked(queue_state: QueueState, is_own: IsOwn, maximum: int) -> int:
     for line in lines:
         moved_count += line.serve(queue.name, queue.weight, is_own, fronts, maximum - moved_count)
     limits.flush_tags()
+    queue_state.finish_operation()  # an order may have been blocked
     return max(moved_count, timer_count)
 
 
@@ -78,7 +81,7 @@ class Fronts:
             for line in lines
             for parked_list in line.lists.values()
             if parked_list.is_due and parked_list.id.queue == self._queue_state.row.name
-            if parked_list.id.limit.budget is not None or line.usage.room_at(parked_list.id.limit, 1, 0) == NOW
+            if (limit := line.limit_of(parked_list.id)).budget is not None or line.usage.room_at(limit, 1, 0) == NOW
         ]
 
     def _read(self, counts: dict[ListId, int]) -> None:
@@ -119,19 +122,43 @@ class Fronts:
 
     def make_front_ready(self, list_id: ListId) -> WaitingTask | None:
         """Move the front's task to its ready list, and return the next task of its lane."""
+        task, partition, next_task = self._unpark_front(list_id, READY)
+        self._queue_state.make_ready(partition, task.key)
+        self._queue_state.update_eligibility(partition)
+        return next_task
+
+    def postpone_front(self, list_id: ListId, until: int) -> WaitingTask | None:
+        """Delay the front's task, and return the next task of its lane."""
+        queue_state = self._queue_state
+        start, turn = self._first_turn(list_id, 2)
+        task = start.lanes[turn.lane][0]
+        if task.code is not None and task.code.startswith("!"):
+            next_task = self.make_front_ready(list_id)
+            queue_state.session.execute(_POSTPONE, seq=task.seq, due_at=None, until=until)
+            queue_state.load_codes([task.code])
+            queue_state.block(queue_state.by_code[task.code], until, task.seq)
+            queue_state.update_eligibility(queue_state.by_code[task.code])
+            return next_task
+        _, partition, next_task = self._unpark_front(list_id, DUE)
+        queue_state.session.execute(_POSTPONE, seq=task.seq, due_at=until, until=until)
+        queue_state.count(task.handler_id, task.priority, out=COUNT_READY, into=COUNT_RETRYING)
+        partition.n_wait += 1
+        queue_state.update_eligibility(partition)
+        return next_task
+
+    def _unpark_front(self, list_id: ListId, state: int) -> tuple[TaskRow, PartitionRow, WaitingTask | None]:
+        """Give the front's task a new state. Return it, its partition and the next task of its lane."""
         queue_state = self._queue_state
         start, turn = self._first_turn(list_id, 2)
         lane, partition = start.lanes[turn.lane], queue_state.lane(turn.lane)
         task = lane.popleft()
         start.turns.pop(task.seq, None)
-        queue_state.session.move([task.seq], READY)
+        queue_state.session.move([task.seq], state)
         queue_state.unpark(partition, task.limit or list_id.limit, task)
-        queue_state.make_ready(partition, task.key)
-        queue_state.update_eligibility(partition)
         next_task = _waiting_task(lane[0], list_id) if lane else None
         queue_state.limits.firsts[turn.lane, task.handler_id, list_id.limit] = next_task
         self._lane_of_front = turn.lane
-        return next_task
+        return task, partition, next_task
 
     def set_tag(self, list_id: ListId, seq: int, tag: int) -> None:
         """Change the tag of a parked task in the lane of the last front."""

@@ -471,10 +471,11 @@ class PgSession(PlainStatements, NetworkedSession):
         for row in rates.rows if rates else ():
             self._rate_rows[row[0]].append(RateRow(*row))
 
+    def _lock_limits(self) -> None:
+        self._defer(statements.LOCK_LIMITS, (self.namespace,))
+
     def _ask_for_limits(self, keys: Collection[str]) -> tuple[Sent, Sent]:
-        if not self._limits_locked:
-            self._limits_locked = True
-            self._defer(statements.LOCK_LIMITS, (self.namespace,))
+        self._ask_for_limit_rules()
         parameters = (list(keys), self.namespace)
         return self._defer(statements.LIMITS_RUNNING, parameters), self._defer(statements.LIMITS_PARKED, parameters)
 

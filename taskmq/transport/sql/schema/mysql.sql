@@ -309,6 +309,14 @@ CREATE TABLE IF NOT EXISTS taskmq_budgets (
     PRIMARY KEY (namespace, limit_key)
 ) COMMENT='budgets by key, while costs count or tasks are parked (policy/budget.py)' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
+CREATE TABLE IF NOT EXISTS taskmq_limit_settings (
+    namespace VARCHAR(64) NOT NULL,
+    revision BIGINT NOT NULL,
+    rules MEDIUMTEXT NOT NULL COMMENT 'what claims apply (transport/limit_rules.py)',
+    sources MEDIUMTEXT NOT NULL COMMENT 'declarations of apps and settings of operators, JSON',
+    PRIMARY KEY (namespace)
+) COMMENT='the numbers that replace those in the limits of tasks' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
+
 CREATE TABLE IF NOT EXISTS taskmq_endings (
     namespace VARCHAR(64) NOT NULL,
     kind VARCHAR(8) NOT NULL COMMENT 'links or death (transport/endings.py)',

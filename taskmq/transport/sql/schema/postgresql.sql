@@ -475,6 +475,17 @@ COMMENT ON TABLE taskmq_budgets IS 'budgets by key, while costs count or tasks a
 COMMENT ON COLUMN taskmq_budgets.kept_until IS 'when the row no longer matters';
 COMMENT ON COLUMN taskmq_budgets.spending IS 'recent costs and reservations, JSON';
 
+CREATE TABLE IF NOT EXISTS taskmq_limit_settings (
+    namespace VARCHAR(64) COLLATE "C" NOT NULL,
+    revision BIGINT NOT NULL,
+    rules TEXT NOT NULL,
+    sources TEXT NOT NULL,
+    PRIMARY KEY (namespace)
+);
+COMMENT ON TABLE taskmq_limit_settings IS 'the numbers that replace those in the limits of tasks';
+COMMENT ON COLUMN taskmq_limit_settings.rules IS 'what claims apply (transport/limit_rules.py)';
+COMMENT ON COLUMN taskmq_limit_settings.sources IS 'declarations of apps and settings of operators, JSON';
+
 CREATE TABLE IF NOT EXISTS taskmq_endings (
     namespace VARCHAR(64) COLLATE "C" NOT NULL,
     kind VARCHAR(8) COLLATE "C" NOT NULL,

@@ -326,6 +326,15 @@ CREATE TABLE IF NOT EXISTS taskmq_budgets (
     PRIMARY KEY (namespace, limit_key)
 ) WITHOUT ROWID, STRICT;
 
+-- the numbers that replace those in the limits of tasks
+CREATE TABLE IF NOT EXISTS taskmq_limit_settings (
+    namespace TEXT NOT NULL,
+    revision INTEGER NOT NULL,
+    rules TEXT NOT NULL,  -- what claims apply (transport/limit_rules.py)
+    sources TEXT NOT NULL,  -- declarations of apps and settings of operators, JSON
+    PRIMARY KEY (namespace)
+) STRICT;
+
 -- finished tasks whose parent, children, steps or hooks have yet to be notified
 CREATE TABLE IF NOT EXISTS taskmq_endings (
     namespace TEXT NOT NULL,

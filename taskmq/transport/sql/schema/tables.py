@@ -616,6 +616,17 @@ budgets = Table(
     sqlite_with_rowid=False,
 )
 
+limit_settings = Table(
+    "taskmq_limit_settings",
+    metadata,
+    Column("namespace", _bytes(64), primary_key=True),
+    Column("revision", _Big, nullable=False),
+    Column("rules", Text, nullable=False, comment="what claims apply (transport/limit_rules.py)"),
+    Column("sources", Text, nullable=False, comment="declarations of apps and settings of operators, JSON"),
+    comment="the numbers that replace those in the limits of tasks",
+    sqlite_strict=True,
+)
+
 endings = Table(
     "taskmq_endings",
     metadata,

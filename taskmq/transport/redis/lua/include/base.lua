@@ -11,6 +11,7 @@
 -- @include queue            a queue: settings, state, rate
 -- @include task             tasks as tables
 -- @include key_usage        how much of a limit key is in use
+-- @include limit_rules      the current limit of a task
 -- @include key_line         which waiting task gets a key's room
 -- @include limits           storing limit keys and their parked tasks
 -- @include partitions       partitions: eligibility and serving order

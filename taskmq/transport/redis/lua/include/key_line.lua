@@ -3,7 +3,8 @@
 --
 -- In addition to its usage (key_usage.lua), a key has these fields:
 --   paused_until  0 unless it is paused, or its lists have not been resumed since the pause ended
---   lists         its parked lists by name, each with name, queue, spec, terms, parked, is_due and last_tag
+--   lists         its parked lists by name, each with name, queue, spec, terms, parked, is_due and last_tag.
+--                 `terms` is the current limit (limit_rules.lua)
 --   waiters       the Waiter of each list that has parked tasks or grants, by the same name
 --   turns         the clock and the service of each queue at each priority
 --   has_started, blocked_priority   the state of the current claim
@@ -17,6 +18,7 @@ do
 local line, usage = limits.line, limits.usage
 local NOW, NEVER, UNKNOWN, MAX_PARKED = usage.NOW, usage.NEVER, line.UNKNOWN, line.MAX_PARKED
 local FIRST_HOLD, MAX_HOLD, REST_FACTOR, GRANT_LIFETIME = 1000000, 64000000, 3, 60000000
+local POSTPONEMENT = 30000000
 local MAX_GRANTS, FRONT_TAG, MAX_ROUNDS_AHEAD, ALL = 2 * MAX_PARKED, 0, 2 ^ 22, 1000000
 
 -- ── waiters ──
@@ -132,7 +134,7 @@ local function turn_length(key, terms, cost, weight)
   for _, list in pairs(key.lists) do
     if list.terms.budget then largest_budget = max(largest_budget, list.terms.budget.amount) end
   end
-  return max(1, floor(Clocks.TURN_STEP * cost / largest_budget / weight + 0.5))
+  return max(1, floor(Clocks.TURN_STEP * min(cost, largest_budget) / largest_budget / weight + 0.5))
 end
 
 local function stamp(key, list, task, weight)
@@ -266,6 +268,15 @@ function line.open_lists(key, queue_name)
       list.is_due, key.waiters[name].deferred_until = true, 0
     end
   end
+end
+
+function line.follow_rules(key, refill_time)
+  for name, list in pairs(key.lists) do
+    local waiter, rate = key.waiters[name], list.terms.rate
+    waiter.is_stale, waiter.deferred_until, list.is_due = true, 0, true
+    refill_time = max(refill_time, rate and rate.burst * rate.interval or 0)
+  end
+  if refill_time > 0 then key.booked = min(key.booked, now + refill_time) end
 end
 
 function line.recheck_fronts(key, queue_name)
@@ -437,6 +448,17 @@ local function defer(key, list, is_own, behind_other_handlers)
   return true
 end
 
+-- Stamp the next task of a lane whose first task has left.
+local function pass_turn_on(key, list, front, next_task, parked_tasks)
+  if not front.weight or not next_task then return end
+  if front.seq ~= front.task.seq and front.seq ~= next_task.seq then
+    parked_tasks.set_tag(list, front.entry, distant_tag(key, list, front.task.priority))
+  end
+  if next_task.tag ~= FRONT_TAG or next_task.seq == front.seq then
+    parked_tasks.set_tag(list, next_task, stamp(key, list, next_task, front.weight))
+  end
+end
+
 -- Give the front its turn, and stamp the next task of its lane.
 local function grant_front(key, list, front, parked_tasks)
   local task, grants = front.task, key.waiters[list.name].grants
@@ -445,14 +467,7 @@ local function grant_front(key, list, front, parked_tasks)
   if #grants > MAX_GRANTS then table.remove(grants, 1) end
   local turns = turns_of(key, list.queue, task.priority)
   if front.weight then turns.clock, list.last_tag = max(turns.clock, front.tag), max(list.last_tag, front.tag) end
-  local next_task = parked_tasks.make_ready(list, front)
-  if not front.weight or not next_task then return end
-  if front.seq ~= task.seq and front.seq ~= next_task.seq then
-    parked_tasks.set_tag(list, front.entry, distant_tag(key, list, task.priority))
-  end
-  if next_task.tag ~= FRONT_TAG or next_task.seq == front.seq then
-    parked_tasks.set_tag(list, next_task, stamp(key, list, next_task, front.weight))
-  end
+  pass_turn_on(key, list, front, parked_tasks.make_ready(list, front), parked_tasks)
 end
 
 -- Return the due list of a queue to look at next, and the number of the key's lists. Stale fronts are read first.
@@ -471,7 +486,7 @@ local function next_due_list(key, queue_name, skipped_names)
 end
 
 -- Return up to `maximum` tasks from the due lists of a queue to their ready lists. Returns the count.
--- `parked_tasks` has the functions front, make_ready and set_tag.
+-- `parked_tasks` has the functions front, make_ready and set_tag. With a time, make_ready postpones the task.
 function line.serve(key, queue, is_own, parked_tasks, maximum)
   local returned_count, behind_other_handlers, capped_fronts = 0, {}, {}
   while returned_count < maximum do
@@ -490,6 +505,9 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
       turns_of(key, list.queue, waiter.priority) -- an earlier version may have discarded them
       if not front.can_start and (budget or usage.room_at(key, list.terms, 1, 0) == NOW) then
         parked_tasks.make_ready(list, front)
+        returned_count = returned_count + 1
+      elseif budget and front.task.cost > budget.amount then
+        pass_turn_on(key, list, front, parked_tasks.make_ready(list, front, now + POSTPONEMENT), parked_tasks)
         returned_count = returned_count + 1
       elseif not is_changed then
         grant_front(key, list, front, parked_tasks)

@@ -55,14 +55,16 @@ local WAITER = '^W(([^\t]+)\t(%d+)\t[%d,]+)\t(%d)(.*)$' -- the list's name, is_s
 local GRANT = '^G(%d) (%d+) (%d+) (.*)$' -- of the waiter above: priority, cost, expires_at and lane
 local TURNS = '^T(%d) (%d+) (%d+) (.*)$' -- priority, clock, service and queue
 
+local function current_terms(key, copy) return key.rules and limits.rules.current(key.rules, key.name, copy) or copy end
+
 -- Return a key's list for this queue, spec and encoded terms. It is in `key.lists` only while it has parked tasks.
 local function list_of(key, queue_name, spec, encoded_terms)
-  local terms = usage.terms(encoded_terms)
-  local name = queue_name .. '\t' .. int_text(spec) .. '\t' .. terms.label
+  local copy = usage.terms(encoded_terms)
+  local name = queue_name .. '\t' .. int_text(spec) .. '\t' .. copy.label
   local list = key.known_lists[name]
   if not list then
     list = {
-      name = name, key = key.name, queue = queue_name, spec = spec, terms = terms,
+      name = name, key = key.name, queue = queue_name, spec = spec, copy = copy, terms = current_terms(key, copy),
       is_rated = type(encoded_terms) == 'string', parked = 0, is_due = false, last_tag = 0,
       is_in_due_index = false, may_have_timer = false
     }
@@ -119,7 +121,8 @@ local function parse_lists(key, text, is_rated)
     local waiter = key.waiters[list.name]
     list.parked, list.last_tag, list.is_in_due_index = tonumber(parked), tonumber(last_tag), owed ~= '0'
     list.is_due = list.is_in_due_index or not waiter
-    list.may_have_timer = is_rated or key.has_budget_key or not waiter or waiter.deferred_until > 0
+    list.may_have_timer = is_rated or key.has_budget_key or list.terms.rate ~= nil or not waiter
+      or waiter.deferred_until > 0
     key.lists[list.name], key.waiters[list.name] = list, waiter or line.new_waiter(list)
   end
 end
@@ -128,12 +131,14 @@ end
 local function load_key(name)
   local key = limit_states[name]
   if key then return key end
-  local limit_text, rated_text, budget_text, waiters = unpack(redis.call('MGET', shared_prefix .. 'limit:' .. name,
-    shared_prefix .. 'rated:' .. name, shared_prefix .. 'budget:' .. name, shared_prefix .. 'waiters:' .. name))
+  local limit_text, rated_text, budget_text, waiters, rules = unpack(redis.call('MGET',
+    shared_prefix .. 'limit:' .. name, shared_prefix .. 'rated:' .. name, shared_prefix .. 'budget:' .. name,
+    shared_prefix .. 'waiters:' .. name, shared_prefix .. 'defined'))
   key = {
     name = name, running = 0, booked = 0, windows = {}, lists = {}, known_lists = {}, waiters = {}, turns = {},
     has_started = {}, blocked_priority = line.UNKNOWN, has_limit_key = limit_text ~= false,
-    has_rated_key = rated_text ~= false, has_budget_key = budget_text ~= false, has_waiters_key = waiters ~= false
+    has_rated_key = rated_text ~= false, has_budget_key = budget_text ~= false, has_waiters_key = waiters ~= false,
+    rules = rules and string.find(rules, '\n', 1, true) and rules
   }
   key.spending, key.paused_until = limits.budget.parse(budget_text)
   if limit_text then
@@ -204,7 +209,7 @@ local function index_of(list, kinds) return zset(queue_key(kinds[list.is_rated a
 
 local function index_member(list)
   list.member = list.member
-    or (list.is_rated and list.terms.label .. '\0' .. list.key or list.key .. '\0' .. format('%07.0f', list.terms.n))
+    or (list.is_rated and list.terms.label .. '\0' .. list.key or list.key .. '\0' .. format('%07.0f', list.copy.n))
       .. '\0' .. format('%04.0f', list.spec)
   return list.member
 end
@@ -299,7 +304,7 @@ local function in_line(queue, member, numbers, texts)
   local list = list_of(key, queue.name, spec_in(member), texts.terms or numbers.slots)
   return key, list, {
     member = member, lane = code_of(numbers, texts), seq = decode_number(seq_in(member)), tag = 0,
-    priority = queue.aging > 0 and 0 or tonumber(priority_in(member)), cost = list.terms.budget and numbers.slots or 0
+    priority = queue.aging > 0 and 0 or tonumber(priority_in(member)), cost = list.copy.budget and numbers.slots or 0
   }
 end
 
@@ -344,7 +349,7 @@ end
 
 -- Replace the charge of a finished attempt, before its slot is released. `cost` and `started_ago` may be nil.
 function limits.correct(task, cost, claimed_at, started_ago)
-  local budget = task.texts.terms and usage.terms(task.texts.terms).budget
+  local budget = task.texts.terms and current_terms(load_key(task.texts.limit), usage.terms(task.texts.terms)).budget
   if not budget then return end
   local estimate, started_at = task.numbers.slots or 0, started_ago and max(claimed_at, now - started_ago) or claimed_at
   limits.budget.correct(load_key(task.texts.limit).spending, budget, estimate, cost or estimate, claimed_at, started_at)
@@ -363,7 +368,14 @@ function limits.revoke(queue, task)
   if line.revoke(key, list, waiting_task) then reindex(key) end
 end
 
--- ── pauses ──
+-- ── operators ──
+
+function limits.follow_rules(name, refill_time)
+  local key = load_key(name)
+  line.follow_rules(key, refill_time)
+  for _, list in pairs(key.lists) do list.may_have_timer = true end
+  reindex(key)
+end
 
 function limits.pause(name, time)
   if time <= now then return end
@@ -455,8 +467,8 @@ end
 
 -- Serve the due lists of a queue, and return how many tasks have left them. `describe(task)` returns the weight of a
 -- parked task's partition, whether the task could start, and whether the partition has a max_running.
--- `make_ready(task)` moves it to its ready list.
-function limits.serve(queue, maximum, describe, make_ready)
+-- `move(task)` moves it to its ready list, and `move(task, time)` delays it.
+function limits.serve(queue, maximum, describe, move)
   local parked_tasks, moved_count = {set_tag = set_tag}, 0
   function parked_tasks.front(list)
     local entry = parked_task(queue, list, (zfirst(parked_set(list), 2)))
@@ -467,8 +479,8 @@ function limits.serve(queue, maximum, describe, make_ready)
       can_start = can_start, has_max_running = has_max_running
     }
   end
-  function parked_tasks.make_ready(list, front)
-    make_ready(load_task(id_in(front.task.member)))
+  function parked_tasks.make_ready(list, front, postponed_until)
+    move(load_task(id_in(front.task.member)), postponed_until)
     return queue.aging == 0 and first_of_lane(queue, list, front.task.lane) or nil
   end
   for _, key in ipairs(due_keys(queue)) do

@@ -242,6 +242,20 @@ local function could_start(partition, task)
   return not member or sorts_before(partition.parked_score, partition.parked, score, member)
 end
 
+-- Delay a task that has left its parked list. This blocks its order, if it has one.
+local function postpone(queue, task, partition, time)
+  set(task, 'retry_at', time)
+  if partition.ordered or task.numbers.lent then
+    local order = get_partition(queue, task.texts.partition)
+    make_ready(queue, task, partition)
+    block(queue, order, time, task.seq)
+    update_eligibility(queue, order)
+  else
+    count_aside(queue, partition, 1)
+    wait_until(queue, task, 'A', time)
+  end
+end
+
 -- Serve the due lists of a queue. Returns the number of moved tasks, or of lists whose time has come if that is larger.
 function return_parked(queue, maximum)
   if not queue.limited then return 0 end
@@ -249,10 +263,14 @@ function return_parked(queue, maximum)
     local partition = get_partition(queue, partition_code(task))
     return partition.weight, could_start(partition, task), partition.max_running ~= nil
   end
-  local function move(task)
+  local function move(task, postponed_until)
     local partition = get_partition(queue, partition_code(task))
     leave(queue, task, partition)
-    make_ready(queue, task, partition)
+    if postponed_until then
+      postpone(queue, task, partition, postponed_until)
+    else
+      make_ready(queue, task, partition)
+    end
     update_eligibility(queue, partition)
   end
   local opened_count = limits.open(queue, maximum)
