@@ -124,7 +124,7 @@ class Children:
         if call.failure is not None:
             raise self.replay.error_of(call)
         child = self._child_of(call)
-        handle = self.journal.runtime.spawner.handle(child.id, child.queue)
+        handle: Handle[Any] = self.journal.runtime.spawner.handle(child.id, child.queue)
         if call.is_new and self.replay.child_batch:
             handle._source = self._store_with_children
         return handle

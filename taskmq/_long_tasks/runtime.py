@@ -25,7 +25,6 @@ from taskmq.transport.traits import traits_of
 if TYPE_CHECKING:
     from taskmq._long_tasks.child_outcomes import ChildOutcome
     from taskmq._long_tasks.transactions import Transaction
-    from taskmq.handle import Handle
     from taskmq.transport.base import Store
 
 T = TypeVar("T")
@@ -51,7 +50,7 @@ class Spawner(Protocol):
     may_batch: Callable[[], bool]
     """Returns whether an enqueue may happen later and in another thread, because no code of the app observes it."""
 
-    handle: Callable[[str, str], Handle[Any]]
+    handle: Callable[[str, str], Any]
     """Takes a task's id and queue, and returns a handle whose result has the type that its handler declares."""
 
     def outcome_of(self, store: Store, task: TaskInfo) -> ChildOutcome:

@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from taskmq._actions.deletions import delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.replays import discarded_names
 from taskmq._long_tasks import messages
@@ -38,7 +39,6 @@ from taskmq.control import TaskQuery
 from taskmq.handle import find_task
 from taskmq.state import TaskState
 from taskmq.transport.base import MAX_PAGE_SIZE
-from taskmq.transport.checkpoints import is_remote
 from taskmq.transport.queue_config import queue_names
 
 
@@ -131,8 +131,7 @@ def delete(target: Target, cancels: bool, yes: bool, as_json: bool, **filters: A
     if not any(filters.values()):
         raise click.UsageError("pass at least one filter, such as --tag TAG, or --until 0s for all tasks")
     with opened_app(target) as app:
-        if is_remote(app.store):
-            app.store.purge([])  # a server rejects this, and must do so before any task is cancelled
+        delete_tasks(app.store, [])  # a server rejects this, and must do so before any task is cancelled
         states, partition = filters.pop("states"), filters.pop("partition")
         queries = [app.tasks(state=states, partition=code, **filters) for code in _codes_named(partition)]
         if not yes:

@@ -282,7 +282,7 @@ def root_is_never_woken_early(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("steps")
 def step_starts_after_its_workflow_has_expired(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(worker, "_has_expired", lambda store, task_ids: False)
+    patch.setattr(worker, "has_expired", lambda store, task_ids: False)
 
 
 @mutant("steps")

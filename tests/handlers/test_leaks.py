@@ -72,7 +72,7 @@ def define_routes(app, annotation, value):
 
     options = {"partition": CUSTOMER, "retry": Retry(max_attempts=1)}
 
-    @app.task(**options, limit=Limit(CUSTOMER, n=5))
+    @app.task(**options, limit=lambda item: Limit(CUSTOMER, n=5))
     @annotate
     def echo(item):
         logging.getLogger("shop").warning("working for %s", CUSTOMER)
