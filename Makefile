@@ -41,10 +41,8 @@ test-extended: packages $(VENV)/ready  ## run the checks that do not fit into ma
 	@$(MAKE) --no-print-directory pytest ARGS="-m extended $(ARGS)"
 
 # Each platform has its own cache.
-# The test servers run only on POSIX systems, so errors in them are not reported for Windows.
-types-win32: SKIPPED = --follow-imports silent --exclude 'testing/(guarded|pgbouncer|redis_cluster|servers|mariadb_server|sql_servers)\.py'
 types-win32 types-darwin: types-%: $(VENV)/ready
-	$(BIN)/mypy --platform $* --cache-dir .mypy_cache/$* $(SKIPPED) --package taskmq
+	$(BIN)/mypy --platform $* --cache-dir .mypy_cache/$* --package taskmq
 
 test-windows: packages $(VENV)/ready  ## run the smoke test and SQLite's conformance suite with Windows' Python under Wine
 	tests/platforms/windows.sh $(BIN)/python $(ARGS)
@@ -68,10 +66,10 @@ test-redis-cluster: $(VENV)/ready  ## run only the Redis Cluster tests, on three
 	$(BIN)/pytest -n $(N) tests/transport/redis/test_cluster.py tests/transport/redis/test_cluster_changes.py $(ARGS)
 
 redis-cluster-up: $(VENV)/ready  ## start three masters on ports 7380 to 7382 for manual testing
-	@$(BIN)/python -m taskmq.testing.redis_cluster up
+	@$(BIN)/python -m tests.support.redis_cluster up
 
 redis-cluster-down: $(VENV)/ready  ## stop the masters that redis-cluster-up started
-	@$(BIN)/python -m taskmq.testing.redis_cluster down
+	@$(BIN)/python -m tests.support.redis_cluster down
 
 torture: $(VENV)/ready  ## kill, freeze and disconnect processes on each store, and count lost tasks; ARGS="redis freeze"
 	$(BIN)/python -m tests.torture $(ARGS)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from taskmq.testing.servers import RedisServer, binary
+from tests.support.servers import RedisServer, binary
 
 Meter = Callable[[], int]
 """Return the cost since the previous call."""

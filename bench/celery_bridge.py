@@ -24,7 +24,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
 
-from taskmq.testing.servers import RedisServer
+from tests.support.servers import RedisServer
 
 APP = """
 import os, time, warnings

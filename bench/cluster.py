@@ -12,9 +12,9 @@ from functools import partial
 
 from bench.common import CLAIMS, alternate, claims, duration, fill, message, report, seconds, work_off
 from bench.stores import redis_of
-from taskmq.testing.redis_cluster import RedisCluster
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
+from tests.support.redis_cluster import RedisCluster
 
 QUEUES = tuple(f"q{number}" for number in range(12))
 BATCH, ROUNDS = 10, 5

@@ -27,8 +27,8 @@ from typing import NamedTuple
 from bench.chart import bar_chart
 from bench.others import WAYS
 from bench.sections import COMPARISON, LIMITS, METHOD, OTHER_BENCHMARKS, REALISTIC, SECTIONS, Section
-from taskmq.testing.servers import binary
-from taskmq.testing.sql_servers import programs
+from tests.support.servers import binary
+from tests.support.sql_servers import programs
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE, CHART = ROOT / "docs/benchmarks.md", ROOT / "docs/images/benchmarks.svg"

@@ -25,13 +25,13 @@ from taskmq._utils.durations import Moment
 from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Maintain, Publish, Reserve, Store
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.scripts import ScriptCall
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
+from tests.support.servers import RedisServer
 
 LATER = 1000
 """Seconds."""

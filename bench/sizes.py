@@ -18,9 +18,9 @@ from bench.common import acknowledge, alternate, claim, duration, fill, message,
 from bench.stores import NAMES, SQL, each_store, new_url, server_of, settle_down
 from taskmq.control import QueueControl
 from taskmq.message import Delivery
-from taskmq.testing.sql_fill import SqliteFile, fill_queues
 from taskmq.transport.base import Maintain, Reserve, Store, Wait
 from taskmq.transport.registry import open_store
+from tests.support.sql_fill import SqliteFile, fill_queues
 
 FEW, MANY = 10, 10_000
 """The number of queues in the two stores."""

@@ -16,14 +16,14 @@ from functools import cache
 
 import pika
 
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.rabbitmq_server import rabbitmq_server
-from taskmq.testing.servers import RedisServer, free_port
-from taskmq.testing.sql_fill import Server
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.redis.client.connection import Server as Connection
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.registry import open_schema, open_store
+from tests.support.mariadb_server import mariadb_server
+from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.servers import RedisServer, free_port
+from tests.support.sql_fill import Server
+from tests.support.sql_servers import postgres_server
 
 STORES = {"sqlite": "SQLite", "redis": "Redis", "postgresql": "PostgreSQL", "mariadb": "MariaDB"}
 """The stores that are measured by default, with their display names."""

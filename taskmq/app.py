@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
 from taskmq._actions.limit_definitions import record_copies
-from taskmq._async import async_variant
+from taskmq._app.async_variants import async_variant
+from taskmq._app.publishing import prepare, publish, publish_in_chunks
+from taskmq._app.registry import BATCHING, Registry
 from taskmq._config.app_config import Config, ConfigSettings
 from taskmq._config.arguments import as_config, log_sqlite_path, with_worker_defaults
 from taskmq._diagnostics.explain import why
@@ -21,8 +23,6 @@ from taskmq._handlers.extension import Extension
 from taskmq._handlers.hooks import Event, Hook, Hooks
 from taskmq._handlers.propagation import Carrier, carried, with_headers
 from taskmq._handlers.resources import Resource, Resources
-from taskmq._publishing import prepare, publish, publish_in_chunks
-from taskmq._registry import BATCHING, Registry
 from taskmq._utils.durations import Duration
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.validation import as_text, check_code, check_id, check_key, check_name
@@ -44,7 +44,7 @@ from taskmq.transport.registry import open_store
 if TYPE_CHECKING:
     from contextlib import ExitStack
 
-    from taskmq._enqueue_groups import EnqueueGroups
+    from taskmq._app.enqueue_groups import EnqueueGroups
     from taskmq.policy.schedule import Cron, Definition, Interval
     from taskmq.schedules import DeclareOptions, Schedule, ScheduleOptions
     from taskmq.worker.worker import Worker
@@ -394,7 +394,7 @@ class App:
             TransportError: The store failed.
 
         """
-        from taskmq._app_schedules import store_schedule
+        from taskmq._app.schedules import store_schedule
         from taskmq.schedules import Schedule
 
         check_name("schedule", name)
@@ -413,7 +413,7 @@ class App:
         builders = self._registry.schedules()
         if not builders:
             return MappingProxyType({})
-        from taskmq._app_schedules import build_declared
+        from taskmq._app.schedules import build_declared
 
         return MappingProxyType({name: partial(build_declared, self, build) for name, build in builders.items()})
 
@@ -435,12 +435,12 @@ class App:
             ConfigError: Another declared schedule has the same name.
 
         """
-        from taskmq._app_schedules import declare_message
+        from taskmq._app.schedules import declare_message
 
         declare_message(self, name, message, options)
 
     def _declare(self, trigger: Cron | Interval, options: DeclareOptions) -> TaskDecorator:
-        from taskmq._app_schedules import declaring_decorator
+        from taskmq._app.schedules import declaring_decorator
 
         return cast(TaskDecorator, declaring_decorator(self, trigger, options))
 
@@ -481,9 +481,9 @@ class App:
             return publish_in_chunks(self, [with_headers(message, headers) for message in batch], connection)
 
     async def _aenqueue(self, build: Callable[[], Message] | None, enqueue: Callable[[], Handle[Any]]) -> Handle[Any]:
-        """Enqueue one task, together with those of concurrent calls (_enqueue_groups.py)."""
+        """Enqueue one task, together with those of concurrent calls (_app/enqueue_groups.py)."""
         if self._enqueue_groups is None:
-            from taskmq._enqueue_groups import EnqueueGroups  # imported lazily, because it imports asyncio
+            from taskmq._app.enqueue_groups import EnqueueGroups  # imported lazily, because it imports asyncio
 
             self._enqueue_groups = EnqueueGroups()
         # A group would bypass an ``enqueue_many`` that the program has replaced, so such calls run alone.

@@ -18,8 +18,8 @@ from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
 from taskmq._actions.replays import replay
-from taskmq._async import StoreUser, async_iterator_variant, async_variant
-from taskmq._search import SCAN_SIZE, Matcher, NamesArguments
+from taskmq._app.async_variants import StoreUser, async_iterator_variant, async_variant
+from taskmq._diagnostics.search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.redaction import HIDE
 from taskmq._utils.validation import check_code, check_id, check_int, check_key, check_name, short

@@ -15,9 +15,14 @@ from msgspec.structs import replace
 from taskmq._actions import early_start
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.replays import replay
-from taskmq._async import StoreUser, async_iterator_variant, async_variant, run_in_thread, under_async_to_sync
-from taskmq._celery_terms import celery_attribute
-from taskmq._defaults import STANDARD, Defaults
+from taskmq._app.async_variants import (
+    StoreUser,
+    async_iterator_variant,
+    async_variant,
+    run_in_thread,
+    under_async_to_sync,
+)
+from taskmq._config.defaults import STANDARD, Defaults
 from taskmq._diagnostics.explain import why
 from taskmq._handlers import stored_log
 from taskmq._handlers.ciphertext import Location
@@ -27,6 +32,7 @@ from taskmq._handlers.signature import Signature
 from taskmq._long_tasks import messages, streams
 from taskmq._long_tasks.listing import list_checkpoints, status_of
 from taskmq._long_tasks.messages import Outgoing
+from taskmq._utils.celery_terms import celery_attribute
 from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.validation import Key, check_id, check_int
 from taskmq._workflows.runtime import steps_of, with_progress, with_step_results

@@ -25,7 +25,7 @@ _STANDARD_FIELDS = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "
 _UNINDENTED_LINE = re.compile(r"\n(?=\S)")
 _RECORD_LIKE_LINE = re.compile(r"\n(?=[\d{\[])")
 
-_CHILDREN = ("amqp", "app", "client", "hooks", "schedule", "server", "task", "web", "worker")
+_CHILDREN = ("amqp", "app", "client", "hooks", "move", "schedule", "server", "task", "web", "worker")
 LOGGERS = ("taskmq", *(f"taskmq.{name}" for name in _CHILDREN))
 """Every logger that taskmq writes to. A logger's filters do not apply to its children."""
 

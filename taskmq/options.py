@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, TypedDict
 
-from taskmq._celery_terms import advice_for_option
+from taskmq._utils.celery_terms import advice_for_option
 from taskmq._utils.durations import Duration, Moment, microseconds, to_moment
 from taskmq._utils.envelope import RetryWire
 from taskmq._utils.option_functions import OptionFunction

@@ -9,15 +9,15 @@ from pathlib import Path
 from typing import Any
 
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.rabbitmq_server import rabbitmq_server
-from taskmq.testing.redis_cluster import redis_cluster
-from taskmq.testing.servers import redis_server
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.base import Store
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.registry import open_store
+from tests.support.mariadb_server import mariadb_server
+from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.redis_cluster import redis_cluster
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
 
 Factory = Callable[[FakeClock, Path], Store]
 

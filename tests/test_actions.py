@@ -22,7 +22,7 @@ CALLERS = {
     "purge": {"_actions/deletions.py"},
     "delete_queue": {"_actions/deletions.py"},
 }
-STORES_AND_THEIR_TESTS = ("transport/", "testing/conformance/", "testing/machine.py", "testing/sql_fill.py")
+STORES_AND_THEIR_TESTS = ("transport/", "testing/conformance/", "testing/machine.py")
 AMBIGUOUS = {"cancel", "withdraw", "replay", "skip_head", "purge", "delete_queue"}
 """Names that other objects have too, such as a handle or a timer."""
 

@@ -17,8 +17,8 @@ from taskmq import App, Debounce, InvalidArgument, TaskState, current
 from taskmq._utils.clock import SystemClock
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.rabbitmq_server import GROUP
 from tests.stores import STORES, rabbitmq
+from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 
 SOON = Debounce("k", wait="5s")

@@ -11,8 +11,8 @@ import pymysql
 import pytest
 
 from taskmq import App, Handle, IdempotencyConflict, InvalidArgument, QueueFull, TransportError, TransportUnavailable
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.sql_servers import postgres_server
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
 
 request = ContextVar("request")
 

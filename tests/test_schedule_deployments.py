@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from taskmq import App, Retry, TaskState
-from taskmq._scheduler import decide_due
+from taskmq._app.scheduler import decide_due
 from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock

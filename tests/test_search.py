@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from taskmq import App, InvalidArgument, TaskNotFound, _search
+from taskmq import App, InvalidArgument, TaskNotFound
+from taskmq._diagnostics import search as search_module
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
@@ -21,7 +22,7 @@ LITERALS = ["50%", "a_b", "x*y", "it's", 'say "hi"', "C:\\dir", "[1]", "Žofie",
 
 @pytest.fixture(params=["memory", "sqlite", "redis", "redis-cluster", "postgresql", "mariadb"])
 def app(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[App]:
-    for module in ("_search", "control"):
+    for module in ("_diagnostics.search", "control"):
         monkeypatch.setattr(f"taskmq.{module}.SCAN_SIZE", 4)  # so that every search takes several pages
     folder = tmp_path / f"s{uuid.uuid4().hex}"
     folder.mkdir()
@@ -99,14 +100,14 @@ def test_time_filters_include_their_start_and_exclude_their_end(app: App) -> Non
 def test_short_id_is_resolved_unless_it_is_ambiguous(app: App) -> None:
     ids = [f"01900000000070008000000{number}abcdef0{number}" for number in range(7)]
     app.enqueue_many(replace(app.handlers["send"].message("abcdef99"), id=task_id) for task_id in ids)
-    assert _search.full_id(app.store, "ABCDEF03") == ids[3]
+    assert search_module.full_id(app.store, "ABCDEF03") == ids[3]
     with pytest.raises(InvalidArgument, match="ambiguous") as ambiguous:
-        _search.full_id(app.store, "abcdef0")
+        search_module.full_id(app.store, "abcdef0")
     assert all(task_id in str(ambiguous.value) for task_id in ids)
     with pytest.raises(TaskNotFound):
-        _search.full_id(app.store, "abcdef99")
+        search_module.full_id(app.store, "abcdef99")
     with pytest.raises(InvalidArgument, match="6 to 32"):
-        _search.full_id(app.store, "ef03")
+        search_module.full_id(app.store, "ef03")
 
 
 def test_search_finds_the_error_of_an_earlier_attempt(app):

@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from taskmq._scheduler import change, read_all
+from taskmq._app.scheduler import change, read_all
 from taskmq._utils import envelope
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Message

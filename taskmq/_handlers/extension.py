@@ -12,6 +12,9 @@ if TYPE_CHECKING:
 class Extension(Protocol):
     """Code that adds another framework's tasks to an app. A worker calls the last four methods in this order."""
 
+    resolver: str
+    """The ``module:function`` with which a child process turns the framework's app object into the taskmq app."""
+
     @property
     def uses_store(self) -> bool:
         """Whether the framework is configured to use the app's store."""

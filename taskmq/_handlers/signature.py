@@ -27,7 +27,6 @@ from typing import Any
 
 import msgspec
 
-from taskmq._celery_terms import advice_for_option
 from taskmq._handlers.ciphertext import Location, replace_tokens
 from taskmq._handlers.conversion import Converter, base_value, changes, lower_first, parts, schema_of, to_builtins
 from taskmq._handlers.conversion import decode_any as _decode_any
@@ -37,6 +36,7 @@ from taskmq._handlers.secret_parts import has_encrypted_class, reject_secrets_wi
 from taskmq._handlers.secret_use import record_secret_use
 from taskmq._handlers.unwrap import may_fit
 from taskmq._utils.annotations import annotations_of, innermost, resolved_annotations, signature_of
+from taskmq._utils.celery_terms import advice_for_option
 from taskmq._utils.envelope import CIPHERTEXT, EMPTY_ARGS, EMPTY_KWARGS, decode_value
 from taskmq._utils.field_types import has_encrypted_part
 from taskmq._utils.validation import short

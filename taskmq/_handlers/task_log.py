@@ -16,7 +16,7 @@ from functools import partial
 
 import msgspec
 
-from taskmq._async import run_in_thread
+from taskmq._app.async_variants import run_in_thread
 from taskmq._handlers.context import IN_CALLER, Context
 from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.stored_log import AttemptLog

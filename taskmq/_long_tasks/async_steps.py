@@ -16,7 +16,7 @@ from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
-from taskmq._async import run_in_thread, under_async_to_sync
+from taskmq._app.async_variants import run_in_thread, under_async_to_sync
 from taskmq._long_tasks.concurrency import Coordinator
 from taskmq._long_tasks.journal import enclosing_steps
 from taskmq._long_tasks.replay import Scope

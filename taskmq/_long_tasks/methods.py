@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overl
 
 from msgspec import Raw
 
-from taskmq._async import run_in_thread
+from taskmq._app.async_variants import run_in_thread
 from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._handlers.encryption import reject_read_annotation

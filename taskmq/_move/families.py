@@ -17,7 +17,7 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect
 from taskmq.transport.checkpoints import has_checkpoints
 
-log = logging.getLogger("taskmq.app")
+log = logging.getLogger("taskmq.move")
 
 MAX_NAMED = 20
 

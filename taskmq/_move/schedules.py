@@ -11,8 +11,8 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from taskmq import _scheduler
-from taskmq._scheduler import Stored
+from taskmq._app import scheduler
+from taskmq._app.scheduler import Stored
 from taskmq.errors import InvalidArgument
 from taskmq.policy.schedule import Moved, Schedule, same_times
 from taskmq.transport.base import Store
@@ -37,7 +37,7 @@ def transfer_schedules(source: Store, target: Store, queues: Sequence[str]) -> i
     added = 0
     for page in _pages(stopped):
         now, resumed = target.now(), [_resume(stored.schedule) for stored in page]
-        writes = [_scheduler.build_write(None, schedule.name, schedule, now, ()) for schedule in resumed]
+        writes = [scheduler.build_write(None, schedule.name, schedule, now, ()) for schedule in resumed]
         for schedule, is_new in zip(resumed, scheduling(target).write_schedules(writes), strict=True):
             added += is_new or _merge_into(target, schedule)
         marks = [
@@ -48,7 +48,7 @@ def transfer_schedules(source: Store, target: Store, queues: Sequence[str]) -> i
 
 
 def _read(store: Store, queues: Sequence[str]) -> list[Stored]:
-    return [stored for stored in _scheduler.read_all(store) if not queues or stored.row.queue in queues]
+    return [stored for stored in scheduler.read_all(store) if not queues or stored.row.queue in queues]
 
 
 def _pages(schedules: Sequence[Stored]) -> Iterator[Sequence[Stored]]:
@@ -57,7 +57,7 @@ def _pages(schedules: Sequence[Stored]) -> Iterator[Sequence[Stored]]:
 
 def _mark(stored: Stored, moved: Moved) -> WriteSchedule:
     schedule = stored.schedule._replace(state=replace(stored.schedule.state, paused=True, moved=moved))
-    return _scheduler.build_write(stored, schedule.name, schedule, None, ())
+    return scheduler.build_write(stored, schedule.name, schedule, None, ())
 
 
 def _resume(schedule: Schedule) -> Schedule:
@@ -84,5 +84,5 @@ def _merge_into(target: Store, arriving: Schedule) -> bool:
         return existing._replace(state=replace(existing_state, at=at, tasks=tasks))
 
     with suppress(InvalidArgument):  # the new store's schedule is damaged, which its workers report
-        _scheduler.change(target, arriving.name, merge)
+        scheduler.change(target, arriving.name, merge)
     return returned

@@ -8,6 +8,8 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
+from celery import Celery
+
 from taskmq._utils import system
 from taskmq._utils.validation import covers
 from taskmq.app import App
@@ -34,8 +36,24 @@ def load(celery_app: Any) -> App:
     return app_for(celery_app)
 
 
+def resolve_app(candidate: Any) -> Any:
+    """Return the taskmq app that runs a Celery app's tasks, and any other object unchanged.
+
+    Raise ConfigError if the Celery app's settings or tasks cannot be loaded.
+    """
+    try:
+        return load(candidate) if isinstance(candidate, Celery) else candidate
+    except TaskMQError:
+        raise
+    except (Exception, SystemExit) as error:
+        text = f"the Celery app's tasks fail to import: {type(error).__name__}: {error} (--debug shows where)"
+        raise ConfigError(text) from error
+
+
 class CeleryExtension:
     """The handlers, schedules, checks and worker defaults that a Celery app adds to a taskmq app."""
+
+    resolver = f"{__name__}:{resolve_app.__name__}"
 
     def __init__(self, celery_app: Any, app: App) -> None:
         self._celery = celery_app

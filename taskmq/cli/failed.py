@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import click
 
-from taskmq._search import full_id
+from taskmq._diagnostics.search import full_id
 from taskmq.cli.checkpoints import show_task, start_over_option
 from taskmq.cli.completion import complete_handlers, complete_queues
 from taskmq.cli.errors import FAILED, OK, CliError

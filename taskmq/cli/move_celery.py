@@ -7,9 +7,9 @@ from contextlib import closing
 from dataclasses import asdict
 from typing import Any
 
-from taskmq._app_objects import as_app, is_celery_app
 from taskmq._config.sources import configured_value
 from taskmq._utils.text import counted
+from taskmq.cli.celery_apps import as_app, is_celery_app
 from taskmq.cli.errors import FAILED, OK
 from taskmq.cli.output import echo_json, echo_table
 from taskmq.cli.target import Target, import_object, open_app

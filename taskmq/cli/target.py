@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 import click
 
-from taskmq._app_objects import as_app, is_celery_app
 from taskmq._config.sources import DEFAULT_URL, configured_value, find
 from taskmq._utils.urls import sqlite_file
+from taskmq.cli.celery_apps import as_app, is_celery_app
 from taskmq.cli.errors import set_debug
 from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError

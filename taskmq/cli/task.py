@@ -13,8 +13,8 @@ import click
 from taskmq._actions.deletions import delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.replays import discarded_names
+from taskmq._diagnostics.search import full_id
 from taskmq._long_tasks import messages
-from taskmq._search import full_id
 from taskmq._utils.durations import TEN_YEARS, seconds
 from taskmq._utils.validation import MAX_CODE_BYTES
 from taskmq.app import App

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from taskmq._diagnostics.explain import why
-from taskmq._search import full_id
+from taskmq._diagnostics.search import full_id
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo

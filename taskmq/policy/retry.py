@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
-from taskmq._celery_terms import with_celery_advice
 from taskmq._utils.backoff import DEFAULT_BACKOFF, DEFAULT_BASE, DEFAULT_CAP, exponential
+from taskmq._utils.celery_terms import with_celery_advice
 from taskmq._utils.durations import Duration, seconds
 from taskmq._utils.validation import check_int
 from taskmq.errors import InvalidArgument

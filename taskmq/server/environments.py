@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from sqlalchemy import Connection
 
-from taskmq import _scheduler
+from taskmq._app import scheduler
 from taskmq.errors import ConfigError
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database import tenants
@@ -52,7 +52,7 @@ def delete(database: Database, stores: Stores, environment_id: str, note: Callab
         closed += living
     with suppress(ConfigError):  # an older database has no schedules table
         for name in scheduling(store).schedule_names():
-            _scheduler.delete(store, name)
+            scheduler.delete(store, name)
     return True
 
 

@@ -5,8 +5,7 @@ To test a program that uses taskmq (docs/testing.md)::
     from taskmq.testing import Sandbox, running
 
 To test a store, use the conformance suite (``conformance``), the fake clock (``clock``) and the randomized comparison
-with the memory store (``machine``). ``vectors`` runs programs with known results, ``faulty`` injects errors, and
-``servers``, ``sql_servers`` and their neighbours start servers that stop when the process exits.
+with the memory store (``machine``). ``vectors`` runs programs with known results, and ``faulty`` injects errors.
 """
 
 from __future__ import annotations

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from taskmq.testing.servers import RedisServer
 from tests.celery.project import ROOT, Project
+from tests.support.servers import RedisServer
 
 pytestmark = pytest.mark.xdist_group("celery comparison")
 

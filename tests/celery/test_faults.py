@@ -5,9 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from taskmq.testing.servers import RedisServer
 from tests.celery.project import Project
 from tests.sizes import extended, sample
+from tests.support.servers import RedisServer
 
 APP = "tests.celery.faults.app:app"
 FAULTS = ("no fault", "child killed", "deployment", "network cut", "revoke", "time limit")

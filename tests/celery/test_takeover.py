@@ -16,9 +16,9 @@ from taskmq import App, ConfigError, TaskState
 from taskmq.celery import app_for, takeover
 from taskmq.celery.worker import load
 from taskmq.cli.move import command
-from taskmq.testing.rabbitmq_server import rabbitmq_server
-from taskmq.testing.servers import redis_server
 from tests.celery.project import Project, define
+from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.servers import redis_server
 from tests.support.waiting import until
 
 # Older releases of kombu call redis-py in a deprecated way.

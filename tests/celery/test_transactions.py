@@ -2,9 +2,9 @@
 
 import pytest
 
-from taskmq.testing.sql_servers import postgres_server
 from tests.celery.project import Project
 from tests.sizes import every_nth_case
+from tests.support.sql_servers import postgres_server
 
 SETTINGS = """
 SECRET_KEY = "test"

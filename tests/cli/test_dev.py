@@ -14,9 +14,9 @@ import pytest
 
 from taskmq import App
 from taskmq.cli.reload import Reloader
-from taskmq.testing.guarded import freeze
 from tests.cli.project import URL, Taskmq
 from tests.sizes import every_nth_case
+from tests.support.guarded import freeze
 
 RUN = [sys.executable, "-m", "taskmq"]
 WORKER = ["worker", "shop:app", "--log-level", "error", "--debug"]

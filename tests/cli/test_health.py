@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from taskmq import App
-from taskmq.testing.guarded import freeze
 from taskmq.worker.services import health
 from tests.cli.project import Taskmq
+from tests.support.guarded import freeze
 from tests.transport.redis.helpers import own_server
 
 SHOP = """

@@ -14,11 +14,11 @@ import redis
 
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Outcome
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
 from tests.cli.project import Ran, Taskmq
 from tests.sizes import every_nth_case
+from tests.support.servers import redis_server
 
 SHOP = """
 from taskmq import App, QueueConfig, Retry

@@ -11,8 +11,8 @@ import httpx2
 import pytest
 
 from taskmq import App
-from taskmq.testing.guarded import GuardedProcess
 from tests.cli.project import Taskmq
+from tests.support.guarded import GuardedProcess
 
 FILE = "sqlite:///shop.db"
 

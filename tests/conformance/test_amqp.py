@@ -1,9 +1,9 @@
 """Run the conformance scenarios that need neither a fake clock nor inspection of waiting tasks on RabbitMQ."""
 
 from taskmq.testing.conformance import conformance
-from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.transport.amqp.limitations import BROKER_ONLY
 from tests.stores import rabbitmq
+from tests.support.rabbitmq_server import GROUP
 
 pytestmark = GROUP
 

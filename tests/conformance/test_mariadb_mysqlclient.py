@@ -6,12 +6,12 @@ from pathlib import Path
 
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.conformance import conformance
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.mysqldb import need_mysqldb
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive
+from tests.support.mariadb_server import mariadb_server
+from tests.support.mysqldb import need_mysqldb
 
 
 def _opened(clock: FakeClock, folder: Path) -> Store:

@@ -6,11 +6,11 @@ from pathlib import Path
 
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.conformance import conformance
-from taskmq.testing.pgbouncer import pgbouncer
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive
+from tests.support.pgbouncer import pgbouncer
 
 
 def _opened(clock: FakeClock, folder: Path) -> Store:

@@ -19,10 +19,10 @@ from taskmq._workflows.runtime import ROOT
 from taskmq.cli.status import command as status_command
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.state import TaskState
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Access, Dashboard
 from tests.sizes import every_nth_case, exhaustive
+from tests.support.servers import RedisServer
 from tests.support.waiting import until
 from tests.web.shop import Visitor, text, worker
 

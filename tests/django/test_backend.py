@@ -20,10 +20,10 @@ import pytest
 
 from taskmq import App, Debounce, IdempotencyConflict, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState, current
 from taskmq.testing import Sandbox
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.mysqldb import need_mysqldb
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
-from taskmq.testing.sql_servers import postgres_server
+from tests.support.mariadb_server import mariadb_server
+from tests.support.mysqldb import need_mysqldb
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
@@ -634,7 +634,7 @@ def test_schedules_use_the_project_zone_and_priority(
     """A schedule that an earlier release stored in UTC keeps its times, with a warning."""
     from django.test import override_settings
 
-    from taskmq._scheduler import declare
+    from taskmq._app.scheduler import declare
 
     with override_settings(TIME_ZONE="Asia/Tokyo"), backend(url="memory://", namespace="zones") as app:
         for name in ("new", "old"):

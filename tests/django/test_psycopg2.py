@@ -4,7 +4,7 @@ import subprocess
 import sys
 import uuid
 
-from taskmq.testing.sql_servers import postgres_server
+from tests.support.sql_servers import postgres_server
 
 SCRIPT = """
 import sys

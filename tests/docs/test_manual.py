@@ -25,9 +25,9 @@ import taskmq
 from taskmq import TaskFailed
 from taskmq._config.sources import SETTINGS
 from taskmq.cli.main import cli
-from taskmq.testing.servers import free_port
 from taskmq.transport.redis.keys import ALONE, NAMED_STRUCTURES
 from taskmq.transport.sql.schema.tables import metadata
+from tests.support.servers import free_port
 
 ROOT = Path(__file__).parents[2]
 INTERNAL_MEMBERS = (ROOT / "docs/api/internal-members.txt").read_text().split()

@@ -20,7 +20,7 @@ from fastapi.testclient import TestClient
 
 from taskmq import TaskState
 from taskmq.cli.main import cli
-from taskmq.testing.sql_servers import postgres_server
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 FOLDER = Path(__file__).parents[2] / "examples" / "documents"

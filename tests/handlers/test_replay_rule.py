@@ -22,7 +22,6 @@ from taskmq import App, Dead, Retry, TaskMQError, TaskState, TransportError, cur
 from taskmq._actions.endings import react_to
 from taskmq._long_tasks import concurrency, replay
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.execution.executor import Executor
@@ -31,6 +30,7 @@ from tests.handlers.programs import ROW_COUNT, SECRET, Glitch, Observer, Run, de
 from tests.simulation.patches import simulate
 from tests.sizes import size
 from tests.stores import STORES
+from tests.support.sql_servers import postgres_server
 
 INTERRUPTIONS = ["crash", "shutdown", "deploy", "retry", "cancel", "timeout", "operator"]
 LEASE = 30

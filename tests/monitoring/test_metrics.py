@@ -16,7 +16,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from taskmq import App, Defer, IdempotencyConflict, Retry
 from taskmq.metrics import as_text, count_published, of_store, of_worker
-from taskmq.testing.servers import missing
+from tests.support.servers import missing
 
 HERE = Path(__file__).parent
 MONITORING = HERE.parents[1] / "monitoring"
@@ -122,7 +122,7 @@ def run(arguments: Sequence[str], folder: Path) -> subprocess.Popen[str]:
 
 def test_a_worker_serves_its_metrics(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text("from taskmq import App\napp = App('sqlite:///s.db')\n@app.task\ndef f(): pass\n")
-    from taskmq.testing.servers import free_port
+    from tests.support.servers import free_port
 
     address = f"127.0.0.1:{free_port()}"
     with run(["worker", "shop:app", "--metrics", address], tmp_path) as worker:

@@ -21,8 +21,8 @@ import pytest
 import yaml
 
 from taskmq import App
-from taskmq.testing.servers import free_port
 from tests.server.databases import database
+from tests.support.servers import free_port
 
 ROOT = Path(__file__).parents[2]
 CONTAINERFILE = (ROOT / "Containerfile").read_text()

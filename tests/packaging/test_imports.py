@@ -12,7 +12,6 @@ def test_modules_have_no_import_cycles() -> None:
     graph = grimp.build_graph("taskmq", cache_dir=None)
     graph.remove_import(importer="taskmq.app", imported="taskmq.worker.worker")  # App.worker() creates Worker(app)
     graph.remove_import(importer="taskmq.app", imported="taskmq.worker.execution.eager")  # an eager app runs tasks
-    graph.remove_import(importer="taskmq._app_objects", imported="taskmq.celery.worker")  # loads a Celery app
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
     imports["taskmq"] = set()  # it only re-exports names, on first use
     assert len([*TopologicalSorter(imports).static_order()]) == len(imports)  # CycleError names the modules

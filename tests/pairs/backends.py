@@ -13,11 +13,11 @@ from sqlalchemy import Engine, NullPool, create_engine
 
 from taskmq import App, TaskState
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.rabbitmq_server import rabbitmq_server
-from taskmq.testing.sql_servers import postgres_server
 from tests.server.kit import Running, running
 from tests.stores import STORES
+from tests.support.mariadb_server import mariadb_server
+from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.sql_servers import postgres_server
 
 UNFINISHED = [state for state in TaskState if not state.terminal]
 

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from taskmq import TaskMQError
-from taskmq.testing.rabbitmq_server import GROUP
 from tests.pairs import page, rejections
 from tests.pairs.backends import open_backend
 from tests.pairs.features import FEATURES
 from tests.pairs.scenario import Feature, Scenario, is_rejection
 from tests.pairs.selection import ALL_PAIRS, groups
 from tests.sizes import TEST_ALL, sample
+from tests.support.rabbitmq_server import GROUP
 
 GROUPS = groups(size=5)
 DEPLOYMENTS = [{"deploy_after": runs, "crashes": crashes} for runs in (1, 2) for crashes in (False, True)]

@@ -12,11 +12,11 @@ from urllib.parse import quote
 
 import pytest
 
-from taskmq.testing.servers import free_port, redis_server
-from taskmq.testing.silent_proxy import SilentProxy
-from taskmq.testing.sql_servers import postgres_server
 from tests.platforms.project import JOBS, WINE_PYTHON, Project
 from tests.sizes import exhaustive
+from tests.support.servers import free_port, redis_server
+from tests.support.silent_proxy import SilentProxy
+from tests.support.sql_servers import postgres_server
 
 STORES = ("sqlite", "redis", "postgresql")
 POOLS = ("threads", "asyncio", "solo", "processes")

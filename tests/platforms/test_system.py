@@ -21,8 +21,8 @@ from taskmq.policy import cron
 
 def test_only_the_platform_module_tests_the_platform() -> None:
     files = Path(taskmq.__file__).parent.rglob("*.py")
-    testing = [file.name for file in files if re.search(r"\b(sys\.platform|os\.name)\b", file.read_text())]
-    assert testing == ["system.py"]
+    folders = {file.parent.name for file in files if re.search(r"\b(sys\.platform|os\.name)\b", file.read_text())}
+    assert folders == {"system"}
 
 
 def test_waker_works_without_poll(monkeypatch: pytest.MonkeyPatch) -> None:

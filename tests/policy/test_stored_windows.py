@@ -10,9 +10,9 @@ from taskmq.policy import key_rate, queue_rate
 from taskmq.policy.window import Window
 from taskmq.queue import Limit, Rate
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Reserve
 from taskmq.transport.registry import open_store
+from tests.support.servers import redis_server
 from tests.transport.redis.helpers import publish
 
 NOW = 1_800_000_000_000_000

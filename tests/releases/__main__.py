@@ -40,6 +40,9 @@ ABOUT_THE_CHECKOUT = re.compile(
     r"|test_(package|container|public_surface|benchmarks_page|bench|rolling|random_programs|partition_programs)\.py"
 )
 """Tests of stores, which the parts ``store`` and ``upgrade`` replace, and tests of the repository itself."""
+TEST_SERVERS = (
+    "guarded|mariadb_server|mysqldb|pgbouncer|rabbitmq_server|redis_cluster|servers|silent_proxy|sql_fill|sql_servers"
+)
 STORE_TEST = """
 from released_store import MemoryTransport
 from taskmq.testing.conformance import conformance
@@ -96,6 +99,7 @@ def _unpack(release: str, folder: Path) -> None:
         if _part_of(relative_path.as_posix()) == "tests":
             drop_unchanged_tests(path, ROOT / relative_path)
     prune_folder(project)
+    _provide_test_servers(project)
     shutil.copy(Path(__file__).with_name("plugin.py"), project / "release_plugin.py")
     shutil.copy(Path(__file__).with_name("expected_failures.txt"), project)
     (project / "released_store").mkdir()
@@ -103,6 +107,15 @@ def _unpack(release: str, folder: Path) -> None:
         source = path.read_text().replace("taskmq.transport.memory", "released_store")
         (project / "released_store" / path.name).write_text(source)
     (project / "test_released_store.py").write_text(STORE_TEST)
+
+
+def _provide_test_servers(project: Path) -> None:
+    """Give a release's tests the checkout's test servers, which that release had in its package."""
+    for path in project.glob("tests/**/*.py"):
+        path.write_text(re.sub(rf"taskmq\.testing\.({TEST_SERVERS})\b", r"tests.support.\1", path.read_text()))
+    (project / "tests/support").mkdir(exist_ok=True)
+    for name in TEST_SERVERS.split("|"):
+        shutil.copy(ROOT / f"tests/support/{name}.py", project / "tests/support")
 
 
 def _part_of(path: str) -> str | None:

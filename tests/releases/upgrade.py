@@ -13,8 +13,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from taskmq.testing.servers import redis_server
-from taskmq.testing.sql_servers import postgres_server
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]

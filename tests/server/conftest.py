@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.testing.servers import openssl
 from tests.server.kit import Running, Socket, running
+from tests.support.servers import openssl
 
 
 @pytest.fixture(scope="module")

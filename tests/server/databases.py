@@ -9,8 +9,8 @@ from sqlalchemy import inspect
 
 from taskmq._utils.ids import new_id
 from taskmq.server.database.engine import Database
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.sql_servers import postgres_server
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
 
 KINDS = ("sqlite", "postgresql", "mariadb")
 

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from taskmq.client import Client, Execution, Worker
-from taskmq.testing.servers import free_port, missing
 from tests.server.databases import database
 from tests.server.test_command_line import PLACE, ROOT, run, server
 from tests.sizes import exhaustive
+from tests.support.servers import free_port, missing
 from tests.support.waiting import until
 
 

@@ -18,12 +18,12 @@ from taskmq import App
 from taskmq.client import Client, Worker
 from taskmq.server.claims import listener
 from taskmq.server.permissions import Grant
-from taskmq.testing.servers import openssl
 from tests.server.databases import KINDS, database
 from tests.server.kit import Running, Socket, running, token
 from tests.server.test_command_line import environment, server
 from tests.server.test_failures import locked
 from tests.server.test_http import directory_name
+from tests.support.servers import openssl
 from tests.support.waiting import until
 
 

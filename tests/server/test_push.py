@@ -25,12 +25,12 @@ from taskmq.server.push import connections as lines
 from taskmq.server.push import manager, pusher
 from taskmq.server.push.allowlist import SETTING, Allowlist
 from taskmq.server.push.responses import retry_after
-from taskmq.testing.servers import free_port
 from tests.server.databases import database
 from tests.server.kit import Running, running
 from tests.server.receiver import OK, Answer, Request, receiving, say
 from tests.server.test_command_line import ROOT
 from tests.sizes import every_nth_case
+from tests.support.servers import free_port
 from tests.support.waiting import until
 
 HOSTS = ("http://127.0.0.1:*", "https://127.0.0.1:*", "http://localhost:*", "http://hooks.test:*=127.0.0.1")

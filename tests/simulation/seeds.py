@@ -20,8 +20,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 import taskmq
-from taskmq.testing.servers import redis_server
-from taskmq.testing.sql_servers import postgres_server
 from tests.simulation import promises
 from tests.simulation.history import History, Observation
 from tests.simulation.patches import simulate
@@ -29,6 +27,8 @@ from tests.simulation.promises import Violation
 from tests.simulation.run import Run
 from tests.simulation.runtime import SimulationStalled, World
 from tests.simulation.scenario import Scenario
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
 
 STORES = ("memory", "sqlite", "redis", "postgresql")
 HISTORY_LINES = 30
@@ -63,7 +63,7 @@ def preload(store: str) -> None:
         for module in pkgutil.walk_packages([path], f"taskmq.{package}."):
             if ".processes" not in module.name and ".cluster" not in module.name and "local_lua" not in module.name:
                 importlib.import_module(module.name)
-    for name in ("asyncio", "cryptography.fernet", "taskmq.schedules", "taskmq._enqueue_groups", *_CELERY_MODULES):
+    for name in ("asyncio", "cryptography.fernet", "taskmq.schedules", "taskmq._app.enqueue_groups", *_CELERY_MODULES):
         importlib.import_module(name)
     gc.freeze()
 

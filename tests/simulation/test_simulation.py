@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.testing.servers import redis_server
-from taskmq.testing.sql_servers import postgres_server
 from tests.pairs.features import FEATURES as PAIR_FEATURES
 from tests.simulation.features import FEATURES
 from tests.simulation.operations import OPERATIONS
 from tests.simulation.scenario import scenario_of
 from tests.sizes import extended, size
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
 
 SERVERS = {"redis": redis_server, "postgresql": postgres_server}
 REGRESSION_SEEDS = {

@@ -7,13 +7,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.redis_cluster import wait_until
+from tests.support.guarded import GuardedProcess
 from tests.support.processes import is_running
+from tests.support.redis_cluster import wait_until
 
 STARTER = """
 import subprocess, sys, threading
-from taskmq.testing.guarded import GuardedProcess
+from tests.support.guarded import GuardedProcess
 
 def start():
     print(GuardedProcess(["sleep", "1000"], sys.argv[1], stdout=subprocess.DEVNULL).pid, flush=True)

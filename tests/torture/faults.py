@@ -8,8 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from urllib.parse import parse_qs, urlsplit
 
-from taskmq.testing.rabbitmq_server import Alarm, RabbitServer
 from taskmq.transport.sql.sqlite.lock_owner import holder
+from tests.support.rabbitmq_server import Alarm, RabbitServer
 from tests.torture import clocks, transactions
 from tests.torture.proxy import after_bytes
 from tests.torture.rig import TIMEOUT, DidNotHappen, Rig, wait_for

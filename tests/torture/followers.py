@@ -11,10 +11,10 @@ from contextlib import closing, contextmanager
 
 import redis
 
-from taskmq.testing.mariadb_server import MariadbServer
-from taskmq.testing.redis_cluster import Node, RedisCluster, wait_until
-from taskmq.testing.servers import RedisServer, free_port
-from taskmq.testing.sql_servers import PostgresServer
+from tests.support.mariadb_server import MariadbServer
+from tests.support.redis_cluster import Node, RedisCluster, wait_until
+from tests.support.servers import RedisServer, free_port
+from tests.support.sql_servers import PostgresServer
 from tests.torture.proxy import Proxy
 
 TakeOver = Callable[[], None]

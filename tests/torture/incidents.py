@@ -16,9 +16,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from taskmq import App, TaskState
-from taskmq.testing.guarded import GuardedProcess
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
+from tests.support.guarded import GuardedProcess
 from tests.torture.checker import Verdict
 from tests.torture.long_tasks import execute
 from tests.torture.rig import DidNotHappen, wait_for

@@ -15,8 +15,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from taskmq import App, TaskState, TransportError
-from taskmq.testing.guarded import GuardedProcess, freeze
 from taskmq.transport.base import Line, QueueStats
+from tests.support.guarded import GuardedProcess, freeze
 from tests.torture import clocks, long_tasks, workloads
 from tests.torture.history import Journal, Scene
 from tests.torture.stores import Place

@@ -20,14 +20,14 @@ from typing import Any
 from redis.crc import key_slot
 
 from taskmq.client import Client
-from taskmq.testing.guarded import GuardedProcess, freeze
-from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
-from taskmq.testing.pgbouncer import Pgbouncer
-from taskmq.testing.rabbitmq_server import Alarm, RabbitServer
-from taskmq.testing.redis_cluster import Node, RedisCluster
-from taskmq.testing.servers import RedisServer, free_port
-from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.amqp.inspect import MIN_RECOMMENDED_VERSION
+from tests.support.guarded import GuardedProcess, freeze
+from tests.support.mariadb_server import MariadbServer, mariadb_server
+from tests.support.pgbouncer import Pgbouncer
+from tests.support.rabbitmq_server import Alarm, RabbitServer
+from tests.support.redis_cluster import Node, RedisCluster
+from tests.support.servers import RedisServer, free_port
+from tests.support.sql_servers import PostgresServer, postgres_server
 from tests.torture import followers
 from tests.torture.proxy import Proxy
 

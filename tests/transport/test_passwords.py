@@ -15,10 +15,10 @@ import pytest
 import redis
 
 from taskmq import App, ConfigError
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.passwords import password_source
 from taskmq.transport.registry import open_schema, open_store
+from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import RedisServer
 from tests.support.waiting import until
 from tests.transport.sql.server_faults import shared_server
 

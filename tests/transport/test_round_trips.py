@@ -18,14 +18,14 @@ import pytest
 from taskmq import App, Limit
 from taskmq.outcome import Ack, Dead, Retry, Yield
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.servers import redis_server
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.networked import pool
 from taskmq.transport.sql.postgresql import commit_watcher, listener
 from tests.support.counting_proxy import CountingProxy
+from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 STORES = ["postgresql", "mariadb", "redis"]

@@ -17,12 +17,12 @@ import pytest
 from taskmq import App
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.servers import redis_server
-from taskmq.testing.silent_proxy import SilentProxy
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.registry import open_schema, open_store
 from tests.cli.project import runner
+from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import redis_server
+from tests.support.silent_proxy import SilentProxy
+from tests.support.sql_servers import postgres_server
 from tests.transport.redis.helpers import admin, own_server, work_off
 from tests.transport.sql.server_faults import shared_server
 

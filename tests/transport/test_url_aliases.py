@@ -10,12 +10,12 @@ import pytest
 
 from taskmq import App, ConfigError
 from taskmq._utils.urls import sqlite_file
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.redis.client.settings import Settings as RedisSettings
 from taskmq.transport.registry import open_database, open_schema
 from taskmq.transport.sql.mysql.settings import Settings as MysqlSettings
 from taskmq.transport.sql.postgresql.settings import Settings
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ def test_monotonic_runs_on_while_the_machine_sleeps(monkeypatch: pytest.MonkeyPa
     """After an hour of sleep, which ``time.monotonic`` does not count, an hour has passed for leases."""
     read = time.clock_gettime
     monkeypatch.setattr(time, "clock_gettime", lambda which: read(which) + 3600 * (which == time.CLOCK_BOOTTIME))
-    after_sleep = runpy.run_path(system.__file__)["monotonic"]
+    after_sleep = runpy.run_path(system.clocks.__file__)["monotonic"]
     assert after_sleep() - clock.monotonic() > 3599
 
 

@@ -15,10 +15,10 @@ from playwright.sync_api import Browser, Page, Route, sync_playwright
 from taskmq import App
 from taskmq._workflows.runtime import ROOT
 from taskmq.outcome import Dead
-from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import missing
 from taskmq.web.signin import add_user
 from tests.sizes import exhaustive
+from tests.support.guarded import GuardedProcess
+from tests.support.servers import missing
 from tests.support.waiting import until
 from tests.web.shop import end, fill, make_app, worker
 

@@ -8,9 +8,9 @@ import pytest
 import redis
 
 from taskmq import App
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import MAX_SCANNED
 from taskmq.transport.sql.sqlite import diagnostics
+from tests.support.servers import RedisServer
 from tests.web.shop import opened, text
 
 

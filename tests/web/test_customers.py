@@ -9,10 +9,10 @@ import pytest
 from taskmq import App, Limit, Partition, Retry
 from taskmq._workflows.runtime import ROOT
 from taskmq.outcome import Ack, Dead, Defer, DeferLimit
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Dashboard
 from taskmq.web.http import Request
+from tests.support.servers import RedisServer
 from tests.support.waiting import until
 from tests.web.shop import EVIL, end, forms, links, opened, text, worker
 

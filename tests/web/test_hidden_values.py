@@ -50,7 +50,7 @@ def search_pages(visitor, query):
 @pytest.mark.parametrize("max_page_size", [None, 21])
 @every_nth_case(5)
 def test_search_pages_do_not_depend_on_hidden_values(app, monkeypatch, max_page_size):
-    monkeypatch.setattr("taskmq._search.SCAN_SIZE", 30)
+    monkeypatch.setattr("taskmq._diagnostics.search.SCAN_SIZE", 30)
     monkeypatch.setattr(app.store, "max_page_size", max_page_size, raising=False)
     for name, value in {"PAGE_SIZE": 2, "FIRST_SEARCH_SIZE": 30, "NEXT_SEARCH_SIZE": 60}.items():
         monkeypatch.setattr(tasks_page, name, value)

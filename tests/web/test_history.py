@@ -11,12 +11,12 @@ import pytest
 
 from taskmq import App
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.guarded import GuardedProcess
 from taskmq.transport.base import Totals
 from taskmq.transport.memory import MemoryTransport
 from taskmq.web.charts import path
 from taskmq.web.history import HOURS, WEEK, History, Point, Sample, sample, series
 from taskmq.web.snapshot import Shared, Snapshot
+from tests.support.guarded import GuardedProcess
 from tests.support.waiting import until
 from tests.web.shop import worker
 

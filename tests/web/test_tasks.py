@@ -59,7 +59,7 @@ def test_search_shows_named_arguments_and_errors_but_no_hidden_values(app: App) 
 
 
 def test_bounded_search_says_how_far_it_got_and_continues(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("taskmq._search.SCAN_SIZE", 10)
+    monkeypatch.setattr("taskmq._diagnostics.search.SCAN_SIZE", 10)
     for name in ("FIRST_SEARCH_SIZE", "NEXT_SEARCH_SIZE"):
         monkeypatch.setattr(tasks_page, name, 0)
     with App(f"sqlite:///{tmp_path}/q.db") as app, opened(app) as visitor:

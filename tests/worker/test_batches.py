@@ -31,10 +31,10 @@ from taskmq import (
 from taskmq._utils.clock import SystemClock
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.transport.base import Maintain
 from tests.server.suite import SteeredStore, stop_server
 from tests.stores import STORES, rabbitmq_with_state
+from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 from tests.worker import batch_handlers
 from tests.worker.conftest import Site

@@ -9,11 +9,11 @@ import pytest
 
 from taskmq import App, current
 from taskmq.errors import TransportUnavailable
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.servers import redis_server
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
+from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated

@@ -15,12 +15,12 @@ import pytest
 from taskmq import App, Retry
 from taskmq.policy import lease
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.testing.signals import Record
 from taskmq.worker.execution.loop import LoopThread
 from taskmq.worker.lifecycle import process_exit
 from taskmq.worker.lifecycle.os_signals import SignalWaiter
 from tests.stores import STORES, rabbitmq
+from tests.support.rabbitmq_server import GROUP
 
 
 @pytest.mark.simulated

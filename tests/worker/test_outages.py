@@ -21,10 +21,10 @@ import pytest
 
 from taskmq import App
 from taskmq.errors import ConfigError
-from taskmq.testing.servers import free_port
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.worker.services import health
 from tests.sizes import every_nth_case
+from tests.support.servers import free_port
 from tests.transport.redis.helpers import admin, documented_rules, own_server
 from tests.transport.sql.server_faults import Mariadb, Postgres, private_server
 

@@ -12,8 +12,8 @@ from taskmq import App
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.outcome import Ack
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement
+from tests.support.servers import redis_server
 from tests.transport.sql.server_faults import shared_server
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from taskmq._search import id_part
+from taskmq._diagnostics.search import id_part
 from taskmq._utils.validation import MAX_CODE_BYTES
 from taskmq.errors import ConfigError
 from taskmq.transport import external_ids

@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from typing import NamedTuple
 
-from taskmq._search import scan
+from taskmq._diagnostics.search import scan
 from taskmq._utils.ids import is_step, number_of, workflow_of
 from taskmq._workflows.runtime import DEADLOCK, ROOT, START, STEPS, names_of, with_progress
 from taskmq.control import workflow_query

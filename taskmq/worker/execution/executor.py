@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
     from collections.abc import Mapping
 
+    from taskmq._handlers.extension import Extension
     from taskmq._handlers.hooks import Hooks
     from taskmq._handlers.resources import Resources
     from taskmq.transport.base import Store
@@ -81,6 +82,7 @@ class RunnableApp(Publisher, Protocol):
 
     hooks: Hooks
     _resources: Resources
+    _extensions: list[Extension]
 
     @property
     def handlers(self) -> Mapping[str, Task[..., Any]]: ...

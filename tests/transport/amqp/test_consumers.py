@@ -13,12 +13,12 @@ from pika import spec
 
 from taskmq import App
 from taskmq.errors import TransportUnavailable
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp.claims import LARGE_CLAIM
 from taskmq.transport.amqp.connection import RESERVED_CHANNELS
 from taskmq.transport.amqp.consumer import REQUEUE_TIME, Consumer
 from taskmq.transport.amqp.frames import QuickConnection
 from taskmq.transport.base import Wait
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 
 pytestmark = GROUP

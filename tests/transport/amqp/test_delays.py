@@ -10,9 +10,9 @@ from taskmq._utils.durations import Moment
 from taskmq.outcome import Retry
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import SECOND, names, us
-from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.transport.amqp import delay_queues
 from taskmq.transport.base import Find
+from tests.support.rabbitmq_server import GROUP
 from tests.transport.amqp.real_time import RealTime
 
 pytestmark = GROUP

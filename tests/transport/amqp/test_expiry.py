@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from taskmq.outcome import Defer, Retry, Yield
 from taskmq.testing.conformance.kit import names
-from taskmq.testing.rabbitmq_server import GROUP
+from tests.support.rabbitmq_server import GROUP
 from tests.transport.amqp.real_time import RealTime
 
 pytestmark = GROUP

@@ -13,13 +13,13 @@ from pika.spec import Basic, BasicProperties
 
 from taskmq import App
 from taskmq.errors import TaskMQError
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.records import decode_task
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.registry import open_store
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 
 pytestmark = GROUP

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq.testing.rabbitmq_server import GROUP
 from tests.stores import rabbitmq_with_state
+from tests.support.rabbitmq_server import GROUP
 from tests.transport.amqp.real_time import RealTime
 
 pytestmark = [GROUP, pytest.mark.parametrize("kit", [rabbitmq_with_state], ids=["sqlite"], indirect=True)]

@@ -15,11 +15,11 @@ from taskmq.cli.errors import OK
 from taskmq.cli.formatters import replay_outcomes
 from taskmq.errors import ConfigError, TransportError
 from taskmq.state import TaskState
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Line, Wait
 from tests.stores import rabbitmq, rabbitmq_with_state
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
 from tests.web.shop import links, opened

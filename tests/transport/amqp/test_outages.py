@@ -15,10 +15,10 @@ import pytest
 
 from taskmq import App
 from taskmq.errors import OutcomeUnknown, TransportError
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.amqp.transport import AmqpTransport
 from tests.sizes import exhaustive
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
 

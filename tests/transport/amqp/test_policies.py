@@ -12,8 +12,6 @@ import pytest
 
 from taskmq.errors import ConfigError, StoreFull, TaskMQError
 from taskmq.state import TaskState
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
-from taskmq.testing.servers import free_port
 from taskmq.transport.amqp import delay_queues
 from taskmq.transport.amqp.migrate import AmqpMigrator
 from taskmq.transport.amqp.rpc import get_requests
@@ -21,6 +19,8 @@ from taskmq.transport.base import Find
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case
 from tests.stores import rabbitmq, rabbitmq_with_state
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.servers import free_port
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
 

@@ -16,14 +16,14 @@ from taskmq import App, Retry, TaskState, outcome
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed
 from taskmq.message import Delivery
 from taskmq.testing.conformance.kit import Kit
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
 from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
 from tests.stores import rabbitmq_with_state
+from tests.support.mariadb_server import mariadb_server
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 pytestmark = GROUP

@@ -13,7 +13,6 @@ from taskmq.errors import OutcomeUnknown
 from taskmq.outcome import Ack, Yield
 from taskmq.policy.lease import MAX_BLAMED
 from taskmq.state import TaskState
-from taskmq.testing.rabbitmq_server import GROUP
 from taskmq.transport.amqp.connection import message
 from taskmq.transport.amqp.queue_registry import counts
 from taskmq.transport.amqp.rpc import Steps
@@ -22,6 +21,7 @@ from taskmq.transport.amqp.topology import ReadyList, shard_of
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Find, Publish, Reserve, Settle, Settlement, Wait
 from tests.stores import rabbitmq_with_state
+from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
 from tests.transport.sql.helpers import message as task_message

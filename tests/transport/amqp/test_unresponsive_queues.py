@@ -10,9 +10,9 @@ from click.testing import CliRunner
 
 from taskmq import App, OutcomeUnknown, TransportUnavailable
 from taskmq.cli.main import cli
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp import claims, connection, held_delays
 from taskmq.transport.amqp.topology import ReadyList
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 from tests.transport.sql.helpers import claim
 

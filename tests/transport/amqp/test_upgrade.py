@@ -13,11 +13,11 @@ from click.testing import CliRunner
 from taskmq.cli.migrate import command
 from taskmq.errors import ConfigError, StoreFull
 from taskmq.state import TaskState
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp import migrate
 from taskmq.transport.amqp.connection import BrokerConnection, message
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.base import Find
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.transport.amqp.real_time import RealTime
 
 pytestmark = GROUP

@@ -12,8 +12,8 @@ import pytest
 
 from taskmq import App, Retry, current
 from taskmq._diagnostics.doctor import examine
-from taskmq.testing.rabbitmq_server import GROUP, rabbitmq_server
 from taskmq.transport.amqp.transport import AmqpTransport
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 
 pytestmark = GROUP

@@ -15,9 +15,9 @@ from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack
 from taskmq.queue import Partition
-from taskmq.testing.redis_cluster import Node, RedisCluster, wait_until
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_store
+from tests.support.redis_cluster import Node, RedisCluster, wait_until
 
 QUEUES = tuple(f"q{number}" for number in range(12))
 LEASE = 3_000_000

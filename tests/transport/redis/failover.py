@@ -10,7 +10,7 @@ import time
 
 from redis.crc import key_slot
 
-from taskmq.testing.redis_cluster import RedisCluster, wait_until
+from tests.support.redis_cluster import RedisCluster, wait_until
 from tests.transport.redis.cluster_load import QUEUES, TIMEOUT, Crew, is_master, rejoin, replica_of
 
 

@@ -15,8 +15,8 @@ from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.outcome import Ack, Dead, Outcome, Retry
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
-from taskmq.testing.servers import RedisServer, openssl
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store, WorkerInfo
+from tests.support.servers import RedisServer, openssl
 
 HOUR = 3_600_000_000
 

@@ -11,8 +11,8 @@ import sys
 import time
 from contextlib import ExitStack, closing, suppress
 
-from taskmq.testing.redis_cluster import wait_until
-from taskmq.testing.silent_proxy import SilentProxy
+from tests.support.redis_cluster import wait_until
+from tests.support.silent_proxy import SilentProxy
 from tests.transport.redis.cluster_load import TIMEOUT, Crew, Log, nothing_is_wrong
 from tests.transport.redis.sentinels import Watched
 

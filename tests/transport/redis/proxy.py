@@ -7,7 +7,7 @@ import socket
 import threading
 from pathlib import Path
 
-from taskmq.testing.servers import RedisServer
+from tests.support.servers import RedisServer
 
 
 class Front:

@@ -13,9 +13,9 @@ from typing import Any
 from redis import Redis
 from redis.exceptions import RedisError
 
-from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.redis_cluster import wait_until
-from taskmq.testing.servers import RedisServer, binary, free_port
+from tests.support.guarded import GuardedProcess
+from tests.support.redis_cluster import wait_until
+from tests.support.servers import RedisServer, binary, free_port
 
 NAME = "orders"
 DOWN_MS = 2000

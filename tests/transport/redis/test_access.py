@@ -16,7 +16,6 @@ from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.testing.servers import RedisServer, free_port
 from taskmq.transport.base import Find, Maintain, Publish, Reserve, Store, Wait
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.permission import WRITES
@@ -24,6 +23,7 @@ from taskmq.transport.redis.client.scripts import library
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case
+from tests.support.servers import RedisServer, free_port
 from tests.transport.redis.helpers import (
     admin,
     certificates,

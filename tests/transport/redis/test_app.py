@@ -13,7 +13,7 @@ import pytest
 
 from taskmq import App, QueueConfig, Retry
 from taskmq.state import TaskState
-from taskmq.testing.servers import redis_server
+from tests.support.servers import redis_server
 
 TIMEOUT = 20.0
 

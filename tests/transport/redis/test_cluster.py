@@ -26,8 +26,6 @@ from taskmq.outcome import Ack, Dead, Retry
 from taskmq.queue import Partition
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.redis_cluster import RedisCluster, free_port, redis_cluster, wait_until
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Find, Maintain, Publish, Reserve, Settle, Settlement, Store, Wait
 from taskmq.transport.group_commit import GroupCall
 from taskmq.transport.redis.client.cluster import Cluster, Step, slot_of
@@ -37,6 +35,8 @@ from taskmq.transport.redis.cluster.transport import RedisClusterTransport
 from taskmq.transport.redis.keys import Keys
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case
+from tests.support.redis_cluster import RedisCluster, free_port, redis_cluster, wait_until
+from tests.support.servers import RedisServer
 from tests.transport.redis.helpers import documented_rules
 
 QUEUES = tuple(f"q{number}" for number in range(12))

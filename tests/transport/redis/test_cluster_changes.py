@@ -19,10 +19,10 @@ from taskmq._utils.envelope import Envelope, encode
 from taskmq._utils.ids import new_id
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.message import Message
-from taskmq.testing.redis_cluster import Node, RedisCluster, wait_until
 from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case, exhaustive
+from tests.support.redis_cluster import Node, RedisCluster, wait_until
 from tests.transport.redis.cluster_load import (
     LEASE,
     QUEUES,

@@ -14,13 +14,13 @@ from redis.exceptions import ResponseError
 from taskmq._utils.ids import new_id
 from taskmq.errors import OutcomeUnknown
 from taskmq.message import Message
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Publish, Receipt, Reserve
 from taskmq.transport.redis.client import direct, pipeline
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import receipts
+from tests.support.servers import redis_server
 
 
 def server(**options: Any) -> Server:

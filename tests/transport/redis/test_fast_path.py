@@ -15,7 +15,6 @@ from taskmq._utils.durations import Moment
 from taskmq.outcome import Ack, Retry
 from taskmq.queue import Limit, QueueConfig
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis import transport
 from taskmq.transport.redis.client.connection import Server
@@ -24,6 +23,7 @@ from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case
+from tests.support.servers import RedisServer
 from tests.transport.partition_programs import Program
 from tests.transport.redis.helpers import HOUR, admin, message, own_server, publish
 

@@ -19,9 +19,9 @@ from taskmq.policy.workflow import arrange
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import UNKNOWN, Progress
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Settlement, Start, Workflows
 from taskmq.transport.redis.client.scripts import library
+from tests.support.servers import RedisServer
 from tests.transport.redis import test_fast_path
 from tests.transport.redis.helpers import HOUR, admin, message, own_server
 from tests.transport.redis.test_fast_path import by_path

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from taskmq import App
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Reserve
+from tests.support.servers import RedisServer
 
 
 def test_no_partition_is_missed_while_others_leave_the_set(monkeypatch):

@@ -14,11 +14,11 @@ from msgspec.structs import replace
 from taskmq._utils.durations import Moment
 from taskmq.outcome import Ack, Dead
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.testing.servers import RedisServer
 from taskmq.transport.base import Find, Found, Line, Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from taskmq.transport.registry import open_store
+from tests.support.servers import RedisServer
 from tests.transport.redis.helpers import HOUR, message, own_server
 
 MANY, PARTITIONS = 3_000, 100

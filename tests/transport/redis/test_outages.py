@@ -17,12 +17,12 @@ from taskmq.errors import OutcomeUnknown, TransportError
 from taskmq.outcome import Ack, Dead, Outcome
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import redis_server
 from taskmq.testing.signals import Record
 from taskmq.transport.base import Publish, Receipt, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis import transport
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case
+from tests.support.servers import redis_server
 from tests.transport.redis.helpers import admin, message, own_server, publish, work_off
 from tests.transport.redis.proxy import Front
 

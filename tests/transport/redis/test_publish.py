@@ -13,7 +13,6 @@ from taskmq._utils.ids import new_id
 from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.group_commit import GroupCall
 from taskmq.transport.redis import records
@@ -21,6 +20,7 @@ from taskmq.transport.redis.client import local_lua
 from taskmq.transport.redis.client.pipeline import packed_ahead
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import PUBLISH, RedisTransport
+from tests.support.servers import redis_server
 
 
 @pytest.fixture(params=["on", "off"])

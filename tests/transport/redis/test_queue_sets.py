@@ -16,13 +16,13 @@ from taskmq.message import Message
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement, Wait
 from taskmq.transport.redis import transport
 from taskmq.transport.redis.client.local_lua import Transaction
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import RedisTransport
 from tests.sizes import exhaustive
+from tests.support.servers import redis_server
 from tests.transport.redis.helpers import admin, own_server
 
 QUEUES = [f"q{i}" for i in range(60)]

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.testing.servers import free_port
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case
+from tests.support.servers import free_port
 from tests.transport.redis.cluster_load import nothing_is_wrong
 from tests.transport.redis.helpers import certificates, publish, work_off
 from tests.transport.redis.promotions import CASES, promotion

@@ -15,12 +15,12 @@ from taskmq.errors import OutcomeUnknown, StoreFull, TransportError
 from taskmq.outcome import Ack
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Find, Maintain, Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis.client import pipeline
 from taskmq.transport.redis.client.local_lua import Transaction
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case
+from tests.support.servers import redis_server
 from tests.transport.redis.helpers import admin, everything, message, own_server, publish, work_off
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])

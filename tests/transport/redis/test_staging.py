@@ -9,10 +9,10 @@ import pytest
 
 from taskmq import App, Debounce, IdempotencyConflict, Limit, QueueFull, StoreFull
 from taskmq.errors import TransportUnavailable
-from taskmq.testing.redis_cluster import redis_cluster
-from taskmq.testing.servers import RedisServer, redis_server
 from taskmq.transport.redis import staging
 from taskmq.transport.redis.transport import RedisTransport
+from tests.support.redis_cluster import redis_cluster
+from tests.support.servers import RedisServer, redis_server
 
 TEXT = "x" * 10_000
 

@@ -15,12 +15,12 @@ from taskmq.cli.main import cli
 from taskmq.outcome import Ack, Dead, Outcome
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.redis_cluster import redis_cluster
-from taskmq.testing.servers import redis_server
 from taskmq.transport import aborted
 from taskmq.transport.base import Find, Maintain, Reserve, Settle, Settlement
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import RedisTransport
+from tests.support.redis_cluster import redis_cluster
+from tests.support.servers import redis_server
 from tests.transport.redis.helpers import HOUR, admin, documented_rules, message, own_server, publish
 
 

@@ -12,12 +12,12 @@ import pytest
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Retry
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis.keys import Keys
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case
 from tests.stores import STORES
+from tests.support.servers import redis_server
 from tests.transport.redis.helpers import admin, message
 
 TURN = 2**24

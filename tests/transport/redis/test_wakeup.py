@@ -8,10 +8,10 @@ import pytest
 
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
-from taskmq.testing.servers import redis_server
 from taskmq.transport.base import Publish, Wait
 from taskmq.transport.redis import wakeup
 from taskmq.transport.redis.open import open_url
+from tests.support.servers import redis_server
 
 
 @pytest.mark.parametrize("filtered", [False, True])

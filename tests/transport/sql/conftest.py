@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
+from tests.support.sql_servers import PostgresServer, postgres_server
 
 
 @pytest.fixture

@@ -6,11 +6,11 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from itertools import count
 
-from taskmq.testing.mariadb_server import MariadbServer
-from taskmq.testing.sql_fill import Server
-from taskmq.testing.sql_servers import BY_HAND
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
+from tests.support.mariadb_server import MariadbServer
+from tests.support.sql_fill import Server
+from tests.support.sql_servers import BY_HAND
 from tests.support.waiting import until
 
 _LARGE = ("taskmq_tasks", "taskmq_flows", "taskmq_history", "taskmq_keys")

@@ -13,12 +13,12 @@ import psycopg
 import pymysql
 import pytest
 
-from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
-from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.sql.mysql import diagnostics as mysql_checkup
 from taskmq.transport.sql.mysql.session import MysqlSession
 from taskmq.transport.sql.postgresql import diagnostics as postgresql_checkup
 from taskmq.transport.sql.postgresql.session import PgSession
+from tests.support.mariadb_server import MariadbServer, mariadb_server
+from tests.support.sql_servers import PostgresServer, postgres_server
 from tests.support.waiting import until
 
 

@@ -14,8 +14,8 @@ from sqlalchemy.ext.asyncio import create_async_engine
 import taskmq.alembic
 from taskmq import App, ConfigError
 from taskmq.server.database import migrations
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.sql_servers import postgres_server
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
 
 
 class Database:

@@ -25,8 +25,8 @@ from sqlalchemy.ext.asyncio import (
 
 from taskmq import App, Handle, IdempotencyConflict, InvalidArgument, QueueFull
 from taskmq.task import Ref
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.sql_servers import postgres_server
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
 from tests.transport.sql.helpers import work_off
 
 

@@ -8,10 +8,10 @@ import pytest
 
 from taskmq.message import Delivery
 from taskmq.outcome import Ack
-from taskmq.testing.sql_fill import Server, fill_tasks
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case, size
+from tests.support.sql_fill import Server, fill_tasks
 from tests.transport.sql.reads import new_place, rows_read
 from tests.transport.sql.server_faults import shared_server
 

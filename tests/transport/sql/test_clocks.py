@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from taskmq import App, Config
 from taskmq._utils.durations import Moment
 from taskmq.message import Message
-from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql import connection
@@ -22,6 +21,7 @@ from taskmq.transport.sql.mysql import statements as mysql
 from taskmq.transport.sql.mysql.connection import SETUP
 from taskmq.transport.sql.networked.clock import ServerClock
 from taskmq.transport.sql.postgresql import statements as postgresql
+from tests.support.mariadb_server import mariadb_server
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all
 from tests.transport.sql.server_faults import FaultableServer, Mariadb, shared_server

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.sql.database import Database
+from tests.support.sql_servers import postgres_server
 
 
 @pytest.mark.parametrize("transaction", [Database.read, Database.write])

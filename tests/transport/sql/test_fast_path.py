@@ -13,11 +13,11 @@ import pytest
 from taskmq import App
 from taskmq.outcome import Ack, Retry
 from taskmq.queue import QueueConfig
-from taskmq.testing.sql_servers import PostgresServer
 from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.operations import workflows
 from taskmq.transport.sql.operations.fast_path import FastPath
+from tests.support.sql_servers import PostgresServer
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, work_off
 
 

@@ -22,11 +22,11 @@ from taskmq.errors import InvalidArgument, QueueFull, TransportError, TransportU
 from taskmq.handle import Handle
 from taskmq.outcome import Retry
 from taskmq.task import Ref
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.server_store import RenewLease, ServingStore, StartTask
 from tests.sizes import size
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 from tests.transport.sql.blocking_asyncpg import BlockingAsyncpg
 from tests.transport.sql.helpers import claim, work_off

@@ -12,10 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq.state import TaskState
-from taskmq.testing.sql_fill import Server, SqliteFile
 from taskmq.transport.base import MAX_COUNTED, MAX_SCANNED, Find, Line, Store, Wait
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import DUE, FAILED, READY, SUCCEEDED
+from tests.support.sql_fill import Server, SqliteFile
 from tests.transport.sql.helpers import message, publish_all
 from tests.transport.sql.reads import new_place, rows_read
 from tests.transport.sql.server_faults import shared_server

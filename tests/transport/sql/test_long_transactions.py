@@ -10,12 +10,12 @@ import psycopg
 import pytest
 
 from taskmq import App, InvalidArgument, QueueFull, TaskMQError
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_schema
 from taskmq.transport.sql.mysql import user_transaction as mysql_transaction
 from taskmq.transport.sql.postgresql.user_transaction import MAX_SAVEPOINTS
 from tests.sizes import size
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 from tests.transport.sql.helpers import work_off
 from tests.transport.sql.test_isolation import SharedDatabase

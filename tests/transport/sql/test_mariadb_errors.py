@@ -14,13 +14,13 @@ import pytest
 
 from taskmq import App, Config
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
 from taskmq.transport.base import Publish
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.mysql import migrate
 from taskmq.transport.sql.mysql.connection import connect
 from taskmq.transport.sql.mysql.migrate import lock_name
 from taskmq.transport.sql.mysql.settings import Settings
+from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.transport.sql.helpers import claim, message, publish, work_off
 
 ODD = (

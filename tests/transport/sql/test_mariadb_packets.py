@@ -4,7 +4,7 @@ import pymysql
 import pytest
 
 from taskmq import App, RequestRejected, TaskFailed
-from taskmq.testing.mariadb_server import mariadb_server
+from tests.support.mariadb_server import mariadb_server
 
 
 @pytest.fixture

@@ -19,7 +19,6 @@ from typing import Any
 import pytest
 
 from taskmq.queue import QueueConfig
-from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql import statements
@@ -31,6 +30,7 @@ from taskmq.transport.sql.operations.due import RECORDS
 from taskmq.transport.sql.operations.retention import OLD_RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
 from tests.sizes import size
+from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.transport.sql.helpers import churn, claim, message, publish_all
 from tests.transport.sql.reads import new_place, rows_read
 

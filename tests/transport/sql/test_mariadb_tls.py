@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from taskmq.errors import ConfigError
-from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
-from taskmq.testing.mysqldb import need_mysqldb
-from taskmq.testing.servers import openssl
 from taskmq.transport.registry import open_store
+from tests.support.mariadb_server import MariadbServer, mariadb_server
+from tests.support.mysqldb import need_mysqldb
+from tests.support.servers import openssl
 
 KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
 

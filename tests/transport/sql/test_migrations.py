@@ -19,11 +19,11 @@ from click.testing import CliRunner
 
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError, TransportError
-from taskmq.testing.mariadb_server import MariadbServer
-from taskmq.testing.sql_fill import Server
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.schema.tables import ENGINES, metadata
+from tests.support.mariadb_server import MariadbServer
+from tests.support.sql_fill import Server
 from tests.support.waiting import until
 from tests.transport.sql.earlier_schema import FIRST, MARIADB, POSTGRESQL, EarlierWorker, make_earlier
 from tests.transport.sql.helpers import acknowledge, claim, publish, work_off

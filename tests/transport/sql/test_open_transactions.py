@@ -9,12 +9,12 @@ import pymysql
 import pytest
 
 from taskmq import App
-from taskmq._scheduler import decide_due
+from taskmq._app.scheduler import decide_due
 from taskmq.errors import TransportError
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.mariadb_server import mariadb_server
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.registry import open_store
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def test_locked_schedule_waits_alone_and_runs_once_afterwards(database, clock, e
 
 def test_full_batch_of_locked_schedules_is_not_polled_again_immediately(database, clock, monkeypatch):
     app, connection = database
-    monkeypatch.setattr("taskmq._scheduler.BATCH", 1)
+    monkeypatch.setattr("taskmq._app.scheduler.BATCH", 1)
     app.schedule("a", app.ref("report").message(), every=60)
     app.schedule("a", app.ref("report").message("changed"), every=60, connection=connection)
     clock.advance(60)

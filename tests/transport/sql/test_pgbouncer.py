@@ -15,11 +15,11 @@ import pytest
 
 from taskmq import App, Config
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.testing.pgbouncer import POOL, Pgbouncer, pgbouncer
-from taskmq.testing.sql_servers import PostgresServer
 from taskmq.transport.base import Wait
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.postgresql.errors import connection_error
+from tests.support.pgbouncer import POOL, Pgbouncer, pgbouncer
+from tests.support.sql_servers import PostgresServer
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, publish, work_off, work_off_by_all
 from tests.transport.sql.server_faults import private_server

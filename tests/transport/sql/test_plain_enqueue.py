@@ -15,11 +15,11 @@ from taskmq.errors import IdempotencyConflict
 from taskmq.message import Message
 from taskmq.queue import Partition
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.sql_servers import PostgresServer
 from taskmq.transport.base import Publish, Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql import transport
 from taskmq.transport.sql.operations.fast_path import FastPath
+from tests.support.sql_servers import PostgresServer
 from tests.transport.sql.helpers import message, publish, publish_all, work_off
 
 HOUR = 3_600_000_000

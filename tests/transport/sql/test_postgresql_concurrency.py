@@ -11,12 +11,12 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from taskmq.testing.sql_servers import PostgresServer
 from taskmq.transport.base import Publish, Receipt, Store, Wait
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.postgresql.connection import PgEngine
 from taskmq.transport.sql.postgresql.listener import channel
 from taskmq.transport.sql.postgresql.session import PgSession
+from tests.support.sql_servers import PostgresServer
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, work_off
 

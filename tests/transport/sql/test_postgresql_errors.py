@@ -8,10 +8,10 @@ import psycopg
 import pytest
 
 from taskmq.errors import TransportUnavailable
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.postgresql import diagnostics
 from taskmq.transport.sql.postgresql.session import PgSession
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 from tests.transport.sql.helpers import publish, work_off
 

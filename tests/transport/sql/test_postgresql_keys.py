@@ -16,11 +16,11 @@ import pytest
 from taskmq._utils.envelope import Envelope, encode
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
-from taskmq.testing.sql_fill import fill_keys, register
-from taskmq.testing.sql_servers import PostgresServer
 from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import SHARED_BATCH as BATCH
+from tests.support.sql_fill import fill_keys, register
+from tests.support.sql_servers import PostgresServer
 from tests.transport.sql.helpers import acknowledge, claim, publish_all
 from tests.transport.sql.reads import new_place, rows_read
 

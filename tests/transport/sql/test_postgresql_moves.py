@@ -7,8 +7,8 @@ import uuid
 import pytest
 
 from taskmq import App, RequestRejected, Retry, TaskState
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.registry import open_schema
+from tests.support.sql_servers import postgres_server
 
 
 def test_sequences_that_are_behind_their_tables_are_advanced():

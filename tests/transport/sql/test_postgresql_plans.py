@@ -22,7 +22,6 @@ import pytest
 
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
-from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.operations.due import RECORDS
@@ -33,6 +32,7 @@ from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.settings import PLANS
 from taskmq.transport.sql.statements.fragments import claimable
 from tests.sizes import every_nth_case, size
+from tests.support.sql_servers import PostgresServer, postgres_server
 from tests.transport.sql.helpers import churn, message, publish_all, work_off
 from tests.transport.sql.reads import new_place
 

@@ -16,7 +16,6 @@ from taskmq.errors import ConfigError
 from taskmq.server.database import migrations
 from taskmq.server.database.engine import Database
 from taskmq.state import TaskState
-from taskmq.testing.mariadb_server import mariadb_server
 from taskmq.transport.base import Maintain
 from taskmq.transport.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
@@ -26,6 +25,7 @@ from taskmq.transport.sql.schema.plan import store_plan
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.server.databases import KINDS, database, shape
 from tests.server.test_command_line import server
+from tests.support.mariadb_server import mariadb_server
 from tests.transport.sql.helpers import acknowledge, claim, publish
 
 FOLDER = Path(__file__).with_name("released")

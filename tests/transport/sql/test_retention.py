@@ -8,11 +8,11 @@ from contextlib import closing
 import pytest
 
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.sql_fill import Server, fill_history, fill_keys, fill_tasks
 from taskmq.transport.base import Maintain, Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import SHARED_BATCH as BATCH
 from tests.sizes import size
+from tests.support.sql_fill import Server, fill_history, fill_keys, fill_tasks
 from tests.transport.sql.helpers import churn
 from tests.transport.sql.reads import new_place, rows_read
 from tests.transport.sql.server_faults import shared_server

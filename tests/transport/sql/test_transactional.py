@@ -28,11 +28,11 @@ from taskmq.errors import IdempotencyConflict, InvalidArgument, QueueFull, TaskM
 from taskmq.schedules import list_schedules
 from taskmq.task import Ref
 from taskmq.testing import Sandbox
-from taskmq.testing.mariadb_server import MariadbServer, mariadb_server
-from taskmq.testing.mysqldb import need_mysqldb
-from taskmq.testing.sql_servers import PostgresServer, postgres_server
 from taskmq.transport.base import Maintain, Wait
 from taskmq.transport.registry import open_schema
+from tests.support.mariadb_server import MariadbServer, mariadb_server
+from tests.support.mysqldb import need_mysqldb
+from tests.support.sql_servers import PostgresServer, postgres_server
 from tests.support.waiting import until
 from tests.transport.sql.helpers import claim, work_off
 

@@ -14,8 +14,6 @@ from taskmq import App, Config
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.testing.mysqldb import need_mysqldb
-from taskmq.testing.silent_proxy import SilentProxy
 from taskmq.transport.base import Wait
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.mysql import drivers
@@ -23,6 +21,8 @@ from taskmq.transport.sql.networked import timeouts
 from taskmq.transport.sql.operations.queue_admin import read_configs
 from taskmq.transport.sql.postgresql import pipeline
 from taskmq.transport.sql.session import Session
+from tests.support.mysqldb import need_mysqldb
+from tests.support.silent_proxy import SilentProxy
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all, work_off
 from tests.transport.sql.server_faults import FaultableServer, Mariadb, private_server, shared_server

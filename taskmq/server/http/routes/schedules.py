@@ -8,9 +8,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from taskmq import _scheduler, schedules
+from taskmq import schedules
+from taskmq._app import scheduler
+from taskmq._app.scheduler import Stored
 from taskmq._protocol.times import format_time
-from taskmq._scheduler import Stored
 from taskmq.errors import InvalidArgument
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Definition, Schedule, Version
@@ -49,7 +50,7 @@ async def find(call: Call, *scopes: str) -> Stored:
 
     def read_schedule() -> list[Stored]:
         name = call.node.schedules.name(environment, requested_id) if ID.match(requested_id) else None
-        return [] if name is None else _scheduler.read_all(store, [name])
+        return [] if name is None else scheduler.read_all(store, [name])
 
     matches = await call.on_thread(read_schedule)
     if not matches:
@@ -118,7 +119,7 @@ async def _reply(call: Call, name: str, status: int = 200, *, sent: bool = False
     store = call.node.store_of(call.identity)
 
     def serialize() -> dict[str, Any]:
-        matches = _scheduler.read_all(store, [name])
+        matches = scheduler.read_all(store, [name])
         if not matches:
             raise no_such_schedule()
         return _serialize(call, matches, sent=sent)[0]
@@ -146,7 +147,7 @@ async def list_schedules(call: Call) -> Reply:
         names = scheduling(store).schedule_names() if name_filter is None else [name_filter]
         names = [name for name in names if name > after]
         for start in range(0, len(names), READ_BATCH):
-            rows = _scheduler.read_all(store, names[start : start + READ_BATCH])
+            rows = scheduler.read_all(store, names[start : start + READ_BATCH])
             yield from (stored for stored in rows if access.allows(READ, stored.schedule.queue))
 
     def work() -> Reply:
@@ -255,7 +256,7 @@ async def create(call: Call) -> Reply:
             raise ApiError("ALREADY_EXISTS", "a schedule of this name has another definition", details=details)
         return None
 
-    await call.on_thread(_scheduler.change, store, name, create_if_missing)
+    await call.on_thread(scheduler.change, store, name, create_if_missing)
     if is_new:
         await _note(call, "schedule.create", name)
     return await _reply(call, name, 201 if is_new else 200, sent=True)
@@ -305,8 +306,8 @@ async def _change(call: Call, name: str, change: Callable[[Schedule, int], Sched
         return new
 
     def work() -> list[Stored]:
-        _scheduler.change(store, name, checked_change)
-        return _scheduler.read_all(store, [name])
+        scheduler.change(store, name, checked_change)
+        return scheduler.read_all(store, [name])
 
     changed = await call.on_thread(work)
     if differs:
@@ -339,11 +340,11 @@ async def delete(call: Call) -> Reply:
     store = call.node.store_of(call.identity)
 
     def check(row: ScheduleRow) -> None:
-        schedule = _scheduler.read(row).schedule
+        schedule = scheduler.read(row).schedule
         _check_scopes(call, MANAGE_SCHEDULE, schedule.queue)
         check_revision(call, schedule.state.revision)
 
-    if not await call.on_thread(_scheduler.delete, store, name, check):
+    if not await call.on_thread(scheduler.delete, store, name, check):
         raise no_such_schedule()
     await _note(call, "schedule.delete", name)
     return Reply({"schedule_id": call.path["schedule_id"], "deleted": True})
@@ -359,18 +360,18 @@ async def run(call: Call) -> Reply:
     def work() -> Reply:
         name = stored.schedule.name
         try:
-            message = _scheduler.made_by_hand(name, schedules.version_in_force(store, stored.schedule), store.now(), at)
+            message = scheduler.made_by_hand(name, schedules.version_in_force(store, stored.schedule), store.now(), at)
         except InvalidArgument as error:
             raise invalid(str(error), "at") from None
         _check_scopes(call, (*MANAGE_SCHEDULE, *SUBMIT), message.queue)
-        existing_task_id = None if at is None else _scheduler.task_of(stored.schedule, at)
+        existing_task_id = None if at is None else scheduler.task_of(stored.schedule, at)
         if existing_task_id is not None:
             return submission_reply(call, message.queue, existing_task_id, duplicate=True, sent=False)
         if at is None:
             message = replace(message, key=key, content=f"schedule:{name}")
         (receipt,) = store.publish(Publish(messages=[message]))
         if not receipt.duplicate:
-            _scheduler.note_run(store, message)
+            scheduler.note_run(store, message)
         return submission_reply(call, message.queue, receipt.id, receipt.duplicate, sent=False)
 
     return await call.on_thread(work)

@@ -13,8 +13,8 @@ from msgspec import UNSET
 
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.retries import revive_tasks
+from taskmq._diagnostics.search import Matcher, Scan, search_page
 from taskmq._protocol.times import parse_time
-from taskmq._search import Matcher, Scan, search_page
 from taskmq._utils.ids import is_step
 from taskmq._workflows.runtime import stopped_steps
 from taskmq.outcome import storable

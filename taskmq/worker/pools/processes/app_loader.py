@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import importlib
 import importlib.util
+import pkgutil
 import sys
 from pathlib import Path
 from types import ModuleType
@@ -18,7 +19,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from taskmq._app_objects import as_app
 from taskmq.errors import ConfigError
 from taskmq.task import script_name
 
@@ -37,11 +37,13 @@ class AppLocation(msgspec.Struct, array_like=True):
     * ``modules``: Other modules that register handlers.
     * ``script``: The main script's module name and path, if it is one of those modules. It is imported first, as it was
       in the worker.
+    * ``resolvers``: The ``Extension.resolver`` of each of the app's extensions.
     """
 
     app: tuple[str, str]
     modules: list[str]
     script: tuple[str, str] | None = None
+    resolvers: list[str] = []
 
 
 # ── in the worker's process ──
@@ -63,7 +65,8 @@ def locate_app(app: RunnableApp, import_path: str | None) -> AppLocation:
     script = _script() if "__main__" in names else None
     real = dict.fromkeys(script[0] if script and name == "__main__" else name for name in names)
     module, *other_modules = real
-    return AppLocation((module, module_and_attribute[1]), other_modules, script)
+    resolvers = [extension.resolver for extension in app._extensions]
+    return AppLocation((module, module_and_attribute[1]), other_modules, script, resolvers)
 
 
 def reject_in_child() -> None:
@@ -122,7 +125,8 @@ def import_app(location: AppLocation) -> Any:
     app: Any = importlib.import_module(module)
     for part in attribute.split("."):
         app = getattr(app, part, None)
-    app = as_app(app)
+    for resolver in location.resolvers:
+        app = pkgutil.resolve_name(resolver)(app)
     for other in location.modules:
         importlib.import_module(other)
     return app

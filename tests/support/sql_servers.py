@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import skip_or_fail
+from tests.support.guarded import GuardedProcess
+from tests.support.servers import skip_or_fail
 
 TIMEOUT = PATIENCE = 60.0
 SCHEMAS = 6

@@ -11,11 +11,11 @@ from typing import Any
 from taskmq._utils.envelope import Envelope, encode
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
-from taskmq.testing.mariadb_server import MariadbServer
-from taskmq.testing.sql_servers import PostgresServer
 from taskmq.transport.base import Publish
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import COUNT_READY, READY, SUCCEEDED
+from tests.support.mariadb_server import MariadbServer
+from tests.support.sql_servers import PostgresServer
 
 Server = PostgresServer | MariadbServer
 

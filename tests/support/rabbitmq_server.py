@@ -25,9 +25,9 @@ from urllib.parse import urlencode
 
 import pytest
 
-from taskmq.testing.guarded import GuardedProcess, freeze
-from taskmq.testing.servers import free_port, openssl, skip_or_fail
 from taskmq.transport.amqp.topology import PERMISSIONS
+from tests.support.guarded import GuardedProcess, freeze
+from tests.support.servers import free_port, openssl, skip_or_fail
 
 TIMEOUT = PATIENCE = 200.0
 ENOUGH = "10MB"

@@ -1,6 +1,6 @@
 """A real cluster for tests: masters with all slots between them, and replicas if wanted, on 127.0.0.1.
 
-python -m taskmq.testing.redis_cluster up|down    three masters on ports 7380 to 7382 that stay, to try things by hand
+python -m tests.support.redis_cluster up|down    three masters on ports 7380 to 7382 that stay, to try things by hand
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from typing import Any
 
 from redis import Redis
 
-from taskmq.testing.guarded import GuardedProcess, freeze
-from taskmq.testing.servers import binary, free_port
+from tests.support.guarded import GuardedProcess, freeze
+from tests.support.servers import binary, free_port
 
 SLOTS = 16384
 TIMEOUT = PATIENCE = 30.0

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.testing.servers import skip_or_fail
+from tests.support.servers import skip_or_fail
 
 _DEBIAN = Path("/usr/lib/python3/dist-packages/MySQLdb")
 

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import skip_or_fail
-from taskmq.testing.sql_servers import TIMEOUT, SqlServer
+from tests.support.guarded import GuardedProcess
+from tests.support.servers import skip_or_fail
+from tests.support.sql_servers import TIMEOUT, SqlServer
 
 _LATIN = "latin1"
 """The server's character set, which must not matter."""

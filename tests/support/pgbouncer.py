@@ -13,9 +13,9 @@ from functools import cache
 from pathlib import Path
 from urllib.parse import quote
 
-from taskmq.testing.guarded import GuardedProcess
-from taskmq.testing.servers import skip_or_fail
-from taskmq.testing.sql_servers import SCHEMAS, TIMEOUT, PostgresServer, postgres_server, unprivileged
+from tests.support.guarded import GuardedProcess
+from tests.support.servers import skip_or_fail
+from tests.support.sql_servers import SCHEMAS, TIMEOUT, PostgresServer, postgres_server, unprivileged
 
 POOL = 6
 """Sessions that the server sees, however many there are in front of the pooler."""

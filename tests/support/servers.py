@@ -23,7 +23,7 @@ from typing import NoReturn
 
 import pytest
 
-from taskmq.testing.guarded import GuardedProcess, freeze
+from tests.support.guarded import GuardedProcess, freeze
 
 TIMEOUT = PATIENCE = 20.0
 PORTS = range(10_000, 32_768)

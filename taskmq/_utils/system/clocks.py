@@ -1,0 +1,21 @@
+"""The monotonic clock of each platform."""
+
+from __future__ import annotations
+
+import sys
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+monotonic: Callable[[], float]
+"""Return monotonic seconds that all processes share. Time spent suspended counts, because leases expire during it."""
+if sys.platform == "linux":
+    monotonic = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+elif sys.platform == "win32":
+    monotonic = time.perf_counter  # before Python 3.13, time.monotonic advances in steps of 15.6 ms
+else:
+    monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)  # on macOS, time.monotonic stops during sleep
