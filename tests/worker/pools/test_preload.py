@@ -40,6 +40,13 @@ with open("imports", "a") as imports:
     print(os.getpid(), file=imports)
 index = None
 
+def die_after_fork():
+    if os.path.exists("die-after-next-fork"):
+        os.unlink("die-after-next-fork")
+        os.kill(os.getpid(), signal.SIGKILL)
+
+os.register_at_fork(after_in_parent=die_after_fork)
+
 @app.on("worker_start")
 def remember_index(worker):
     global index
@@ -172,6 +179,16 @@ def test_fork_server_that_has_died_is_replaced(app, tmp_path):
             os.kill(pid, signal.SIGKILL)
         call(app, "describe")
     assert (tmp_path / "imports").read_text().split() == [str(worker.pid)]
+
+
+def test_fork_server_that_dies_before_its_reply_leaves_no_second_child(app, tmp_path):
+    with run_worker(tmp_path, "--concurrency", "1", "--max-tasks-per-child", "1"):
+        pids = [call(app, "describe")["pid"]]
+        (tmp_path / "die-after-next-fork").touch()
+        pids += [call(app, "describe")["pid"] for _ in range(3)]
+        assert not (tmp_path / "die-after-next-fork").exists()
+    started_pids = {int(path.name.removeprefix("after-fork-")) for path in tmp_path.glob("after-fork-*")}
+    assert len(started_pids - set(pids)) <= 1  # the successor of the last child
 
 
 def test_forked_child_runs_after_fork_hooks_and_exit_functions_but_deletes_no_shared_file(app, tmp_path):

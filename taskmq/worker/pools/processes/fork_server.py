@@ -219,13 +219,30 @@ def _serve(
             continue
         if request == _FORK_CHILD:
             before_fork()
-        if pid := _fork(fds):
-            connection.sendall(_NUMBER.pack(pid))
+        if _fork_and_reply(connection, fds):
             continue
-        connection.close()
         if request == _FORK_CHILD:
             _exit_after(partial(_run_child, child_main, fds))
         connection = socket.socket(fileno=fds[0])  # this process is the new standby
+
+
+def _fork_and_reply(connection: socket.socket, fds: list[int]) -> bool:
+    """Fork, and send the result to the worker. Return False in the new process, once the reply has been sent.
+
+    The new process exits if the fork server dies before the reply. The worker then repeats its request with the same
+    descriptors, which two processes must not share.
+    """
+    sender, receiver = socket.socketpair()
+    with sender, receiver:
+        if pid := _fork(fds):
+            connection.sendall(_NUMBER.pack(pid))
+            sender.send(b"\0")
+            return True
+        connection.close()
+        sender.close()
+        if not receiver.recv(1):
+            os._exit(1)
+    return False
 
 
 def _fork(fds: list[int]) -> int:
