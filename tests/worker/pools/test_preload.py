@@ -40,12 +40,22 @@ with open("imports", "a") as imports:
     print(os.getpid(), file=imports)
 index = None
 
-def die_after_fork():
-    if os.path.exists("die-after-next-fork"):
+is_last_fork = False
+
+def check_for_last_fork():
+    global is_last_fork
+    if is_last_fork := os.path.exists("die-after-next-fork"):
         os.unlink("die-after-next-fork")
+
+def die_after_fork():
+    if is_last_fork:
         os.kill(os.getpid(), signal.SIGKILL)
 
-os.register_at_fork(after_in_parent=die_after_fork)
+def record_orphan():
+    if is_last_fork:
+        open(f"orphan-{os.getpid()}", "w").close()
+
+os.register_at_fork(before=check_for_last_fork, after_in_parent=die_after_fork, after_in_child=record_orphan)
 
 @app.on("worker_start")
 def remember_index(worker):
@@ -183,12 +193,14 @@ def test_fork_server_that_has_died_is_replaced(app, tmp_path):
 
 def test_fork_server_that_dies_before_its_reply_leaves_no_second_child(app, tmp_path):
     with run_worker(tmp_path, "--concurrency", "1", "--max-tasks-per-child", "1"):
-        pids = [call(app, "describe")["pid"]]
+        call(app, "describe")
         (tmp_path / "die-after-next-fork").touch()
-        pids += [call(app, "describe")["pid"] for _ in range(3)]
-        assert not (tmp_path / "die-after-next-fork").exists()
-    started_pids = {int(path.name.removeprefix("after-fork-")) for path in tmp_path.glob("after-fork-*")}
-    assert len(started_pids - set(pids)) <= 1  # the successor of the last child
+        for _ in range(3):
+            call(app, "describe")
+        until(lambda: any(tmp_path.glob("orphan-*")), timeout=60)
+        orphan_pid = int(next(tmp_path.glob("orphan-*")).name.removeprefix("orphan-"))
+        until(lambda: not is_running(orphan_pid), timeout=60)
+    assert not (tmp_path / f"after-fork-{orphan_pid}").exists()
 
 
 def test_forked_child_runs_after_fork_hooks_and_exit_functions_but_deletes_no_shared_file(app, tmp_path):
