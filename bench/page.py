@@ -20,13 +20,24 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from bench.chart import bar_chart
 from bench.others import WAYS
-from bench.sections import COMPARISON, LIMITS, METHOD, OTHER_BENCHMARKS, REALISTIC, SECTIONS, Section
+from bench.sections import (
+    COMPARISON,
+    LIMITS,
+    METHOD,
+    OTHER_BENCHMARKS,
+    REALISTIC,
+    SECTIONS,
+    SEPARATE_MEASUREMENTS,
+    SUMMARY,
+    Section,
+)
 from tests.support.servers import binary
 from tests.support.sql_servers import programs
 
@@ -34,6 +45,15 @@ ROOT = Path(__file__).resolve().parent.parent
 PAGE, CHART = ROOT / "docs/benchmarks.md", ROOT / "docs/images/benchmarks.svg"
 COMMAND_TIMEOUT = 900
 TRIAL_SIZE = 1000
+SUMMARY_COLUMNS = {
+    "idle": WAYS["work"],
+    "single": WAYS["single"],
+    "flushed": "single enqueue, flushed to disk",
+    "throughput": "throughput",
+    "latency": "median start latency",
+    "cpu": "worker CPU per task",
+}
+"""The column of the comparisons that fills each placeholder of ``SUMMARY``."""
 
 
 class Cell(NamedTuple):
@@ -144,34 +164,27 @@ def section_text(section: Section, output: Output) -> str:
     return "\n\n".join(filter(None, [f"## {section.title}", section.introduction, _table(table), omissions]))
 
 
-def summary(comparison: Output, realistic: Output) -> str:
-    """Summarize the comparisons, and list every measure in which another library is better."""
-    ours = {(cell.store, cell.column): cell.value for cell in _cells(realistic) if cell.library == "taskmq"}
-    leads = {cell: cell.ratio for cell in _cells(comparison) if cell.ratio is not None}
+def ratios(comparison: Output, realistic: Output) -> dict[str, dict[str, float]]:
+    """Return taskmq's figures divided by those of each ``library, store``, for each column of the comparisons."""
+    own_values = {(cell.store, cell.column): cell.value for cell in _cells(realistic) if cell.library == "taskmq"}
+    cell_ratios = {cell: cell.ratio for cell in _cells(comparison) if cell.ratio is not None}
     for cell in _cells(realistic):
-        if cell.library != "taskmq":
-            ratio = ours[cell.store, cell.column] / cell.value
-            leads[cell] = round(ratio if cell.column == "throughput" else 1 / ratio, 2)
+        if cell.library != "taskmq" and (cell.store, cell.column) in own_values:
+            cell_ratios[cell] = own_values[cell.store, cell.column] / cell.value
+    columns: dict[str, dict[str, float]] = defaultdict(dict)
+    for cell, ratio in cell_ratios.items():
+        library = re.sub(r" [\d.]+", "", cell.library)
+        columns[cell.column][f"{library}, {cell.store}"] = ratio
+    return columns
 
-    def closest(column: str) -> str:
-        """List the smallest lead on each store."""
-        cells = sorted((cell for cell in leads if cell.column == column), key=leads.__getitem__, reverse=True)
-        by_store = {cell.store: cell for cell in cells}
-        return ", ".join(f"{leads[cell]:.2g} × {cell.library} on {store}" for store, cell in by_store.items())
 
-    losses: dict[str, list[str]] = {}
-    for cell, lead in leads.items():
-        if lead < 1:
-            measure = cell.column if cell in comparison else f"realistic {cell.column}"
-            losses.setdefault(f"{cell.library} on {cell.store}", []).append(f"{measure} ({lead:g} ×)")
-    return "\n".join(
-        [
-            "taskmq's speed, relative to the fastest other library on each store:\n",
-            f"* **A worker whose handlers do nothing:** {closest(WAYS['work'])}.",
-            f"* **A worker with a realistic workload:** {closest('throughput')}.",
-            *(f"* **{other} is better** in: {'; '.join(measures)}." for other, measures in losses.items()),
-        ]
-    )
+def summary(comparison: Output, realistic: Output) -> str:
+    """Return the introduction with this run's ratios. A question mark stands for one that was not measured."""
+    columns = ratios(comparison, realistic)
+    texts: dict[str, dict[str, str]] = {name: defaultdict(lambda: "?") for name in SUMMARY_COLUMNS}
+    for name, column in SUMMARY_COLUMNS.items():
+        texts[name].update({row: f"{float(f'{ratio:.2g}'):g}" for row, ratio in columns[column].items()})
+    return SUMMARY.format(**texts)
 
 
 def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
@@ -184,8 +197,10 @@ def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
         "## Method",
         METHOD.format(minutes=minutes, machine=machine(), versions=versions()),
         *(section_text(section, outputs[section.title]) for section in SECTIONS),
-        "## Known limits",
+        "## What limits the speed",
         LIMITS,
+        "## Separate measurements",
+        SEPARATE_MEASUREMENTS,
         "## Other benchmarks",
         "These take several minutes each, and are not part of `make bench`.",
         _table([["command", "measures"], *other_rows]),

@@ -96,6 +96,26 @@ SECTIONS = (
     ),
 )
 
+SUMMARY = """\
+**With short tasks, a worker of taskmq is faster than those of the other libraries.** If the handlers do nothing, it \
+runs {idle[celery, Redis]} times as many tasks as Celery on Redis, and {idle[dramatiq, Redis]} times as many as \
+Dramatiq. The closest library is BullMQ on Redis, huey on SQLite and pgqueuer on PostgreSQL. taskmq is \
+{idle[bullmq, Redis]}, {idle[huey, SQLite]} and {idle[pgqueuer, PostgreSQL]} times as fast as these.
+
+**The difference shrinks when handlers do real work.** With [a realistic workload](#a-realistic-workload) on Redis, \
+taskmq runs {throughput[celery, Redis]} times as many tasks as Celery, and {throughput[dramatiq, Redis]} times as \
+many as Dramatiq. On PostgreSQL, it runs {throughput[pgqueuer, PostgreSQL]} times as many as pgqueuer on one machine, \
+and {throughput[pgqueuer, PostgreSQL at 5 ms]} times as many if a round trip takes 5 ms.
+
+**Other libraries are better at single tasks.** On PostgreSQL, a task takes {latency[pgqueuer, PostgreSQL]} times as \
+long to start as with pgqueuer, and the worker needs {cpu[pgqueuer, PostgreSQL]} times the CPU time. Single enqueues \
+run at {single[pgqueuer, PostgreSQL]} times pgqueuer's rate. They run at {single[huey, Redis]} times huey's rate on \
+Redis, and on SQLite at {single[huey, SQLite]} times its rate, or {flushed[huey, SQLite]} times if both flush each \
+commit to disk.
+
+To estimate what your own store sustains, see [Capacity planning](capacity.md)."""
+"""The page's introduction. Each placeholder is taskmq's figure divided by that of a library on a store."""
+
 METHOD = """\
 `make bench` wrote this page in one run of {minutes:.0f} minutes. The machine had {machine}, which producers, workers \
 and stores shared. It ran {versions}. Tasks have 100 bytes of arguments unless a section says otherwise. SQLite \
@@ -140,3 +160,62 @@ OTHER_BENCHMARKS = {
     "tenants": "a light application on a server that another one floods",
     "soak": "memory, store size and claim latency over millions of tasks",
 }
+
+SEPARATE_MEASUREMENTS = """\
+`make bench` does not repeat these measurements. They come from two AMD EPYC cores that other programs shared, so \
+compare the figures only within a table.
+
+### Celery projects
+
+One app runs on both workers in turn, with the same Redis. The first four rows are medians of three rounds with two \
+children (`--tasks 3000`). The others are one round with four children, of a project that loads 200 MB \
+(`--children --rounds 1`).
+
+| `python -m bench.celery_bridge` | Celery's prefork worker | taskmq |
+| --- | --- | --- |
+| tasks that do nothing | 1,052/s | 1,683/s |
+| the same with `--acks-late` | 1,219/s | 8,061/s |
+| one `delay()` | 530 µs | 520 µs |
+| worker's memory before and after 100,000 tasks delayed by a day |  | 141.9 and 142.1 MiB |
+| memory of all processes (PSS) | 407 MiB | 306 MiB |
+| CPU time to start | 5.6 s | 3.5 s |
+| CPU time per task, with `worker_max_tasks_per_child = 1` | 286 ms | 53 ms |
+
+### Long runs
+
+One worker runs tasks with a retention of ten seconds. A sample follows each tenth of the tasks, and the ranges cover \
+the samples from the third on.
+
+| `python -m bench.soak` | tasks | worker's memory | size of the store | size of its indexes | a claim of ten |
+| --- | --- | --- | --- | --- | --- |
+| Redis | 10 million in 21 minutes | 42.4 to 43.4 MiB | 34 to 54 MiB |  | 0.5 to 15 ms |
+| PostgreSQL | 1 million in 17 minutes | 35.2 to 35.3 MiB | 87 to 119 MiB | 41 to 44 MiB | 5 to 24 ms |
+
+### Searches
+
+The store has a million finished tasks, a tenth of them with tags. No command blocks Redis for more than 2 ms.
+
+| `python -m bench.search` | SQLite | Redis | PostgreSQL |
+| --- | --- | --- | --- |
+| a complete search by tag | 26 ms | 1 ms | 330 ms |
+| tasks that a text search covers | 310,000/s | 70,000/s | 540,000/s |
+
+### Free-threaded Python
+
+A CPU-bound handler runs on Redis with free-threaded Python 3.14.7. The ranges cover three runs.
+
+| `python -m bench.free_threading URL` | GIL | one thread | two threads | time blocked, two threads |
+| --- | --- | --- | --- | --- |
+| the extra `redis-pure` | off | 31 to 42/s | 45 to 62/s | 0% |
+| the extra `redis` | on | 33 to 44/s | 30 to 42/s | 24 to 25% |
+
+### Overheads and stalls
+
+| command | subject | result |
+| --- | --- | --- |
+| `python -m bench.metrics` | a worker's counters, relative to a task that does nothing | at most 1% |
+| `python -m bench.dashboard_customers` | the slowest page, which lists 100,000 partitions on Redis by name (best of \
+three) | 280 ms of CPU time; its longest command blocks Redis for 3 ms |
+| `python -m bench.event_loop` | the longest stall of a server's event loop during the largest requests | 45 ms |
+| `python -m tests.transport.sql.online_migration` | a worker's longest transaction while `migrate up` updates a \
+million waiting tasks | 0.9 s |"""

@@ -7,7 +7,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from bench.page import Cell, chart_text, run, section_text, summary
+from bench.page import PAGE, Cell, chart_text, ratios, run, section_text, summary
 from bench.realistic import VARIANTS
 from bench.sections import OTHER_BENCHMARKS, SECTIONS, Section
 from bench.stores import NAMES
@@ -39,19 +39,34 @@ def test_failed_command_is_listed_on_the_page() -> None:
     assert "No module named bench.nowhere" in text
 
 
-def test_summary_names_closest_competitor_and_every_loss() -> None:
-    realistic = [
-        Cell("taskmq, Redis", "throughput", "3,000/s"),
-        Cell("taskmq, Redis", "latency", "2 ms"),
-        Cell("slow 1.0, Redis", "throughput", "1,000/s"),
-        Cell("slow 1.0, Redis", "latency", "500 µs"),
-    ]
-    assert summary(COMPARISON, realistic).splitlines()[2:] == [
-        "* **A worker whose handlers do nothing:** 2 × quick 2.0 on Redis.",
-        "* **A worker with a realistic workload:** 3 × slow 1.0 on Redis.",
-        "* **quick 2.0 on Redis is better** in: single enqueue (0.5 ×).",
-        "* **slow 1.0 on Redis is better** in: realistic latency (0.25 ×).",
-    ]
+def published_cells(section: Section) -> list[Cell]:
+    """Return the cells of a section's table on the page in the repository."""
+    text = PAGE.read_text().partition(f"## {section.title}\n")[2].partition("\n## ")[0]
+    (_, *columns), _, *rows = (line[2:-2].split(" | ") for line in text.splitlines() if line.startswith("| "))
+    return [Cell(row, *cell) for row, *texts in rows for cell in zip(columns, texts, strict=True) if cell[1]]
+
+
+def test_summary_has_the_ratios_of_the_run() -> None:
+    comparison = [Cell("celery 5.7.0, Redis", "one worker", "100/s, 124 × (91 to 134 ×)")]
+    realistic = [Cell("taskmq, Redis", "throughput", "3,000/s"), Cell("celery 5.7.0, Redis", "throughput", "2,000/s")]
+    text = summary(comparison, realistic)
+    assert "runs 120 times as many tasks as Celery on Redis, and ? times as many as Dramatiq" in text
+    assert "runs 1.5 times as many tasks as Celery" in text
+
+
+def test_published_summary_agrees_with_its_tables() -> None:
+    comparison, realistic = map(published_cells, SECTIONS[:2])
+    assert "?" not in summary(comparison, realistic)
+    columns = ratios(comparison, realistic)
+    assert min(columns["one worker"].values()) > 1
+    better_libraries = {
+        row.partition(",")[0]
+        for column, rows in columns.items()
+        for row, ratio in rows.items()
+        if (ratio > 1 if "latency" in column or "CPU" in column else ratio < 1)
+    }
+    paragraph = PAGE.read_text().partition("**Other libraries are better")[2].partition("\n\n")[0]
+    assert [library for library in better_libraries if library not in paragraph] == []
 
 
 def test_chart_bars_are_proportional_to_rates() -> None:
