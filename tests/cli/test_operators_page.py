@@ -34,6 +34,7 @@ def test_every_check_is_on_the_page() -> None:
         "waits",
         "worker",
         "encoding",
+        "encryption",
     }
     assert len(checks.CHECKS) == len(set(checks.CHECKS))
 

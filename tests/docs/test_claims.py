@@ -13,6 +13,7 @@ from taskmq import (
     Dead,
     Debounce,
     Defer,
+    IdempotencyConflict,
     InvalidArgument,
     Limit,
     MessageConflict,
@@ -175,7 +176,6 @@ def test_unannotated_tuple_arrives_as_list(app, sandbox) -> None:
 
 @says("deduplication.md", "Keys are separate for each queue.")
 @says("deduplication.md", '`key=7` and `key="7"` are the same key')
-@says("deduplication.md", "Headers, tags and timeouts are not compared.")
 @says("deduplication.md", "ten minutes after the task was enqueued")
 def test_scope_and_lifetime_of_keys(sandbox, record) -> None:
     keyed = record.using(key=7, key_ttl="10m")
@@ -185,6 +185,26 @@ def test_scope_and_lifetime_of_keys(sandbox, record) -> None:
     assert keyed.using(key="7", headers={"a": "b"}, tags=["t"], timeout="1m").enqueue().duplicate
     sandbox.run("2s")
     assert not keyed.enqueue().duplicate
+
+
+@says("deduplication.md", "`IdempotencyConflict`. Nothing is stored.")
+@pytest.mark.parametrize("option", ["priority", "partition", "delay", "expires", "deadline", "retention"])
+def test_different_option_is_a_conflict(app, record, option) -> None:
+    record.using(key="k").enqueue()
+    with pytest.raises(IdempotencyConflict):
+        record.using(key="k", **{option: 5}).enqueue()
+    assert len(list(app.tasks())) == 1
+
+
+@says("deduplication.md", "headers, tags, timeouts, the key's lifetime, the limit, or the retry policy in the")
+@says("deduplication.md", "The first task keeps its own values.")
+def test_changed_limit_and_retry_policy_are_a_duplicate(tmp_path) -> None:
+    handles = []
+    for number, options in ((2, {}), (5, {"headers": {"a": "b"}, "tags": ["t"], "timeout": 9, "key_ttl": "1h"})):
+        with App(f"sqlite:///{tmp_path}/tasks.db?synchronous=off") as app:
+            task = app.task(name="call", retry=Retry(max_attempts=number, base=number))(lambda: None)
+            handles.append(task.using(key="k", limit=Limit("api", number), **options).enqueue())
+            assert (handles[-1].id, handles[-1].info().max_attempts) == (handles[0].id, 2)
 
 
 @says("deduplication.md", "but at most `max_wait` after the first call")
@@ -246,7 +266,7 @@ def test_failure_in_ordered_partition(sandbox, record, calls, queue, expected) -
 
 @says("limits.md", "never more than 100 in any minute")
 @says("limits.md", "at most 100 start in any second")
-@says("limits.md", "a backlog runs at 98% of the rate or more")
+@says("known-limits.md", "A backlog runs at 98% of a rate or more")
 @pytest.mark.parametrize(("options", "period"), [({"limit": Limit("api", rate="100/m")}, 60), ({"queue": "api"}, 1)])
 def test_rate_holds_in_every_window(app, sandbox, calls, options, period) -> None:
     task = app.task(name="call")(lambda: calls.append(seconds(app))).using(**options)

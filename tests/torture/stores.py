@@ -287,7 +287,7 @@ IMPOSSIBLE: dict[str, tuple[str, ...]] = {
     "rabbitmq": ("failover",),
     "rabbitmq-cluster": ("restart", "failover", "answers", "silence", "clock"),
 }
-"""What a store cannot suffer: a file has no server, and its clock is the machine's (docs/reliability.md). Behind a
+"""What a store cannot suffer: a file has no server, and its clock is the machine's (docs/known-limits.md). Behind a
 server several others may stand; which of them is asked is not the store's doing (docs/server-operation.md)."""
 _DIRECT_STORES = ("sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")
 ONLY = {
