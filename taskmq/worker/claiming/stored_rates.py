@@ -1,0 +1,33 @@
+"""Find the queues that have a rate in the store, which an operator can set without the app's knowledge."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from taskmq._utils.clock import monotonic
+from taskmq.errors import TaskMQError
+from taskmq.transport.base import Store
+from taskmq.worker.services.declarations import next_restore_time
+
+log = logging.getLogger("taskmq.worker")
+
+
+class StoredRates:
+    """The names of a worker's queues that have a rate, as ``queues``."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._read_at = float("-inf")
+        self.queues: set[str] = set()
+
+    def refresh_if_due(self, queues: Sequence[str]) -> None:
+        """Read the settings of these queues every few seconds. After an error, keep the previous answer."""
+        began = monotonic()
+        if not queues or began < self._read_at:
+            return
+        try:
+            self.queues = {stats.name for stats in self._store.stats(queues) if stats.config.rate is not None}
+        except TaskMQError as error:
+            log.debug("cannot read the rates of the queues: %s", error)
+        self._read_at = next_restore_time(began)
