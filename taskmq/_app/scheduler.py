@@ -248,14 +248,30 @@ class PollResult(NamedTuple):
 
 
 def decide_due(store: Store, min_lateness: int = 0) -> PollResult:
-    """Enqueue the tasks of one batch of schedules that have been due for at least ``min_lateness`` microseconds."""
-    schedules = scheduling(store)
-    due = schedules.due_schedules(LookForDue(late=min_lateness, horizon=_HORIZON, limit=BATCH))
-    writes = _decide_rows(store, due.rows, due.now) if due.rows else []
-    task_counts = _write_each(store, writes, due.now) if writes else []
+    """Enqueue the tasks of one batch of schedules that have been due for at least ``min_lateness`` microseconds.
+
+    A batch in which every schedule is locked or unreadable stays due, so the search continues behind it.
+    """
+    schedules, limit, skipped_names = scheduling(store), BATCH, set[str]()
+    while True:
+        due = schedules.due_schedules(LookForDue(late=min_lateness, horizon=_HORIZON, limit=limit))
+        task_counts = _fire_first_batch(store, [row for row in due.rows if row.name not in skipped_names], due.now)
+        if task_counts or len(due.rows) < limit:
+            break
+        skipped_names.update(row.name for row in due.rows)
+        limit *= 2
     has_more = len(due.rows) >= BATCH and bool(task_counts)  # if nothing was written, the same rows are still due
     pause = None if due.next_at is None else due.next_at - due.now
     return PollResult(has_more, sum(task_counts), pause, bool(due.rows))
+
+
+def _fire_first_batch(store: Store, rows: Sequence[ScheduleRow], now: int) -> list[int]:
+    """Decide batches of ``rows`` until a write is applied. Return the task count of each applied write."""
+    for start in range(0, len(rows), BATCH):
+        writes = _decide_rows(store, rows[start : start + BATCH], now)
+        if writes and (task_counts := _write_each(store, writes, now)):
+            return task_counts
+    return []
 
 
 def _decide_rows(

@@ -60,6 +60,20 @@ def test_full_batch_of_locked_schedules_is_not_polled_again_immediately(database
     assert not decide_due(app.store).more
 
 
+def test_locked_schedules_beyond_one_batch_delay_no_other(database, clock, monkeypatch):
+    app, connection = database
+    monkeypatch.setattr("taskmq._app.scheduler.BATCH", 2)
+    report = app.ref("report")
+    for name in "abcde":
+        app.schedule(name, report.message(name), every=30)
+    app.schedule("free", report.message("free"), every=60)
+    for name in "abcde":
+        app.schedule(name, report.message("changed"), every=30, connection=connection)
+    clock.advance(60)
+    assert decide_due(app.store).fired == 1
+    assert [task.args for task in app.tasks()] == [["free"]]
+
+
 @pytest.mark.parametrize("database", ["postgresql"], indirect=True)
 def test_read_only_transaction_is_named(database):
     app, connection = database
