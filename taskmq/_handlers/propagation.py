@@ -5,8 +5,10 @@ The headers do not count as content for idempotency keys (``Message.digests``).
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import lru_cache
 
 from msgspec.structs import replace
 
@@ -15,6 +17,8 @@ from taskmq._utils.envelope import encode as encode_envelope
 from taskmq.errors import PayloadTooLarge
 from taskmq.message import Message
 from taskmq.options import check_labels
+
+log = logging.getLogger("taskmq")
 
 Carrier = Callable[[Sequence[Message]], AbstractContextManager[Mapping[str, str]]]
 """A function that returns a context manager around an enqueue, which yields the headers for its messages."""
@@ -41,5 +45,11 @@ def with_headers(message: Message, headers: Mapping[str, str]) -> Message:
     try:
         check_labels({"headers": merged, "tags": envelope.tags})
     except PayloadTooLarge:
+        _warn_once(message.handler)
         return message
     return replace(message, body=encode_envelope(replace(envelope, headers=merged)))
+
+
+@lru_cache(maxsize=1024)
+def _warn_once(handler: str) -> None:
+    log.warning("tasks of %s are enqueued without the headers of app.carry: keep headers and tags below 4 KiB", handler)

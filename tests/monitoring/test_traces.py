@@ -179,3 +179,10 @@ def test_attempt_killed_at_its_timeout_has_a_span(
     (span,) = [span for span in received_spans if span.name == f"run {NAME}.hangs"]
     assert attributes(span)["error.type"] == "TimeoutError"
     assert span.end_time_unix_nano - span.start_time_unix_nano >= 0.1e9
+
+
+def test_omitted_carrier_headers_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    with App("memory://") as app:
+        app.carry(lambda messages: nullcontext({"user": "k" * 5000}))
+        assert [app.ref("oversized").enqueue().info().headers for _ in range(2)] == [{}, {}]
+    assert caplog.text.count("tasks of oversized are enqueued without the headers of app.carry") == 1
