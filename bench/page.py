@@ -181,10 +181,10 @@ def ratios(comparison: Output, realistic: Output) -> dict[str, dict[str, float]]
 def summary(comparison: Output, realistic: Output) -> str:
     """Return the introduction with this run's ratios. A question mark stands for one that was not measured."""
     columns = ratios(comparison, realistic)
-    texts: dict[str, dict[str, str]] = {name: defaultdict(lambda: "?") for name in SUMMARY_COLUMNS}
+    placeholders: dict[str, dict[str, str]] = {name: defaultdict(lambda: "?") for name in SUMMARY_COLUMNS}
     for name, column in SUMMARY_COLUMNS.items():
-        texts[name].update({row: f"{float(f'{ratio:.2g}'):g}" for row, ratio in columns[column].items()})
-    return SUMMARY.format(**texts)
+        placeholders[name].update({row: f"{float(f'{ratio:.2g}'):g}" for row, ratio in columns[column].items()})
+    return SUMMARY.format(**placeholders)
 
 
 def page_text(outputs: Mapping[str, Output], minutes: float) -> str:

@@ -13,8 +13,8 @@ from tests.torture.workloads import WORKLOADS
 
 ROOT = Path(__file__).parents[2]
 PAGES = {path.name: path for path in (ROOT / "README.md", *(ROOT / "docs").glob("*.md"))}
-TEXTS = {name: path.read_text() for name, path in PAGES.items()}
-LIMITS = dict(re.findall(r"^### (.+?)\n(.*?)(?=^##|\Z)", TEXTS["known-limits.md"], re.MULTILINE | re.DOTALL))
+MARKDOWN = {name: path.read_text() for name, path in PAGES.items()}
+LIMITS = dict(re.findall(r"^### (.+?)\n(.*?)(?=^##|\Z)", MARKDOWN["known-limits.md"], re.MULTILINE | re.DOTALL))
 OLD_VERSION = re.compile(
     r"(?<![\w.\"/-])(?:0\.1|1\.[0-2])(?:\.0)?(?![\w\"%)]|\.\d| (?:s|ms|×) | link credit)"
     r"|\b(?:older|earlier|previous) (?:releases?|versions|workers?|producers?|servers?|process(?:es)?)\b"
@@ -26,8 +26,8 @@ MEASUREMENT = re.compile(
 
 def find_in_pages(pattern: re.Pattern[str], *exempt_pages: str) -> list[tuple[str, str]]:
     """Return the matches outside code blocks, each with the name of its page."""
-    texts = {name: re.sub(r"```.*?```", "", text, flags=re.DOTALL) for name, text in TEXTS.items()}
-    return [(name, match) for name in sorted(texts.keys() - {*exempt_pages}) for match in pattern.findall(texts[name])]
+    prose = {name: re.sub(r"```.*?```", "", text, flags=re.DOTALL) for name, text in MARKDOWN.items()}
+    return [(name, match) for name in sorted(prose.keys() - {*exempt_pages}) for match in pattern.findall(prose[name])]
 
 
 def test_there_are_fewer_than_twenty_known_limits() -> None:
@@ -38,7 +38,7 @@ def test_there_are_fewer_than_twenty_known_limits() -> None:
 def test_known_limit_has_a_reason_and_a_guide_links_to_it(title: str) -> None:
     assert "**Reason:** " in LIMITS[title]
     anchor = re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
-    assert any(f"known-limits.md#{anchor})" in text for text in TEXTS.values())
+    assert any(f"known-limits.md#{anchor})" in text for text in MARKDOWN.values())
 
 
 def test_old_versions_appear_only_on_the_upgrade_page() -> None:
@@ -47,19 +47,19 @@ def test_old_versions_appear_only_on_the_upgrade_page() -> None:
 
 
 def test_measurements_appear_only_on_the_benchmarks_page() -> None:
-    assert MEASUREMENT.search(TEXTS["benchmarks.md"])
+    assert MEASUREMENT.search(MARKDOWN["benchmarks.md"])
     assert find_in_pages(MEASUREMENT, "benchmarks.md") == []
 
 
 @pytest.mark.parametrize("name", ["README.md", "reliability.md"])
 def test_linked_checks_exist(name: str) -> None:
-    links = re.findall(r"\[`(\w+)`\]\((\S+\.py)\)", TEXTS[name])
+    links = re.findall(r"\[`(\w+)`\]\((\S+\.py)\)", MARKDOWN[name])
     assert len(links) > 5
     assert [check for check, path in links if f"def {check}(" not in (PAGES[name].parent / path).read_text()] == []
 
 
 def test_each_promise_has_a_check() -> None:
-    table = TEXTS["reliability.md"].partition("## Promises")[2].partition("\n## ")[0]
+    table = MARKDOWN["reliability.md"].partition("## Promises")[2].partition("\n## ")[0]
     _, _, *rows = (line.split("|")[1:-1] for line in table.splitlines() if line.startswith("|"))
     assert [promise for promise, simulation, _, _ in rows if "tests/simulation/" not in simulation] == []
     torture_names = {name for *_, torture in rows for name in re.findall(r"`(\w+)`", torture)}
@@ -67,4 +67,4 @@ def test_each_promise_has_a_check() -> None:
 
 
 def test_reliability_page_describes_every_fault() -> None:
-    assert [name for name in (*FAULTS, *INCIDENTS, *WORKLOADS) if f"`{name}`" not in TEXTS["reliability.md"]] == []
+    assert [name for name in (*FAULTS, *INCIDENTS, *WORKLOADS) if f"`{name}`" not in MARKDOWN["reliability.md"]] == []
