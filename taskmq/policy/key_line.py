@@ -246,7 +246,7 @@ class KeyLine:
     ``current`` returns the current limit for a stored one, and is None if there are no rules.
     """
 
-    __slots__ = ("_blocked_priority", "_has_started", "current", "lists", "paused_until", "state", "usage")
+    __slots__ = ("_blocked_priority", "_has_started", "_left_due", "current", "lists", "paused_until", "state", "usage")
 
     def __init__(self, usage: KeyUsage, state: LineState | None = None) -> None:
         self.usage = usage
@@ -258,6 +258,8 @@ class KeyLine:
         """The lists that the current claim has examined, and whether it has started a task with one of their grants."""
         self._blocked_priority = UNKNOWN
         """The highest priority of the tasks that the current claim is about to park for a budget."""
+        self._left_due: set[str] = set()
+        """The lists that the current claim has left due, because they wait behind the grants of other handlers."""
 
     # ── the store's view ──
 
@@ -385,6 +387,7 @@ class KeyLine:
         if waiter is None or (grant := waiter.grant_for(task)) is None:
             return False
         waiter.grants.remove(grant)
+        self._left_due.clear()
         return True
 
     # ── starting ──
@@ -428,8 +431,11 @@ class KeyLine:
             self.prune()
         self._refresh()
 
-    def finish_claim(self, is_own: IsOwn, task_count: int, free: int) -> None:
-        """Record how much room the claim's worker wants. It has got ``task_count`` tasks, and ``free`` slots remain."""
+    def finish_claim(self, is_own: IsOwn, task_count: int, free: int) -> bool:
+        """Record how much room the claim's worker wants. It has got ``task_count`` tasks, and ``free`` slots remain.
+
+        Return whether an empty claim must be repeated, because one of its lists has become due since it was served.
+        """
         now = self.usage.now
         for name, has_started in self._has_started.items():
             waiter = self.state.waiters.get(name)
@@ -447,7 +453,13 @@ class KeyLine:
                 waiter.end_hold(waiter.hold, now)
             if waiter.demand_at(now) < demand_before:
                 self._refresh(except_queue=waiter.queue)
+        has_more = not task_count and any(
+            parked_list.is_due and name not in self._left_due and is_own(parked_list.id.queue, parked_list.id.handler)
+            for name, parked_list in self.lists.items()
+        )
         self._has_started, self._blocked_priority = {}, UNKNOWN
+        self._left_due.clear()
+        return has_more
 
     # ── parking ──
 
@@ -645,13 +657,12 @@ class KeyLine:
     def serve(self, queue: str, queue_weight: float, is_own: IsOwn, tasks: ParkedTasks, maximum: int) -> int:
         """Return up to ``maximum`` tasks from the due lists of a queue to their ready lists. Return the count."""
         waiters, returned_count = self.state.waiters, 0
-        behind_other_handlers: set[str] = set()
         capped_fronts: dict[str, bool] = {}
         while returned_count < maximum:
             due_names = [
                 name
                 for name, parked_list in self.lists.items()
-                if parked_list.is_due and waiters[name].queue == queue and name not in behind_other_handlers
+                if parked_list.is_due and waiters[name].queue == queue and name not in self._left_due
             ]
             if not due_names:
                 break
@@ -665,7 +676,7 @@ class KeyLine:
                 continue
             # The front of a key's only list matters only if it may start, or if a budget is saved for it.
             must_be_read = waiter.priority == UNKNOWN or len(self.lists) > 1 or limit.budget is not None
-            if not (waiter.is_stale and must_be_read) and self._defer(parked_list, is_own, behind_other_handlers):
+            if not (waiter.is_stale and must_be_read) and self._defer(parked_list, is_own):
                 continue
             front = tasks.front(list_id)
             capped_fronts[name] = front.has_max_running
@@ -700,7 +711,7 @@ class KeyLine:
             self._refresh()
         return is_different or was_stale
 
-    def _defer(self, parked_list: ParkedList, is_own: IsOwn, behind_other_handlers: set[str]) -> bool:
+    def _defer(self, parked_list: ParkedList, is_own: IsOwn) -> bool:
         """Return whether a list's front must wait. If so, record until when, and for whom room is being left."""
         list_id, now = parked_list.id, self.usage.now
         waiter, limit = self.state.waiters[list_id.name], self.limit_of(list_id)
@@ -721,8 +732,8 @@ class KeyLine:
                 retry_at = min(retry_at, other.held_until if other.held_until > now else now + FIRST_HOLD)
             elif other is not waiter and other.grants:
                 # The list stays due, because the next claim may be unable to run that handler.
-                behind_other_handlers.add(list_id.name)
-        if list_id.name not in behind_other_handlers:
+                self._left_due.add(list_id.name)
+        if list_id.name not in self._left_due:
             parked_list.is_due = False
             waiter.deferred_until = retry_at if reserved.blocked_until == NOW else min(retry_at, reserved.blocked_until)
         return True

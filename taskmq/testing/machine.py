@@ -49,6 +49,7 @@ from taskmq.transport.memory import MemoryTransport
 SECOND = 1_000_000
 QUEUES = ("a", "b", "c")
 LEASE = 10 * SECOND
+MAX_CLAIMS = 8
 
 delays = st.sampled_from([0, 0, 1, 2, 5, 30]).map(lambda seconds: seconds * SECOND)
 later = st.sampled_from([None, None, None, 1, 5, 40]).map(lambda s: None if s is None else Moment(s * SECOND, True))
@@ -236,6 +237,19 @@ class StoreMachine(RuleBasedStateMachine):
             can, keys = None, True
         params = Reserve(queues=queues, limit=n, worker=worker, lease=LEASE, handlers=can, keys=keys, without=without)
         self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
+
+    @rule(queues=queue_sets)
+    def reserve_until_empty(self, queues: list[str]) -> None:
+        """Claim single tasks until a claim is empty and has no ``more``. Check that the next claim agrees."""
+        params = Reserve(queues=queues, limit=1, worker="w1", lease=LEASE)
+
+        def finds_work() -> bool:
+            expected = self.model.reserve(params)
+            self._compare_claims(queues, expected, self.store.reserve(params))
+            return bool(expected.deliveries or expected.more)
+
+        if not all(finds_work() for _ in range(MAX_CLAIMS)):
+            assert not finds_work(), "a claim has reported that no task can start, although one can"
 
     @rule(queues=queue_sets, n=st.integers(1, 3), size=st.integers(2, 4), can=capabilities)
     def reserve_batches(self, queues: list[str], n: int, size: int, can: list[tuple[str, str]] | None) -> None:

@@ -94,12 +94,25 @@ def task_above_a_lowered_budget_holds_up_only_its_order(kit: Kit) -> None:
     kit.publish("behind", partition="!order", limit=small)
     kit.publish("small1", limit=small)
     kit.publish("small2", partition="customer", limit=small)
-    assert sorted(kit.work_off() + kit.work_off() + kit.work_off()) == ["small1", "small2"]
+    assert sorted(kit.work_off()) == ["small1", "small2"]
     kit.advance(100)
-    assert kit.work_off() + kit.work_off() + kit.work_off() == []
+    assert kit.work_off() == []
     _define(kit, Limit("k", budget="1000/m"))
     kit.advance(31)
     assert sorted(kit.work_off()) == ["behind", "large", "lent", "ordered"]
+
+
+@needs("fairness", "budgets")
+def empty_claim_reports_when_its_parked_tasks_continue(kit: Kit) -> None:
+    """A claim that only parks tasks sets ``more`` or ``next_due``, so that no caller stops waiting for them (§8)."""
+    kit.publish("T1", "T2", limit=Limit("k", budget="100/m", cost=60))
+    assert kit.claim() == ["T1"]
+    kit.ack("T1")
+    kit.publish("other", queue="other", delay=3600)
+    while (reserved := kit.reserve(1, "q", "other")).more:
+        assert not reserved.deliveries
+    assert reserved.next_due is not None
+    assert reserved.next_due <= kit.store.now() + 62_000_000
 
 
 @needs("fairness", "budgets")

@@ -145,11 +145,13 @@ class Limits:
         with self.change(list_id.limit.key) as line:
             line.start(list_id, task)
 
-    def finish_claim(self, is_own: IsOwn, task_count: int, free: int) -> None:
-        """Tell the keys that the claim has examined how many slots its worker has."""
+    def finish_claim(self, is_own: IsOwn, task_count: int, free: int) -> bool:
+        """Tell the examined keys how many slots the claim's worker has. Return whether to repeat the claim."""
+        has_more = False
         while self._claimed_keys:
             with self.change(self._claimed_keys.pop()) as line:
-                line.finish_claim(is_own, task_count, free)
+                has_more |= line.finish_claim(is_own, task_count, free)
+        return has_more
 
     def correct(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
         """Replace the charge of a finished attempt, before its slot is released."""

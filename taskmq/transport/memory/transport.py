@@ -265,7 +265,7 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
             for candidate in candidates:
                 self._write_back(candidate, now)
                 candidate.ref.finish_operation()
-            self._limits.finish_claim(is_own, len(picks), max(0, params.limit - len(picks)))
+            has_more |= self._limits.finish_claim(is_own, len(picks), max(0, params.limit - len(picks)))
             has_more |= parking.is_over_limit
             next_due = self._next_due(queues, now) if len(deliveries) < params.limit else None
             return Reserved(deliveries=deliveries, more=has_more, next_due=next_due)

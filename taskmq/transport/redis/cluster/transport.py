@@ -435,6 +435,9 @@ class RedisClusterTransport(ClusterWorkflows):
                 name: decode_claim(claim) for name, claim in zip(queue_plans, claims, strict=True) if _is_answer(claim)
             }
             has_more = has_more or any(reply.more for reply in reserved_by_queue.values())
+            # A claim that parks tasks may set timers that its peek has not seen.
+            due_times = [next_due, *(reply.next_due for reply in reserved_by_queue.values())]
+            next_due = min(filter(None, due_times), default=None)
             deliveries_by_queue = {
                 name: iter(reserved_by_queue[name].deliveries if name in reserved_by_queue else ())
                 for name in queue_plans

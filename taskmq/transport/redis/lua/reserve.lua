@@ -152,7 +152,7 @@ for i = 1, #candidates do
   write_back(candidates[i])
   release_missed_slots(candidates[i].q)
 end
-limits.finish_claim(#claimed_tasks, max(0, n - #claimed_tasks))
+has_more = limits.finish_claim(#claimed_tasks, max(0, n - #claimed_tasks)) or has_more
 local next_due = #claimed_tasks == 0 and next_due_text(names, next_due_at) or ''
 if ARGV[9] ~= '0' then many_queues.retire(names) end
 

@@ -209,17 +209,20 @@ class LimitState:
         self._claimed_keys.add(list_id.limit.key)
         return self.peek(list_id.limit).may_start(list_id, task, is_own)
 
-    def finish_claim(self, is_own: IsOwn, task_count: int, free: int) -> set[str]:
-        """Tell the examined keys how many slots the claim's worker has. Return the queues whose lists have timers."""
-        queues = set()
+    def finish_claim(self, is_own: IsOwn, task_count: int, free: int) -> tuple[bool, set[str]]:
+        """Tell the examined keys how many slots the claim's worker has.
+
+        Return whether to repeat the claim, and the queues whose lists have timers.
+        """
+        has_more, queues = False, set()
         for key in self._claimed_keys:
             line = self._lines[key]
-            line.finish_claim(is_own, task_count, free)
+            has_more |= line.finish_claim(is_own, task_count, free)
             if line.state.waiters:
                 self._changed_keys.add(key)
             queues |= {parked.id.queue for parked in line.lists.values() if limit_rows.needs_timer_row(line, parked)}
         self._claimed_keys = set()
-        return queues
+        return has_more, queues
 
     # ── parking ──
 

@@ -103,7 +103,7 @@ def reserve(
         _park(session, candidate)
         _write_back(session, candidate, now)
         candidate.ref.finish_operation()
-    _finish_claim(queue_states, is_own, len(picks), max(0, params.limit - len(picks)))
+    has_more |= _finish_claim(queue_states, is_own, len(picks), max(0, params.limit - len(picks)))
     has_more |= parking.is_over_limit
     if quota is not None and picks:
         quota.take(len(picks), now)
@@ -126,12 +126,16 @@ def reserve(
     return read_result
 
 
-def _finish_claim(queue_states: Sequence[QueueState], is_own: IsOwn, task_count: int, free: int) -> None:
-    """Complete the state of the examined limit keys, and make later claims look at the timers that this one has set."""
-    queues_with_timers = queue_states[0].limits.finish_claim(is_own, task_count, free)
+def _finish_claim(queue_states: Sequence[QueueState], is_own: IsOwn, task_count: int, free: int) -> bool:
+    """Complete the state of the examined limit keys, and return whether to repeat the claim.
+
+    Later claims look at the timers that this one has set.
+    """
+    has_more, queues_with_timers = queue_states[0].limits.finish_claim(is_own, task_count, free)
     for queue_state in queue_states if queues_with_timers else ():
         if queue_state.row.name in queues_with_timers and queue_state.row.limited != RATED:
             queue_state.row.limited, queue_state.row.dirty = RATED, True
+    return has_more
 
 
 def _allowed_by_quota(quota: Quota, queue_states: Sequence[QueueState], now: int) -> int:

@@ -7,7 +7,7 @@
 --                 `terms` is the current limit (limit_rules.lua)
 --   waiters       the Waiter of each list that has parked tasks or grants, by the same name
 --   turns         the clock and the service of each queue at each priority
---   has_started, blocked_priority   the state of the current claim
+--   has_started, blocked_priority, left_due   the state of the current claim
 -- An argument `list` may also describe a list that has no parked tasks. A `task` has lane, seq, priority, cost and tag.
 
 limits.line = {
@@ -60,9 +60,12 @@ local function grant_position(waiter, task)
   end
 end
 
-local function take_grant(waiter, task)
+local function take_grant(key, waiter, task)
   local position = grant_position(waiter, task)
-  return position ~= nil and table.remove(waiter.grants, position) ~= nil
+  if not position then return false end
+  table.remove(waiter.grants, position)
+  if next(key.left_due) then key.left_due = {} end
+  return true
 end
 
 local function end_hold(waiter, next_hold)
@@ -287,7 +290,7 @@ end
 
 -- Returns whether the task's lane had a grant.
 function line.revoke(key, list, task)
-  if not take_grant(key.waiters[list.name], task) then return false end
+  if not take_grant(key, key.waiters[list.name], task) then return false end
   line.prune(key)
   refresh(key)
   return true
@@ -317,7 +320,7 @@ end
 function line.start(key, list, task)
   local waiter = key.waiters[list.name]
   usage.start(key, list.terms, task.cost)
-  if take_grant(waiter, task) then
+  if take_grant(key, waiter, task) then
     local turns = turns_of(key, list.queue, task.priority)
     turns.service = service(key, list, task.priority) + turn_length(key, list.terms, task.cost, waiter.queue_weight)
     end_hold(waiter, FIRST_HOLD)
@@ -327,6 +330,7 @@ function line.start(key, list, task)
   refresh(key)
 end
 
+-- Returns whether an empty claim must be repeated.
 function line.finish_claim(key, is_own, task_count, free)
   for name, has_started in pairs(key.has_started) do
     local waiter = key.waiters[name]
@@ -343,6 +347,10 @@ function line.finish_claim(key, is_own, task_count, free)
       if demand_now(waiter) < demand_before then refresh(key, waiter.queue) end
     end
   end
+  for name, list in pairs(task_count == 0 and key.lists or NONE) do
+    if list.is_due and not key.left_due[name] and is_own(list.queue, list.spec) then return true end
+  end
+  return false
 end
 
 -- ── parking ──
@@ -353,7 +361,7 @@ function line.park(key, list, queue_weight, task, weight, first)
   if key.paused_until <= now and not next(key.lists) then key.paused_until = 0 end
   local is_new, waiter = not key.lists[list.name], key.waiters[list.name] or line.new_waiter(list)
   key.lists[list.name], key.waiters[list.name], waiter.queue_weight = list, waiter, queue_weight
-  local had_grant = take_grant(waiter, task)
+  local had_grant = take_grant(key, waiter, task)
   turns_of(key, list.queue, task.priority) -- the queue's service counts from now
   if weight and had_grant then
     task.tag = FRONT_TAG
@@ -421,7 +429,7 @@ local function record_front(key, waiter, front)
 end
 
 -- Return whether a list's front must wait. If so, record until when, and for whom room is being left.
-local function defer(key, list, is_own, behind_other_handlers)
+local function defer(key, list, is_own)
   local waiter = key.waiters[list.name]
   if usage.room_at(key, list.terms, 1, waiter.cost) ~= NOW then
     list.is_due = false
@@ -438,10 +446,10 @@ local function defer(key, list, is_own, behind_other_handlers)
       if other.held_until == 0 and not is_own(other.queue, other.spec) then other.held_until = now + other.hold end
       retry_at = min(retry_at, other.held_until > now and other.held_until or now + FIRST_HOLD)
     elseif other ~= waiter and other.grants[1] then
-      behind_other_handlers[list.name] = true -- it stays due, because the next claim may be unable to run that handler
+      key.left_due[list.name] = true -- it stays due, because the next claim may be unable to run that handler
     end
   end
-  if not behind_other_handlers[list.name] then
+  if not key.left_due[list.name] then
     list.is_due = false
     waiter.deferred_until = reserved.blocked_until == NOW and retry_at or min(retry_at, reserved.blocked_until)
   end
@@ -471,12 +479,12 @@ local function grant_front(key, list, front, parked_tasks)
 end
 
 -- Return the due list of a queue to look at next, and the number of the key's lists. Stale fronts are read first.
-local function next_due_list(key, queue_name, skipped_names)
+local function next_due_list(key, queue_name)
   local best, best_waiter, list_count = nil, nil, 0
   for name, list in pairs(key.lists) do
     local waiter = key.waiters[name]
     list_count = list_count + 1
-    if list.is_due and list.queue == queue_name and not skipped_names[name] then
+    if list.is_due and list.queue == queue_name and not key.left_due[name] then
       local is_better = not best or (waiter.is_stale and not best_waiter.is_stale)
         or (waiter.is_stale == best_waiter.is_stale and ranks_before(waiter, best_waiter))
       if is_better then best, best_waiter = list, waiter end
@@ -488,9 +496,9 @@ end
 -- Return up to `maximum` tasks from the due lists of a queue to their ready lists. Returns the count.
 -- `parked_tasks` has the functions front, make_ready and set_tag. With a time, make_ready postpones the task.
 function line.serve(key, queue, is_own, parked_tasks, maximum)
-  local returned_count, behind_other_handlers, capped_fronts = 0, {}, {}
+  local returned_count, capped_fronts = 0, {}
   while returned_count < maximum do
-    local list, list_count = next_due_list(key, queue.name, behind_other_handlers)
+    local list, list_count = next_due_list(key, queue.name)
     if not list then break end
     local waiter, budget = key.waiters[list.name], list.terms.budget
     waiter.queue_weight, key.has_started[list.name] = queue.weight, key.has_started[list.name] or false
@@ -498,7 +506,7 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
     local must_be_read = waiter.is_stale and (waiter.priority == UNKNOWN or list_count > 1 or budget)
     if key.paused_until > now then
       list.is_due = false
-    elseif must_be_read or not defer(key, list, is_own, behind_other_handlers) then
+    elseif must_be_read or not defer(key, list, is_own) then
       local front = parked_tasks.front(list)
       capped_fronts[list.name] = front.has_max_running
       local is_changed = record_front(key, waiter, front)

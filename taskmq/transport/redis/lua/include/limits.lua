@@ -136,7 +136,7 @@ local function load_key(name)
     shared_prefix .. 'waiters:' .. name, shared_prefix .. 'defined'))
   key = {
     name = name, running = 0, booked = 0, windows = {}, lists = {}, known_lists = {}, waiters = {}, turns = {},
-    has_started = {}, blocked_priority = line.UNKNOWN, has_limit_key = limit_text ~= false,
+    has_started = {}, left_due = {}, blocked_priority = line.UNKNOWN, has_limit_key = limit_text ~= false,
     has_rated_key = rated_text ~= false, has_budget_key = budget_text ~= false, has_waiters_key = waiters ~= false,
     rules = rules and string.find(rules, '\n', 1, true) and rules
   }
@@ -337,14 +337,16 @@ function limits.start(queue, member, numbers, texts)
   key.dirty = true -- finish_claim updates the indexes
 end
 
--- Tell the keys that the claim has examined how many slots its worker has.
+-- Tell the keys that the claim has examined how many slots its worker has. Returns whether to repeat the claim.
 function limits.finish_claim(task_count, free)
+  local has_more = false
   for _, key in pairs(claimed_keys) do
     if next(key.waiters) then
-      line.finish_claim(key, is_own, task_count, free)
+      has_more = line.finish_claim(key, is_own, task_count, free) or has_more
       reindex(key)
     end
   end
+  return has_more
 end
 
 -- Replace the charge of a finished attempt, before its slot is released. `cost` and `started_ago` may be nil.
