@@ -16,7 +16,7 @@ import msgspec
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
-from taskmq._utils.envelope import fingerprints_of, is_unlimited, with_fingerprints, with_unlimited, without_ciphertext
+from taskmq._utils.envelope import fingerprints_of, with_fingerprints, without_ciphertext, without_limit_origin
 from taskmq.queue import Limit, Partition
 
 if TYPE_CHECKING:
@@ -177,7 +177,7 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
         now = self.run_after == Moment(0, relative=True)
         content = (
             (self.handler, self.version) if self.version else self.handler,
-            without_ciphertext(with_unlimited(body, False) if is_unlimited(body) else body),
+            without_ciphertext(without_limit_origin(body)),
             self.priority,
             None if now else self.run_after,
             (partition.code, partition.weight, partition.max_running) if partition else None,

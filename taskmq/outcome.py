@@ -97,9 +97,10 @@ class Leave(Yield, frozen=True, tag="leave"):
 
 
 class WithLimit(Yield, frozen=True, tag="with_limit"):
-    """Return a task that has no limit, and give it the limit of its handler. Only ``DefinesLimits`` stores get this."""
+    """Return a task that has no limit, and give it a limit and a new body. Only ``DefinesLimits`` stores get this."""
 
     limit: Limit
+    body: bytes
 
 
 class Dead(msgspec.Struct, frozen=True, tag="dead"):

@@ -172,3 +172,69 @@ def test_schedule_takes_the_options_that_it_was_not_given_from_the_current_code(
     assert "schedule earlier differs from its handler in queue, priority, limit" in finding.text
     new.schedule("earlier", message, every="1h")
     assert not [finding for finding in new.doctor() if "differs from its handler" in finding.text]
+
+
+def _app_with_function(limit_of: Callable[..., Limit | None]) -> tuple[App, Any]:
+    app = App("memory://")
+
+    @app.task(name="call", limit=limit_of)
+    def call(customer: str, text: str = "") -> None: ...
+
+    return app, call
+
+
+@pytest.mark.parametrize("route", ["enqueue", "ref", "step"])
+def test_backlog_follows_its_function_while_workers_run(route: str) -> None:
+    rates = {"a": "1/h", "b": "1/h"}
+    app, call = _app_with_function(lambda customer, **_: Limit(customer, rate=rates[customer]))
+    text = app.task(name="text")(lambda: "text")
+    enqueue = {
+        "enqueue": call.enqueue,
+        "ref": app.ref("call").enqueue,
+        "step": lambda customer: app.start(call.step(customer, text.step())),
+    }[route]
+    with Sandbox(app) as sandbox:
+        for customer in "aaaabbbb":
+            enqueue(customer)
+        sandbox.run("1s")
+        rates["a"] = "10/s"
+        sandbox.advance("30s")
+        sandbox.run("1s")
+        assert [(info.key, info.parked) for info in app.limits()] == [("b", 3)]
+        rates["a"] = "1/h"
+        sandbox.advance("30s")
+        sandbox.run()
+        assert stored_rules(app.store).text == ""
+
+
+def _fail() -> Limit:
+    raise OSError("the database is down")
+
+
+@pytest.mark.parametrize(
+    ("limit_of", "slots"),
+    [
+        (lambda: Limit("api", 5), 5),
+        (lambda customer: Limit("api", 5 if customer == "a" else 1), 1),
+        (lambda: Limit("other", 5), 1),
+        (lambda: None, 1),
+        (_fail, 1),
+    ],
+)
+@pytest.mark.parametrize("former_limit", [Limit("api", 1), lambda: Limit("api", 1)], ids=["constant", "function"])
+def test_copy_is_replaced_only_if_its_tasks_agree_on_new_numbers(former_limit: Any, limit_of: Any, slots: int) -> None:
+    (old, old_call), (new, _) = _app_with_function(former_limit), _app_with_function(limit_of)
+    new._store = old.store
+    old.enqueue_many(old_call.message(customer) for customer in "ab")
+    old_call.using(limit=Limit("api", 2)).enqueue("a")
+    _start_worker(new)
+    assert (_slots(new, Limit("api", 1)), _slots(new, Limit("api", 2))) == (slots, 2)
+    _start_worker(old)
+    assert _slots(old, Limit("api", 1)) == 1
+
+
+def test_origin_of_a_limit_is_not_content() -> None:
+    _, call = _app_with_function(lambda: Limit("api", 1))
+    computed, passed = call.message("a"), call.using(limit=Limit("api", 1)).message("a")
+    assert computed.body != passed.body
+    assert computed.digest() == passed.digest()

@@ -655,7 +655,10 @@ class KeyLine:
             self._refresh(except_queue=queue)
 
     def serve(self, queue: str, queue_weight: float, is_own: IsOwn, tasks: ParkedTasks, maximum: int) -> int:
-        """Return up to ``maximum`` tasks from the due lists of a queue to their ready lists. Return the count."""
+        """Return up to ``maximum`` tasks from the due lists of a queue to their ready lists.
+
+        Return the count, which includes the tasks that were postponed or got a new tag.
+        """
         waiters, returned_count = self.state.waiters, 0
         capped_fronts: dict[str, bool] = {}
         while returned_count < maximum:
@@ -681,8 +684,13 @@ class KeyLine:
             front = tasks.front(list_id)
             capped_fronts[name] = front.has_max_running
             is_changed = self._record_front(waiter, front)
-            self._turns(queue, waiter.priority)  # an earlier version may have discarded them
-            if not front.can_start and (limit.budget or self.usage.room_at(limit, 1, 0) == NOW):
+            turns = self._turns(queue, waiter.priority)  # an earlier version may have discarded them
+            if front.weight is not None and FRONT_TAG < front.tag < turns.clock < front.task.tag:
+                # The clock has passed a distant tag while the list was not served. Its lane gets no turn for that.
+                tasks.set_tag(list_id, front.seq, self._distant_tag(list_id, front.task.priority))
+                waiter.is_stale = True
+                returned_count += 1
+            elif not front.can_start and (limit.budget or self.usage.room_at(limit, 1, 0) == NOW):
                 tasks.make_front_ready(list_id)
                 returned_count += 1
             elif limit._budget and front.task.cost > limit._budget.amount:

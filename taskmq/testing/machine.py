@@ -134,7 +134,7 @@ outcomes: st.SearchStrategy[Outcome] = st.one_of(
     st.builds(DeferLimit, delays),
     st.builds(Suspend, delays, key=st.sampled_from(["message:m", "message:m", "sleep:s"])),
     st.builds(Leave, st.sampled_from(["!", "!", "", "v2"]), st.just(encode(Envelope(headers={"left": "once"})))),
-    st.builds(WithLimit, limits.filter(bool)),
+    st.builds(WithLimit, limits.filter(bool), st.just(encode(Envelope(headers={"limit": "attached"})))),
     st.builds(Dead, st.just("failed"), st.just("E: gone"), st.sampled_from([None, "Traceback"])),
 )
 

@@ -17,10 +17,11 @@ port of ``Rules``.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple, Protocol, runtime_checkable
 
+from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import terms, with_terms
 from taskmq.transport.markers import marked_by, supports
@@ -52,6 +53,10 @@ class DefinesLimits(Protocol):
 
     def refresh_limit(self, key: str, refill_time: int) -> None:
         """Let claims examine a key's parked tasks again after its rules have changed (``KeyLine.follow_rules``)."""
+        ...
+
+    def waiting_messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
+        """Return the messages of those of a queue's tasks that are waiting, in any order."""
         ...
 
 

@@ -1,7 +1,7 @@
-"""Endless workloads for the promises of scheduling: real workers, in simulated time, on the memory store.
+"""Endless workloads for the promises of scheduling: real workers, in simulated time, on the memory store or SQLite.
 
 Every source replaces the tasks that it loses. The store's claims are recorded, so the order of starts is exact.
-fairness_promises.py checks these records. Random programs compare the other stores with this one.
+fairness_promises.py checks these records. Random programs compare the other stores with the memory store.
 """
 
 from __future__ import annotations
@@ -25,6 +25,17 @@ KEYS = {
     "bucket": Limit("key", rate=Rate(count=10, per=1, burst=3)),
     "budget": Limit("key", budget=Budget(100, per=1)),
 }
+DEPLOYMENTS = ("constant", "function", "setting", "operator")
+"""The ways in which a key gets new numbers: in a handler's ``Limit`` or function, ``App(limits=…)`` or a command."""
+
+
+def scaled(limit: Limit, factor: float) -> Limit:
+    """Return a limit whose number is multiplied."""
+    if limit.budget:
+        return replace(limit, budget=Budget(int(limit.budget.amount * factor), per=1))
+    if limit.rate:
+        return replace(limit, rate=f"{int(limit.rate.count * factor)}/s")
+    return replace(limit, n=int(limit.n * factor))
 
 
 def room_of(limit: Limit) -> int:
@@ -57,6 +68,8 @@ class Source:
     reports_half: bool = False
     operator_cap: int | None = None
     order_count: int = 0
+    uses_former_code: bool = False
+    """Whether the producer keeps running the code from before the deployment."""
 
     @property
     def cost(self) -> int:
@@ -93,6 +106,9 @@ class Workload:
     aging_queue: str | None = None
     busy_queue: str | None = None
     """The queue whose workers never have a free slot."""
+    deployment: str | None = None
+    former_factor: float = 1
+    """The key's number before the deployment, relative to that of ``key``."""
     length: int = 260
     starts: list[Start] = field(default_factory=list)
     waiting: dict[str, Task] = field(default_factory=dict)
@@ -138,11 +154,40 @@ def workload_of(seed: int) -> Workload:
     return workload
 
 
+def deployment_of(seed: int) -> Workload:
+    """Return a workload whose key is raised or lowered while the workers and producers of the former code continue."""
+    random = Random(seed)
+    key = list(KEYS.values())[(seed + seed // 8) % len(KEYS)]
+    sources = [
+        Source(
+            "backlog",
+            f"backlog{number}",
+            weight=random.choice((1, 1, 2)),
+            handler=f"handler{number}",
+            limit=replace(key, cost=random.choice((5, 10, 30))) if key.budget else key,
+            uses_former_code=number % 2 == 0,
+        )
+        for number in range(4)
+    ]
+    sources[0].order_count = 2 * BACKLOG_SIZE
+    deployment, former_factor = DEPLOYMENTS[seed // 2 % len(DEPLOYMENTS)], (0.5, 3)[seed % 2]
+    return Workload(sources, [("a", 24)], key, deployment=deployment, former_factor=former_factor, length=120)
+
+
 class _Run:
-    def __init__(self, workload: Workload) -> None:
+    def __init__(self, workload: Workload, url: str) -> None:
         self.workload = workload
-        self.app = App("memory://", queues={name: QueueConfig(order="aging") for name in workload.aging_queue or ""})
-        self.handlers = {name: self.app.task(name=name)(lambda: self._work()) for name in ("first", "second")}
+        key, deployment = workload.key, workload.deployment
+        self.app = App(
+            url,
+            queues={name: QueueConfig(order="aging") for name in workload.aging_queue or ""},
+            limits={key.key: key} if deployment == "setting" else {},
+        )
+        self.former_app = App(url)
+        self.former_app._store = self.app.store
+        # The setting and the operator go before the numbers of the handlers.
+        self._define_handlers(self.app, 2 if deployment in ("setting", "operator") else 1)
+        self._define_handlers(self.former_app, workload.former_factor)
         self.tasks: dict[str, Task] = {}
         self.running = dict.fromkeys(workload.sources, 0)
         self.numbers = itertools.count()
@@ -150,6 +195,15 @@ class _Run:
         store = self.app.store
         self._reserve, self._settle = store.reserve, store.settle
         store.reserve, store.settle = self._record_claim, self._record_outcomes
+        store.settle_and_reserve = lambda settle, reserve: (store.settle(settle), store.reserve(reserve))
+
+    def _define_handlers(self, app: App, factor: float) -> None:
+        for name, source in {source.handler: source for source in self.workload.sources}.items():
+            options = {}
+            if self.workload.deployment:
+                limit = source.limit if factor == 1 else scaled(source.limit, factor)
+                options["limit"] = (lambda limit=limit: limit) if self.workload.deployment == "function" else limit
+            app.task(name=name, **options)(lambda: self._work())
 
     def _work(self) -> None:
         task = self.tasks[current().task_id]
@@ -166,10 +220,13 @@ class _Run:
             source.kind, source.name
         )
         partition = Partition(code, source.weight, source.operator_cap and CAP) if source.has_partition else None
-        options = {"queue": source.queue, "priority": priority, "partition": partition, "limit": source.limit}
+        options = {"queue": source.queue, "priority": priority, "partition": partition}
+        if not self.workload.deployment:
+            options["limit"] = source.limit
         if source.order_count:
             options["ordered_by"] = f"{source.name}/{next(self.order_numbers[source])}"
-        message = self.handlers[source.handler].using(**options).message()
+        app = self.former_app if source.uses_former_code else self.app
+        message = app.handlers[source.handler].using(**options).message()
         self.tasks[message.id] = self.workload.waiting[message.id] = Task(source, priority, len(self.workload.starts))
         self.app.store.publish(Publish(messages=[message]))
 
@@ -205,6 +262,20 @@ class _Run:
                 del self.workload.waiting[waiting_ids[0]]
                 self.submit(source)
 
+    def _start_workers(self, stack: ExitStack, app: App) -> None:
+        for queue, slots in self.workload.workers:
+            stack.enter_context(app.worker(queues=[queue], concurrency=slots, prefetch=0))
+
+    def _deploy(self, stack: ExitStack) -> None:
+        """Start the new workers, and record only the starts after the former numbers have stopped counting."""
+        key = self.workload.key
+        time.sleep(1)
+        if self.workload.deployment == "operator":
+            self.app.limit(key.key).configure(n=key.n, rate=key.rate, budget=key.budget)
+        self._start_workers(stack, self.app)
+        time.sleep(2)
+        self.workload.starts.clear()
+
     def run(self) -> None:
         workload = self.workload
         self.app.store.configure_queues(self.app.config.queues)
@@ -216,10 +287,11 @@ class _Run:
             if source.operator_cap:
                 self.app.partition(source.queue, source.name).configure(max_running=source.operator_cap)
         with self.app, ExitStack() as stack:
-            for queue, slots in workload.workers:
-                stack.enter_context(self.app.worker(queues=[queue], concurrency=slots, prefetch=0))
+            self._start_workers(stack, self.former_app if workload.deployment else self.app)
             if workload.key:
                 self.app.limit(workload.key.key).resume()
+            if workload.deployment:
+                self._deploy(stack)
             for tick in range(1000):
                 time.sleep(0.5)
                 if len(workload.starts) >= workload.length:
@@ -229,7 +301,7 @@ class _Run:
         workload.starts = recorded_starts
 
 
-def run(workload: Workload) -> Workload:
+def run(workload: Workload, url: str = "memory://") -> Workload:
     """Run a workload until it has had its number of starts. The caller provides the simulated time."""
-    _Run(workload).run()
+    _Run(workload, url).run()
     return workload

@@ -129,6 +129,22 @@ def a_key_is_not_left_idle(workload: Workload) -> Iterator[str]:
         yield f"only {used:.0%} of the key was used"
 
 
+def the_current_limit_is_not_exceeded(workload: Workload) -> Iterator[str]:
+    """Over the whole run, a key's tasks use at most what its current numbers allow."""
+    if (key := workload.key) is None:
+        return
+    starts = [start for start in workload.starts if start.source.limit]
+    if key.n:
+        used, per_second = sum(start.source.seconds for start in starts), key.n
+    elif key.rate:
+        used, per_second = len(starts), key.rate.count
+    else:
+        used = sum(start.source.cost // (1 + start.source.reports_half) for start in starts)
+        per_second = key.budget.amount
+    if used > (allowed := per_second * (starts[-1].time - starts[0].time) + room_of(key)):
+        yield f"the tasks have used {used:.0f} of {allowed:.0f}"
+
+
 def an_operator_s_cap_stays(workload: Workload) -> Iterator[str]:
     for start in workload.starts:
         if start.source.operator_cap and start.running > start.source.operator_cap:
@@ -149,6 +165,7 @@ CHECKS = (
     an_urgent_task_waits_for_one_room,
     a_new_partition_passes_no_waiting_one,
     a_key_is_not_left_idle,
+    the_current_limit_is_not_exceeded,
     an_operator_s_cap_stays,
     a_started_task_keeps_its_order,
 )

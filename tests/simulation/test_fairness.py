@@ -2,18 +2,37 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
-from tests.simulation.endless_load import run, workload_of
+from taskmq._actions import limit_definitions
+from tests.simulation.endless_load import Workload, deployment_of, run, workload_of
 from tests.simulation.fairness_promises import CHECKS
 from tests.sizes import size
 
 pytestmark = pytest.mark.simulated
 
 
-@pytest.mark.parametrize("seed", range(size(36, 180)))
-def test_promises_of_scheduling_hold(seed: int) -> None:
-    workload = run(workload_of(seed))
+def _cases(memory_seeds: range, sqlite_seeds: range) -> list[tuple[str, int]]:
+    return [*(("memory", seed) for seed in memory_seeds), *(("sqlite", seed) for seed in sqlite_seeds)]
+
+
+def _check(workload: Workload, store: str, folder: Path) -> None:
+    run(workload, "memory://" if store == "memory" else f"sqlite:///{folder}/tasks.db?synchronous=off")
     assert len(workload.starts) >= workload.length
     violations = {check.__name__: text for check in CHECKS if (text := next(check(workload), None))}
     assert violations == {}
+
+
+@pytest.mark.parametrize(("store", "seed"), _cases(range(size(36, 180)), size(range(0, 12, 2), range(36))))
+def test_promises_of_scheduling_hold(store: str, seed: int, tmp_path: Path) -> None:
+    _check(workload_of(seed), store, tmp_path)
+
+
+@pytest.mark.parametrize(("store", "seed"), _cases(range(size(8, 32)), size(range(4, 32, 7), range(32))))
+def test_promises_hold_after_a_limit_has_changed(
+    store: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limit_definitions, "RECOMPUTE_INTERVAL", 1)  # the former workers must not undo the change
+    _check(deployment_of(seed), store, tmp_path)

@@ -129,3 +129,15 @@ def key_waits_once_for_a_queue_without_workers(kit: Kit) -> None:
     assert kit.reserve(9, "a").next_due == kit.store.now() + 1_000_000
     kit.advance(1)
     assert kit.work_off("a") == names("a", 5)
+
+
+@needs("fairness")
+def partition_saves_no_turns_while_its_handler_has_no_worker(kit: Kit) -> None:
+    """A partition that was passed over gets no turns in return when a worker for its handler starts (§10)."""
+    occupy(kit, ONE_SLOT)
+    kit.publish(*names("a", 10), handler="rare", partition="a", limit=ONE_SLOT)
+    kit.publish(*names("b", 30), partition="b", limit=ONE_SLOT)
+    kit.ack("running")
+    for _ in range(15):
+        kit.ack(*kit.claim(1, handlers=[("handler", "")]))
+    assert Counter(name[0] for name in kit.work_off()[:10])["a"] in (5, 6)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from taskmq._utils.envelope import Envelope, encode
 from taskmq.outcome import WithLimit
 from taskmq.queue import Limit, Partition
 from taskmq.testing.conformance.kit import Kit, names, needs
+from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.limit_rules import DefinesLimits, StoredDefinitions, encode_rules, label_of
 from taskmq.transport.markers import require
 
@@ -118,10 +120,23 @@ def empty_claim_reports_when_its_parked_tasks_continue(kit: Kit) -> None:
 @needs("fairness", "budgets")
 def returned_task_keeps_the_limit_that_it_was_given(kit: Kit) -> None:
     """``WithLimit`` consumes no attempt, and leaves the task in its position (§8)."""
+    body = encode(Envelope(computed_limit=True))
     for limit in (Limit("k", 1), Limit("k", rate="1/h"), Limit("k", budget="10/h", cost=6)):
         kit.store.flush()
         kit.publish("T1", "T2")
-        assert all(kit.settle_all([(name, WithLimit(limit)) for name in kit.claim(2)]))
+        assert all(kit.settle_all([(name, WithLimit(limit, body)) for name in kit.claim(2)]))
         assert kit.claim(2) == ["T1"]
         assert (kit.delivery("T1").attempt, kit.delivery("T1").limit_key) == (1, "k")
-        assert kit.info("T2").limit == limit
+        assert (kit.info("T2").limit, kit.delivery("T1").body) == (limit, body)
+
+
+@needs("fairness", "budgets")
+def backlog_names_tasks_whose_messages_can_be_read(kit: Kit) -> None:
+    """Workers read the next parked tasks, to compute their limits again (§8)."""
+    limit = Limit("k", budget="10/h", cost=6)
+    kit.publish("T1", "T2", "T3", limit=limit)
+    assert kit.claim(3) == ["T1"]
+    (info,) = require(kit.store, ControlsLimits, "a store with budgets must list its keys").busy_limits()
+    assert [backlog.next_ids for backlog in info.backlogs] == [(kit.id("T2"), kit.id("T3"))]
+    messages = _limit_store(kit).waiting_messages("q", [kit.id("T1"), kit.id("T2")])
+    assert [(kit.name(message.id), message.limit) for message in messages] == [("T2", limit)]

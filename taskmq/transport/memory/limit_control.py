@@ -33,7 +33,13 @@ class MemoryLimitControl(MemoryInspect):
             assert limit is not None
             is_open = is_due and has_room(info, self._limits.rules.current(limit), self._limits.now)
             yield Backlog(
-                queue=queue, parked=parked, since=since, priority=priority, is_open=is_open, cost=limit.cost or 0
+                queue=queue,
+                parked=parked,
+                since=since,
+                priority=priority,
+                is_open=is_open,
+                cost=limit.cost or 0,
+                next_ids=tuple(task.id for task in tasks),
             )
 
     def pause_limit(self, key: str, duration: int | None) -> None:

@@ -30,6 +30,12 @@ class MemoryTransfer(MemoryInspect):
         for start in range(0, len(messages), batch):
             yield messages[start : start + batch]
 
+    def waiting_messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
+        """Return messages for those of these tasks that are waiting."""
+        with self._lock:
+            tasks = filter(None, map(self._tasks.get, task_ids))
+            return [self._as_message(task, self._now()) for task in tasks if self._waits(task)]
+
     @staticmethod
     def _waits(task: TaskRecord) -> bool:
         return task.location not in (task.RUNNING, task.ENDED)

@@ -84,9 +84,8 @@ class RedisLimitControl(RedisInspect):
                         ("ZSCORE", keys_in_group.of_queue(timers, queue), timer_member),
                     ]
                 )
-                stored = self._commands(
-                    [("GET", keys_in_group.task(member[_ID_OFFSET:].decode())) for member in members]
-                )
+                task_ids = tuple(member[_ID_OFFSET:].decode() for member in members)
+                stored = self._commands([("GET", keys_in_group.task(task_id)) for task_id in task_ids])
                 tasks = [Record(record) for record in stored if record]
                 if tasks:
                     # The field "r" is the time of a retry.
@@ -104,6 +103,7 @@ class RedisLimitControl(RedisInspect):
                             priority=priority,
                             is_open=is_open,
                             cost=limit.cost or 0,
+                            next_ids=task_ids,
                         ),
                     )
 

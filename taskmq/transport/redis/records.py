@@ -276,7 +276,8 @@ def _encode_outcome(outcome: object) -> tuple[str, tuple[bytes | str, ...]]:
         return "l", (outcome.version, outcome.body)
     if isinstance(outcome, WithLimit):
         terms = terms_of(outcome.limit)
-        return "k", (outcome.limit.key, terms, str((outcome.limit.cost if terms else outcome.limit.n) or ""))
+        number = outcome.limit.cost if terms else outcome.limit.n
+        return "k", (outcome.limit.key, terms, str(number or ""), outcome.body)
     return "y", ()
 
 

@@ -33,9 +33,11 @@ class RedisTransfer(RedisSearch):
             sort_keys = sorted(head[2:] + task_id.encode() for head, task_id in zip(heads, ids, strict=True) if head)
             del ids, heads
             for start in range(0, len(sort_keys), batch):
-                yield self._messages(queue, [sort_key[8:].decode() for sort_key in sort_keys[start : start + batch]])
+                yield self.waiting_messages(
+                    queue, [sort_key[8:].decode() for sort_key in sort_keys[start : start + batch]]
+                )
 
-    def _messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
+    def waiting_messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
         """Return messages for those of these tasks that are waiting."""
         at, now = self._at_queue(queue), self.now()
         encoded_records = self._commands(

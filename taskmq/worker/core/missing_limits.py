@@ -10,12 +10,14 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
+from taskmq._actions.computed_limits import compute_limit
 from taskmq._utils import envelope
 from taskmq._utils.ids import is_step
 from taskmq.errors import TaskMQError
 from taskmq.message import Delivery
 from taskmq.outcome import WithLimit
-from taskmq.queue import Limit
 from taskmq.task import Task
 from taskmq.transport.base import Store
 from taskmq.transport.limit_rules import DefinesLimits
@@ -40,11 +42,10 @@ class MissingLimits:
         if delivery.limit_key is not None or (task := self.handlers.get(delivery.handler)) is None:
             return None
         try:
-            limit = None if envelope.is_unlimited(delivery.body) else _limit_of(task, delivery)
+            return None if envelope.is_unlimited(delivery.body) else _with_limit(task, delivery)
         except TaskMQError as error:  # if the arguments are at fault, the attempt reports that
             log.warning("task %s gets no limit: %s", delivery.id, error)
             return None
-        return None if limit is None else WithLimit(limit)
 
     def split(self, jobs: list[Job]) -> tuple[list[Job], list[Job]]:
         """Return the jobs that may run, and with their outcomes those that go back, last first."""
@@ -63,11 +64,12 @@ class MissingLimits:
         return runnable_jobs, returned_jobs[::-1]
 
 
-def _limit_of(task: Task[..., Any], delivery: Delivery) -> Limit | None:
-    """Return the handler's constant limit, or compute it. A step's has been computed when its workflow was started."""
-    function = task._handler_functions.get("limit")
-    fields = task._handler_fields
-    if function is not None and not is_step(delivery.id):
-        stored = envelope.decode(delivery.body)
-        fields = task._compute_options({"limit": function}, stored.args, stored.kwargs)
-    return fields.get("limit")
+def _with_limit(task: Task[..., Any], delivery: Delivery) -> WithLimit | None:
+    """Attach the handler's constant limit, or compute it. A step's has been computed when its workflow was started."""
+    if (limit := task._handler_fields.get("limit")) is not None:
+        return WithLimit(limit, delivery.body)
+    if "limit" not in task._handler_functions or is_step(delivery.id):
+        return None
+    stored = envelope.decode(delivery.body)
+    limit = compute_limit(task, stored)
+    return None if limit is None else WithLimit(limit, envelope.encode(replace(stored, computed_limit=True)))

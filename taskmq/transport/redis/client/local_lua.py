@@ -349,7 +349,7 @@ def _watchable(command: Read) -> Read:
     return command[1:] if command[0] in _MULTI_KEY_READS else command[1:2]
 
 
-_OUTCOME_ARGUMENTS = {b"a": 1, b"r": 3, b"n": 5, b"d": 1, b"s": 2, b"x": 3, b"X": 3, b"w": 2, b"l": 2, b"k": 3, b"c": 1}
+_OUTCOME_ARGUMENTS = {b"a": 1, b"r": 3, b"n": 5, b"d": 1, b"s": 2, b"x": 3, b"X": 3, b"w": 2, b"l": 2, b"k": 4, b"c": 1}
 """The number of further arguments for each kind of outcome (lua/settle.lua)."""
 
 

@@ -11,7 +11,7 @@
 --          s  suspend          the argument of d, then the keys that the task waits for (save.lua)
 --          y  yield
 --          l  leave            version, new body
---          k  with a limit     its key, its terms or "", and its n or cost or ""
+--          k  with a limit     its key, its terms or "", its n or cost or "", new body
 --          x  dead             reason, error, traceback
 --          X  dead, and the worker has a `dead` hook: the arguments of x
 --          w  wait for steps   workflow, new body
@@ -19,7 +19,7 @@
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
-local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, X = 3, w = 2, l = 2, k = 3, c = 1}
+local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, X = 3, w = 2, l = 2, k = 4, c = 1}
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
 -- waits outside its ready list.
@@ -127,6 +127,7 @@ local function settle(task, kind, ago, ARGV, position, correction)
       relabel(queue, task, 'limit', ARGV[position])
       set_text(task, 'terms', ARGV[position + 1] ~= '' and ARGV[position + 1] or nil)
       set(task, 'slots', tonumber(ARGV[position + 2]))
+      task.text, task.body = ARGV[position + 3], 1
       queue.limited, queue.dirty = true, true
     end
     make_ready(queue, task, partition)

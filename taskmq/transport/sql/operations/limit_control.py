@@ -56,7 +56,7 @@ SELECT limit_key, n, handler_id, terms, opens_at FROM taskmq_rates
 WHERE namespace=:namespace AND {AMONG_KEYS} AND n<0
 """
 _NEXT_TASKS = f"""
-SELECT coalesce(retry_at, available_at), priority, batch FROM taskmq_tasks
+SELECT coalesce(retry_at, available_at), priority, batch, id FROM taskmq_tasks
 WHERE handler_id=:handler AND limit_key=:key AND limit_n=:n AND state={PARKED}
 ORDER BY s1, s2, rtag, seq LIMIT {BACKLOG_SAMPLE}
 """
@@ -209,7 +209,13 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
             is_open = is_due and has_room(info_of[key], rules.current(limit), now)
             backlogs[key].append(
                 Backlog(
-                    queue=queue, parked=parked, since=since, priority=priority, is_open=is_open, cost=limit.cost or 0
+                    queue=queue,
+                    parked=parked,
+                    since=since,
+                    priority=priority,
+                    is_open=is_open,
+                    cost=limit.cost or 0,
+                    next_ids=tuple(row[3] for row in tasks),
                 )
             )
     return [replace(info, backlogs=in_order(backlogs.get(info.key, ()))) for info in infos]

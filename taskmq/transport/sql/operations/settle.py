@@ -52,7 +52,9 @@ from taskmq.transport.sql.statements.fragments import WRITE_BODY
 
 RELABEL = "UPDATE taskmq_tasks SET lane=:lane, handler_id=:handler_id, version=:version, body=:body WHERE seq=:seq"
 
-ATTACH_LIMIT = "UPDATE taskmq_tasks SET lane=:lane, handler_id=:handler_id, limit_key=:key, limit_n=:n WHERE seq=:seq"
+ATTACH_LIMIT = """
+UPDATE taskmq_tasks SET lane=:lane, handler_id=:handler_id, limit_key=:key, limit_n=:n, body=:body WHERE seq=:seq
+"""
 
 RERUN = "UPDATE taskmq_tasks SET body=:body, max_attempts=:max_attempts WHERE seq=:seq"
 
@@ -263,7 +265,13 @@ class SettleBatch:
         self._change_handler_id(task, keyed=True)
         self.queue_states[task.queue_id].attach_limit(task, outcome.limit)
         self.session.execute(
-            ATTACH_LIMIT, seq=task.seq, lane=task.lane, handler_id=task.handler_id, key=task.limit_key, n=task.limit_n
+            ATTACH_LIMIT,
+            seq=task.seq,
+            lane=task.lane,
+            handler_id=task.handler_id,
+            key=task.limit_key,
+            n=task.limit_n,
+            body=outcome.body.decode(),
         )
 
     def _change_version(self, task: TaskRow, outcome: Leave) -> None:

@@ -25,13 +25,14 @@ COLUMNS = (
     *("expires_at", "deadline_at", "max_attempts", "limit_key", "limit_n", "retention", "tags", "created_at", "epoch"),
     *("attempts", "batch"),
 )
-WAITING = f"""
+_WAITING_TASKS = f"""
 SELECT {", ".join(f"t.{name}" for name in COLUMNS)}, q.name, k.idem_key, k.digest, k.expires_at
 FROM taskmq_tasks t JOIN taskmq_queues q ON q.queue_id=t.queue_id
 LEFT JOIN taskmq_keys k ON k.queue_id=t.queue_id AND k.idem_key=t.idem_key AND k.task_id=t.id
-WHERE t.seq>:after AND t.state<>{RUNNING} AND q.namespace=:namespace AND q.name IN @queues
-ORDER BY t.seq LIMIT :limit
+WHERE t.state<>{RUNNING} AND q.namespace=:namespace
 """
+WAITING = f"{_WAITING_TASKS} AND t.seq>:after AND q.name IN @queues ORDER BY t.seq LIMIT :limit"
+WAITING_BY_ID = f"{_WAITING_TASKS} AND t.id IN @ids"
 NAMES = (*COLUMNS, "queue", "key", "digest", "until")
 
 
@@ -45,6 +46,11 @@ class SqlTransfer:
         while rows := self._engine.read(partial(_read_waiting, list(queues), after, batch), long=True):
             now, after = self._engine.clock.now(), rows[-1]["seq"]
             yield [_to_message(row, now) for row in rows]
+
+    def waiting_messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
+        """Return messages for those of these tasks that are waiting."""
+        rows = self._engine.read(lambda queries: queries.query(WAITING_BY_ID, ids=list(task_ids)))
+        return [_to_message(dict(zip(NAMES, row, strict=True)), self._engine.clock.now()) for row in rows]
 
     def let_go(self, task_ids: Sequence[str]) -> int:
         moved_count = self._engine.write(lambda session: _mark_moved(session, task_ids))

@@ -110,7 +110,7 @@ class Fronts:
         """Return the front of a list."""
         start, turn = self._first_turn(list_id, 1)
         task, partition = start.lanes[turn.lane][0], self._queue_state.lane(turn.lane)
-        is_aging = bool(self._queue_state.row.aging_us)
+        is_aging, self._lane_of_front = bool(self._queue_state.row.aging_us), turn.lane
         return Front(
             tag=turn.s1 if is_aging else turn.tag,
             seq=turn.seq,
@@ -157,7 +157,6 @@ class Fronts:
         queue_state.unpark(partition, task.limit or list_id.limit, task)
         next_task = _waiting_task(lane[0], list_id) if lane else None
         queue_state.limits.firsts[turn.lane, task.handler_id, list_id.limit] = next_task
-        self._lane_of_front = turn.lane
         return task, partition, next_task
 
     def set_tag(self, list_id: ListId, seq: int, tag: int) -> None:

@@ -510,8 +510,13 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
       local front = parked_tasks.front(list)
       capped_fronts[list.name] = front.has_max_running
       local is_changed = record_front(key, waiter, front)
-      turns_of(key, list.queue, waiter.priority) -- an earlier version may have discarded them
-      if not front.can_start and (budget or usage.room_at(key, list.terms, 1, 0) == NOW) then
+      local clock = turns_of(key, list.queue, waiter.priority).clock -- an earlier version may have discarded them
+      if front.weight and FRONT_TAG < front.tag and front.tag < clock and clock < front.task.tag then
+        -- The clock has passed a distant tag while the list was not served. Its lane gets no turn for that.
+        parked_tasks.set_tag(list, front.entry, distant_tag(key, list, front.task.priority))
+        waiter.is_stale = true
+        returned_count = returned_count + 1
+      elseif not front.can_start and (budget or usage.room_at(key, list.terms, 1, 0) == NOW) then
         parked_tasks.make_ready(list, front)
         returned_count = returned_count + 1
       elseif budget and front.task.cost > budget.amount then
