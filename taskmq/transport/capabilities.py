@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from taskmq.transport.base import Capabilities
 
 
 def with_all_features(*, durable: bool, shared: bool) -> Capabilities:
-    """Return the capabilities of a store that implements every optional feature."""
+    """Return the capabilities of a store that implements every optional feature of version 1.1.
+
+    Stores that were written for that version call this function, so it must not gain a later feature.
+    """
     return Capabilities(
         durable=durable,
         shared=shared,
@@ -16,6 +21,9 @@ def with_all_features(*, durable: bool, shared: bool) -> Capabilities:
         lists_claims=True,
         topics=True,
         budgets=True,
-        fairness=True,
-        customers=True,
     )
+
+
+def builtin_capabilities(*, durable: bool, shared: bool) -> Capabilities:
+    """Return the capabilities of a store that is part of taskmq, and so has every feature of this version."""
+    return replace(with_all_features(durable=durable, shared=shared), fairness=True, customers=True)

@@ -44,7 +44,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.capabilities import with_all_features
+from taskmq.transport.capabilities import builtin_capabilities
 from taskmq.transport.debouncing import Collapsed, Holder, claim_releases, key_expiry
 from taskmq.transport.idempotency import refusal
 from taskmq.transport.memory.eligibility import MemoryGate, own_lists
@@ -62,7 +62,7 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
     """A store in this process. ``clock`` overrides the wall clock in tests."""
 
     name = "memory"
-    capabilities = with_all_features(durable=False, shared=False)
+    capabilities = builtin_capabilities(durable=False, shared=False)
     limitations: Mapping[str, str] = {}
 
     # ── publish ──

@@ -58,7 +58,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.capabilities import with_all_features
+from taskmq.transport.capabilities import builtin_capabilities
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
@@ -101,7 +101,7 @@ class RedisTransport(RedisEndings, RedisSchedules, RedisWorkflows, RedisTransfer
     """A store in Redis or Valkey."""
 
     name = "redis"
-    capabilities = with_all_features(durable=True, shared=True)
+    capabilities = builtin_capabilities(durable=True, shared=True)
     limitations: Mapping[str, str] = {}
 
     max_batch_bytes = 4 << 20
