@@ -1,4 +1,4 @@
-"""Add a stub for each import path of an earlier release to the wheel.
+"""Add a stub for each import path of an earlier release to the wheel, or to the checkout of an editable install.
 
 An import hook serves these paths at run time (``taskmq/_compat.py``), but type checkers and editors need files.
 """
@@ -17,22 +17,17 @@ class StubsForMovedModules(BuildHookInterface):
     """The build hook. Hatchling finds it by its base class."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Write the stubs to a temporary folder, and include them in the wheel."""
+        """Write the stubs, and include them in the wheel unless the package stays in the checkout."""
         moved = runpy.run_path(str(Path(self.root, "taskmq", "_compat.py")))["MOVED"]
-        files = {
-            old_path.removeprefix("taskmq.").replace(".", "/") + ".pyi": f"from {new_path} import *\n"
-            for old_path, new_path in moved.items()
-        }
-        package, included = "taskmq", build_data["force_include"]
-        if version == "editable":  # the package stays in the checkout, so the stubs form a partial package (PEP 561)
-            package, included = "taskmq-stubs", build_data["force_include_editable"]
-            files["py.typed"] = "partial\n"
         self._folder = TemporaryDirectory()
-        for name, text in files.items():
-            path = Path(self._folder.name, name)
-            path.parent.mkdir(exist_ok=True)
-            path.write_text(text)
-            included[str(path)] = f"{package}/{name}"
+        is_editable = version == "editable"
+        for old_path, new_path in moved.items():
+            name = old_path.replace(".", "/") + ".pyi"
+            path = Path(self.root if is_editable else self._folder.name, name)  # .gitignore lists the stubs
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(f"from {new_path} import *\n")
+            if not is_editable:
+                build_data["force_include"][str(path)] = name
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Remove the temporary folder."""

@@ -1,7 +1,7 @@
 """Keep the import paths of earlier releases working after their modules have moved.
 
 The table covers the modules that type annotations and third-party stores could name. An old path imports the same
-module object as the new one. For type checkers, ``hatch_build.py`` adds a stub for each old path to the wheel.
+module object as the new one. For type checkers, ``hatch_build.py`` adds a stub for each old path.
 """
 
 from __future__ import annotations
