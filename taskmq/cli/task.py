@@ -12,6 +12,7 @@ import click
 
 from taskmq._actions.deletions import delete_tasks
 from taskmq._actions.endings import cancel_tasks
+from taskmq._actions.erased_limit_keys import remaining_limit_keys
 from taskmq._actions.replays import discarded_names
 from taskmq._diagnostics.search import full_id
 from taskmq._long_tasks import messages
@@ -38,7 +39,6 @@ from taskmq.cli.terminal import echo
 from taskmq.control import TaskQuery
 from taskmq.handle import find_task
 from taskmq.state import TaskState
-from taskmq.transport.base import MAX_PAGE_SIZE
 from taskmq.transport.queue_config import queue_names
 
 
@@ -125,8 +125,9 @@ def delete(target: Target, cancels: bool, yes: bool, as_json: bool, **filters: A
     """Delete the finished tasks that match all filters.
 
     Their arguments, results, logs, checkpoints and keys are deleted too. Unfinished tasks remain, and so do the steps
-    whose results an unfinished or failed workflow needs. With --cancel, the exit code is 1 if any task remains.
-    A --partition without "!" means both the parallel and the ordered partition of that name.
+    whose results an unfinished or failed workflow needs. With --cancel, the exit code is 1 if any task remains,
+    or a limit key that only the deleted tasks have used. A --partition without "!" means both the parallel and the
+    ordered partition of that name.
     """
     if not any(filters.values()):
         raise click.UsageError("pass at least one filter, such as --tag TAG, or --until 0s for all tasks")
@@ -144,16 +145,20 @@ def delete(target: Target, cancels: bool, yes: bool, as_json: bool, **filters: A
         while count := sum(query.purge_all() for query in queries):  # deleting a failed workflow releases its steps
             deleted += count
         remaining = len({task.id for query in queries for task in query})
-        kept_keys = [info.key for info in app.store.limits(sorted(limit_keys)[:MAX_PAGE_SIZE])] if limit_keys else []
+        kept_keys = remaining_limit_keys(app.store, limit_keys, app.tasks())
     if kept_keys:
-        echo(f"taskmq: limit keys stay until they are idle and their periods end: {', '.join(kept_keys)}", err=True)
+        echo(
+            f"taskmq: these limit keys of the deleted tasks remain: {', '.join(kept_keys)}. A key stays until the "
+            "period of its rate or budget has ended, and its pause and settings until taskmq limit resume and reset",
+            err=True,
+        )
     if as_json:
         echo_json({"deleted": deleted, "remaining": remaining})
     else:
         echo(f"deleted: {deleted:,}")
         if remaining:
             echo(f"remaining: {remaining:,}, unfinished or needed by a workflow; taskmq task list shows them")
-    return FAILED if cancels and remaining else OK
+    return FAILED if cancels and (remaining or kept_keys) else OK
 
 
 def _codes_named(partition: str | None) -> list[str | None]:

@@ -70,6 +70,31 @@ def test_delete_erases_both_partitions_of_a_name_and_says_what_remains(tmp_path)
         assert erase().output == "deleted: 1\n"
 
 
+@pytest.mark.parametrize(
+    ("limit", "has_setting", "is_shared", "exit_code"),
+    [
+        (Limit("api", 2), False, False, 0),
+        (Limit("api", 2), True, False, 1),
+        (Limit("api", rate="5/h"), False, False, 1),
+        (Limit("api", budget="5/h", cost=1), False, False, 1),
+        (Limit("api", rate="5/h"), False, True, 0),
+    ],
+    ids=["slots", "setting", "rate", "budget", "shared rate"],
+)
+def test_erasing_fails_if_a_limit_key_of_the_customer_remains(limit, has_setting, is_shared, exit_code, tmp_path):
+    url = f"sqlite:///{tmp_path}/tasks.db?synchronous=off"
+    with App(url) as app:
+        work = app.task(name="work")(lambda: None)
+        with app.worker():
+            for customer in ["acme", "other"][: 1 + is_shared]:
+                work.using(tags=[customer], limit=limit).enqueue().result(TIMEOUT)
+        if has_setting:
+            app.limit("api").configure(n=1)
+    arguments = ["delete", "--url", url, "--tag", "acme", "--cancel", "--yes"]
+    result = CliRunner().invoke(command, arguments, standalone_mode=False)
+    assert (result.return_value, "remain: api" in result.output) == (exit_code, bool(exit_code))
+
+
 @pytest.mark.parametrize(("tags", "is_stored"), [(["ada", "ada"], True), (["ada", "bob"], False)])
 def test_a_batch_stores_a_log_only_if_its_items_are_erased_together(tags, is_stored):
     app = App("memory://", task_log=True)
