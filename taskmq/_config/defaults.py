@@ -20,6 +20,7 @@ class Defaults(NamedTuple):
     * ``keeps_caught_failures``: A retry gets a step's failure again if the handler has gone on after it.
     * ``failures_are_final``: That also holds for the failure with which the attempt ends. Only new work is going on.
     * ``copies_errors``: The handler gets the stored copy of a step's exception in the first run too.
+    * ``marks_non_json_errors``: The copy of an exception is also a StepFailed unless all its parts are plain JSON.
     * ``batches_children``: ``spawn`` may return before the child is stored, and stores several children together.
     """
 
@@ -31,6 +32,7 @@ class Defaults(NamedTuple):
     keeps_caught_failures: bool = True
     failures_are_final: bool = False
     copies_errors: bool = False
+    marks_non_json_errors: bool = True
     batches_children: bool = False
 
 
@@ -42,9 +44,10 @@ BY_VERSION = {
         celery_serves_routed_queues=True,
         storage_errors_end_task=False,
         keeps_caught_failures=False,
+        marks_non_json_errors=False,
     ),
     "1.1": Defaults(),
-    "1.2": Defaults(failures_are_final=True, copies_errors=True, batches_children=True),
+    "1.2": Defaults(failures_are_final=True, copies_errors=True, marks_non_json_errors=False, batches_children=True),
 }
 DEFAULT_VERSION = "1.1"
 """The value of an app that does not have the setting. It never changes."""

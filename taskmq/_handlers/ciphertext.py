@@ -2,9 +2,9 @@
 
 A token is ``taskmq2.KEY.KIND.LOCATION.PAYLOAD``. ``KEY`` is the id of its key, and ``KIND`` and ``LOCATION`` identify
 the one position for which it was made. ``PAYLOAD`` is a nonce and the AES-SIV ciphertext of the value's JSON, in
-Base64. The other parts are authenticated as associated data. The nonce is random, except in a message, where it is a
-keyed hash by which a repeated message is recognized. Version 1.1 stored *Fernet tokens*, which name neither their key
-nor their location.
+Base64. The other parts are authenticated as associated data. The nonce is random, except in a message or cursor, where
+it is a keyed hash by which a repeated value is recognized. Version 1.1 stored *Fernet tokens*, which name neither their
+key nor their location.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class Key:
     def encrypt(self, plaintext: bytes, location: Location, inner_path: Path) -> bytes:
         """Return the JSON that replaces a part of the value at a location."""
         header = f"{TOKEN_PREFIX}{self.id}.{location.kind}.{location.digest(location.owners[0], inner_path)}.".encode()
-        if location.message_key:
+        if location.message_key or location.kind == "cursor":
             content = (header, location.message_key, decode_value(plaintext))
             nonce = bytes.fromhex(self.keyed_hash(b"message", msgspec.json.encode(content, order="sorted")))
         else:

@@ -243,6 +243,11 @@ class Keyring:
         content = msgspec.json.encode(idempotency_key) + plaintext
         return tuple(key.keyed_hash(b"call", content) for key in self._keys) or (_plain_hash(content),)
 
+    def comparable_form(self, data: msgspec.Raw, location: Location) -> bytes:
+        """Return JSON unchanged, or a hash of its plaintext if it has ciphertext, which differs at each encryption."""
+        plaintext = self.decrypt(data, location)
+        return bytes(data) if plaintext is data else self._keys[0].keyed_hash(b"value", bytes(plaintext)).encode()
+
     def schedule_fingerprint(self, plaintext: bytes) -> str:
         """Return a hash of a schedule's values, which also changes with the first key."""
         return self._keys[0].schedule_hash(plaintext) if self._keys else _plain_hash(plaintext)

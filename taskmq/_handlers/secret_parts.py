@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import marshal
+import sys
 import typing
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -77,6 +78,23 @@ def encrypted_typed_dicts() -> Sequence[Any]:
 @lru_cache(1)
 def _select_encrypted_typed_dicts(classes: tuple[type, ...]) -> list[Any]:
     return [kind for kind in classes if typing.is_typeddict(kind) and has_encrypted_part(kind)]
+
+
+def has_encrypted_dict(value: Any) -> bool:
+    """Return whether lists, tuples and dicts contain a dict with the keys of a TypedDict that has encrypted parts."""
+    if type(value) is dict and any(_has_keys_of(value, kind) for kind in encrypted_typed_dicts() if value):
+        return True
+    return type(value) in (dict, list, tuple) and any(map(has_encrypted_dict, _parts_of(value)))
+
+
+@lru_cache(256)
+def encrypted_attributes(kind: type) -> frozenset[str]:
+    """Return the attributes that a class or one of its bases annotates with a type that has an encrypted part."""
+    names: set[str] = set()
+    for base in kind.__mro__:
+        hints = resolved_annotations(base, getattr(sys.modules.get(base.__module__), "__dict__", {}))
+        names.update(name for name, hint in hints.items() if has_encrypted_part(hint))
+    return frozenset(names)
 
 
 def encrypted_slots(

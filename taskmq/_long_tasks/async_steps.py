@@ -79,7 +79,7 @@ class AsyncStep:
         # A nested step takes no slot, because the steps around it could hold them all.
         async with nullcontext() if self._is_coroutine or enclosing_steps.get() else coordinator.thread_slots:
             journal.check_active()
-            await coordinator.call_journal(journal.stop_if_asked)
+            await coordinator.reach_stopping_point(journal.stop_if_asked)
             await coordinator.hand_back_if_due()
             failures_before, scope = coordinator.failure_count, Scope(coordinator.replay, step.key)
             journal.running.add(scope)

@@ -133,6 +133,15 @@ class Coordinator:
         """Run a call of the journal that blocks only if the journal has to read from the store."""
         return await self.call_store(call) if self._journal.may_block else call()
 
+    async def reach_stopping_point(self, check: Callable[[], None]) -> None:
+        """Run a check that raises Stopped. If a write has found a request to cancel, cancel the handler first."""
+        journal = self._journal
+        if journal.has_cancel_request and not journal.may_block:
+            journal.runtime.cancel(journal.delivery)
+            for _ in range(LOOP_TURNS):
+                await asyncio.sleep(0)
+        await self.call_journal(check)
+
     async def load(self, *, stores_children: bool = True) -> None:
         """Read the values of earlier runs, and store a batch of children. Concurrent callers keep their order."""
         replay = self.replay
@@ -148,7 +157,7 @@ class Coordinator:
     async def begin(self, key: str, kind: str, *, is_ordered: bool = True) -> Call:
         """Begin a call. Make it inside ``making``."""
         await self.load(stores_children=not key.startswith(CHILD))
-        await self.call_journal(lambda: self._journal.check_call(key))
+        await self.reach_stopping_point(lambda: self._journal.check_call(key))
         call = self.replay.begin(key, kind, is_ordered=is_ordered)
         self.note_activity()
         return call

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Annotated, Any, TypedDict, cast
+from typing import Annotated, Any
 
 import msgspec
 
@@ -208,40 +208,6 @@ def decode(data: msgspec.Raw, converter: Converter) -> Any:
         return converter.decode(data)
     except Exception:  # a class that validates itself may raise anything
         return decode_value(data)
-
-
-def decode_like(data: msgspec.Raw, example: Any) -> Any:
-    """Convert a stored value to the type of ``example``, including the types of its items if they match."""
-    try:
-        value = converter_for(_type_of(example)).decode(data)
-        return decode_value(data) | value if type(example) is dict and _has_text_keys(value) else value
-    except Exception:  # a class that validates itself may raise anything
-        return decode(data, converter_for(Any if example is None else type(example)))
-
-
-def _has_text_keys(mapping: dict[Any, Any]) -> bool:
-    return all(type(key) is str for key in mapping)
-
-
-def _type_of(example: Any) -> Any:
-    """Return an annotation that describes a value, such as ``list[int]`` for ``[1, 2]``."""
-    kind: Any = type(example)
-    if example is None:
-        return Any
-    if kind is tuple and example:
-        return kind[tuple(map(_type_of, example))]
-    if kind in (list, set, frozenset, dict) and example:
-        item_types = set(map(_type_of, example.values() if kind is dict else example))
-        if len(item_types) == 1:
-            return kind[_type_of(next(iter(example))), item_types.pop()] if kind is dict else kind[item_types.pop()]
-        if kind is dict:
-            return _record_type(tuple((key, _type_of(value)) for key, value in example.items()))
-    return kind
-
-
-@lru_cache(64)
-def _record_type(fields: tuple[tuple[str, Any], ...]) -> Any:
-    return cast(Any, TypedDict)("Cursor", dict(fields), total=False)
 
 
 def same_value(first: msgspec.Raw, second: msgspec.Raw) -> bool:

@@ -14,7 +14,7 @@ from taskmq._handlers.control_flow import is_permanent
 from taskmq._long_tasks.entries import FAILURE, Entry, call_key_of, name_of, side_key
 from taskmq._long_tasks.journal import Journal
 from taskmq._long_tasks.order import Mark
-from taskmq._long_tasks.stored_errors import StoredError, capture
+from taskmq._long_tasks.stored_errors import Cipher, StoredError, capture
 from taskmq.errors import LeaseLost
 
 MAX_ORDERED = 16
@@ -46,9 +46,9 @@ class Failure(StoredError, omit_defaults=True):
     delay: float = 0.0
 
     @classmethod
-    def of(cls, error: BaseException) -> Failure:
+    def of(cls, error: BaseException, cipher: Cipher) -> Failure:
         """Return a new failure for an exception."""
-        return cls(**msgspec.structs.asdict(capture(error)), open=1)
+        return cls(**msgspec.structs.asdict(capture(error, cipher)), open=1)
 
     @classmethod
     def cancellation(cls, delay: float) -> Failure:

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, NoReturn, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import Aborted, Stopped, Suspended, permanent
 from taskmq._long_tasks.entries import (
     BEGUN,
@@ -33,6 +34,7 @@ from taskmq._long_tasks.entries import (
     Entry,
     call_key_of,
     describe_call,
+    encode,
     json_entry,
     name_of,
     parse_entry,
@@ -44,9 +46,9 @@ from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq.errors import ConfigError, EncryptionError, InvalidArgument, LeaseLost, TaskMQError, TransportError
 from taskmq.message import Delivery
-from taskmq.policy.checkpoints import COMPLETED, MAX_CHECKPOINTS, MAX_TOTAL_BYTES, RENEWED, SUSPENDED
+from taskmq.policy.checkpoints import COMPLETED, MAX_CHECKPOINTS, MAX_TOTAL_BYTES, MAX_VALUE_BYTES, RENEWED, SUSPENDED
 from taskmq.transport.base import Store
-from taskmq.transport.checkpoints import Checkpoints, checkpoints_of, joining_of
+from taskmq.transport.checkpoints import CANCEL_REQUESTED, Checkpoints, checkpoints_of, joining_of
 from taskmq.transport.traits import traits_of
 
 T = TypeVar("T")
@@ -103,6 +105,7 @@ class Journal:
     * ``outage``: The error that kept a step's result from being stored. It ends the attempt even if it is caught,
       because the handler would take it for a failure of the step.
     * ``lost``: Whether the store has rejected a write because the lease is lost.
+    * ``has_cancel_request``: Whether a write has found a request to cancel, which the next stopping point applies.
     * ``ending``: Whether the handler has ended. Only its running steps may still store values.
     * ``running``: The steps whose functions are running, or whose results are being stored.
     * ``has_progressed``: Whether the attempt has stored a new checkpoint or moved a cursor.
@@ -126,6 +129,7 @@ class Journal:
         self.fatal: Exception | None = None
         self.outage: TransportError | None = None
         self.lost = self.ending = self.closed = self.has_progressed = self.has_renewed = False
+        self.has_cancel_request = False
         self.last_failure_id = ""
         self.running: set[object] = set()
         self.completion: str | None = None
@@ -144,7 +148,7 @@ class Journal:
         self._deferred: dict[str, str] = {}
         self._uncommitted_steps: dict[str, Callable[[], bool]] = {}
         """For each step that belongs to a transaction, a function that returns whether the transaction is open."""
-        self._uncommitted_cursors: dict[str, list[tuple[msgspec.Raw, Callable[[], bool]]]] = {}
+        self._uncommitted_cursors: dict[str, list[tuple[Entry, Callable[[], bool]]]] = {}
         """For each cursor, the values set in transactions, each with such a function."""
         self._cursor_marks: set[str] = set()
         """The marks (streams.py) of the events that were emitted since a cursor last moved."""
@@ -179,8 +183,11 @@ class Journal:
 
     def stop_if_asked(self) -> None:
         """Raise Stopped after a cancellation or a timeout, unless that would roll back a finished step."""
-        if (not self._uncommitted_steps or self.uncommitted_step() is None) and self._must_stop():
-            raise Stopped
+        if not self._uncommitted_steps or self.uncommitted_step() is None:
+            if self.has_cancel_request:
+                self.runtime.cancel(self.delivery)
+            if self._must_stop():
+                raise Stopped
 
     def check_call(self, key: str) -> None:
         """Raise if the attempt must not begin a call."""
@@ -490,8 +497,9 @@ class Journal:
             if not (values or deferred):
                 return
             save = partial(self.checkpoints().save_checkpoints, self.delivery, {**deferred, **values})
-            if not (self.retrying(save) if retry else save()):
+            if not (saved := self.retrying(save) if retry else save()):
                 self._raise_lost()
+            self.has_cancel_request = saved == CANCEL_REQUESTED
             for key, text in deferred.items():
                 with self.lock:
                     if self._deferred.get(key) is text:
@@ -568,34 +576,41 @@ class Journal:
 
     # ── cursors and events ──
 
-    def cursor(self, key: str) -> msgspec.Raw | None:
-        """Return a cursor's value, as the handler's transaction sees it."""
+    def encode(self, subject: str, value: object, location: Location, limit: int = MAX_VALUE_BYTES) -> msgspec.Raw:
+        """Encode an event or the value of a cursor. Without an encryption key, end the attempt."""
+        try:
+            return encode(subject, value, self.runtime.keyring, location, limit=limit)
+        except EncryptionError as error:
+            self.abort(error)
+
+    def cursor(self, key: str) -> Entry | None:
+        """Return a cursor's entry, as the handler's transaction sees it."""
         advances = self._uncommitted_cursors.get(key, [])
         while advances and not advances[-1][1]():  # drop the values whose transactions have ended
             advances.pop()
-        entry = Entry(advances[-1][0]) if advances else self.get(key)
+        entry = advances[-1][0] if advances else self.get(key)
         self.end_call(key, None if entry is None else entry.value)
-        return None if entry is None else entry.value
+        return entry
 
-    def advance(self, key: str, value: msgspec.Raw) -> None:
+    def advance(self, key: str, entry: Entry) -> None:
         """Set a cursor in memory, and have it stored soon, or soon after the open transaction commits."""
         transaction = self.runtime.transaction()
         if transaction is None or isinstance(transaction, ConnectionTransaction):
-            self._move_cursor(key, value)
+            self._move_cursor(key, entry)
         else:
             # ``bool`` returns False: nothing is written in the transaction, so the store has nothing to confirm.
-            is_open = transaction.follow(partial(self._move_cursor, key, value), bool)
-            self._uncommitted_cursors.setdefault(key, []).append((value, is_open))
-        self.end_call(key, value)
+            is_open = transaction.follow(partial(self._move_cursor, key, entry), bool)
+            self._uncommitted_cursors.setdefault(key, []).append((entry, is_open))
+        self.end_call(key, entry.value)
 
-    def _move_cursor(self, key: str, value: msgspec.Raw) -> None:
-        entry = self.get(key)
+    def _move_cursor(self, key: str, entry: Entry) -> None:
+        old_entry = self.get(key)
         self._uncommitted_cursors.pop(key, None)
         with self.lock:
-            if entry is None or entry.value != value:
+            if old_entry is None or old_entry.value != entry.value:
                 is_first_move = self._initial_cursors is None
                 self._initial_cursors = self._initial_cursors or self._cursor_digest()
-                self.defer(key, Entry(value))
+                self.defer(key, entry)
                 while self._cursor_marks:
                     self.stream.discard_unsealed(self._cursor_marks.pop())
                 self.stream.seal()
@@ -616,14 +631,15 @@ class Journal:
             with self.lock:
                 self.note_progress(self._initial_cursors)
 
-    def emit(self, value: msgspec.Raw) -> None:
-        """Add an event to the stream, and have it stored soon."""
+    def emit(self, value: msgspec.Raw, location: Location) -> None:
+        """Add an event, which is encoded for this location, to the stream, and have it stored soon."""
         mark = None
         if self.running.isdisjoint(enclosing_steps.get()):
             journal_id, call_key, position = _last_ended_call.get()
             if journal_id == id(self) and call_key.startswith(CURSOR):
                 # A resumed run reaches this position from another place in the handler, so only equal events match.
-                mark = mark_of(f"{call_key} {bytes(position or b'')!r} {bytes(value)!r}")
+                content = self.runtime.keyring.comparable_form(value, location)
+                mark = mark_of(f"{call_key} {bytes(position or b'')!r} {content!r}")
                 self._cursor_marks.add(mark)
             else:
                 mark = mark_of(call_key if journal_id == id(self) else "") + self.last_failure_id

@@ -15,15 +15,13 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
 
-from msgspec import Raw
-
 from taskmq._app.async_variants import run_in_thread
 from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import permanent, permanent_errors
-from taskmq._handlers.encryption import reject_read_annotation
 from taskmq._long_tasks import entries as values
 from taskmq._long_tasks.children import Children, ResultsWait
-from taskmq._long_tasks.entries import CURSOR, STEP
+from taskmq._long_tasks.cursors import advance_cursor, read_cursor
+from taskmq._long_tasks.entries import STEP
 from taskmq._long_tasks.journal import HAND_BACK, Journal
 from taskmq._long_tasks.listing import last_progress
 from taskmq._long_tasks.replay import Replay
@@ -33,10 +31,9 @@ from taskmq._long_tasks.streams import MAX_EVENT_BYTES
 from taskmq._long_tasks.waits import Receive, Sleep, TopicReceive
 from taskmq._utils.durations import Duration
 from taskmq._utils.validation import short
-from taskmq.errors import EncryptionError, InvalidArgument, TaskMQError
+from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.handle import Handle
 from taskmq.message import Delivery, Message
-from taskmq.policy.checkpoints import MAX_VALUE_BYTES
 from taskmq.policy.retry import Retry
 from taskmq.state import Progress
 
@@ -213,10 +210,11 @@ class LongTaskMethods:
         Args:
             name: The cursor's name, of up to 200 bytes.
             default: The value to return if the cursor was never advanced.
-            type: The type to convert the position to. By default, that of ``default``.
+            type: The type to convert the position to. By default, that of ``default``. If the position no longer
+                matches it, the task fails.
 
         """
-        return _cursor(self._open_journal("cursor"), name, default, type)
+        return read_cursor(self._open_replay("cursor"), name, default, type)
 
     @overload
     async def acursor(self, name: str, default: None = None) -> Any: ...
@@ -228,9 +226,8 @@ class LongTaskMethods:
     async def acursor(self, name: str, default: T, *, type: type[T]) -> T: ...
     async def acursor(self, name: str, default: Any = None, *, type: Any = None) -> Any:
         """Async variant of ``cursor``."""
-        journal = self._open_journal()
         await self._open_coordinator().load()
-        return _cursor(journal, name, default, type)
+        return read_cursor(self._replay, name, default, type)
 
     def advance(self, name: str, value: object) -> None:
         """Set a cursor. The call does not wait for the store, so it is cheap enough for every row.
@@ -247,7 +244,7 @@ class LongTaskMethods:
         self._replay.load()
         if self._replay.child_batch:
             self._replay.child_batch.flush()
-        _advance(self._replay, name, value)
+        advance_cursor(self._replay, name, value)
         journal.stop_if_asked()
         journal.hand_back_if_due()
 
@@ -255,8 +252,8 @@ class LongTaskMethods:
         """Async variant of ``advance``."""
         journal, coordinator = self._open_journal(), self._open_coordinator()
         await coordinator.load()
-        _advance(self._replay, name, value)
-        await coordinator.call_journal(journal.stop_if_asked)
+        advance_cursor(self._replay, name, value)
+        await coordinator.reach_stopping_point(journal.stop_if_asked)
         await coordinator.hand_back_if_due()
 
     # ── waiting ──
@@ -443,9 +440,8 @@ class LongTaskMethods:
         journal.check_active()
         journal.checkpoints()
         with permanent_errors():
-            journal.emit(
-                _encode(journal, "the event", value, Location.in_task(journal.delivery.id, "event"), MAX_EVENT_BYTES)
-            )
+            location = Location.in_task(journal.delivery.id, "event")
+            journal.emit(journal.encode("the event", value, location, MAX_EVENT_BYTES), location)
 
     async def aemit(self, value: object) -> None:
         """Async variant of ``emit``."""
@@ -520,41 +516,3 @@ class StepOptions:
             await run_in_thread(self._context._store_children_before, self._connection)
         call = partial(function, *args, **kwargs)
         return await AsyncStep(step, self._context._open_coordinator(), call, self._connection).run()
-
-
-def _encode(journal: Journal, subject: str, value: object, location: Location, limit: int = MAX_VALUE_BYTES) -> Raw:
-    """Encode an event or the value of a cursor. Without an encryption key, end the attempt."""
-    try:
-        return values.encode(subject, value, journal.runtime.keyring, location, limit=limit)
-    except EncryptionError as error:
-        journal.abort(error)
-
-
-def _cursor(journal: Journal, name: str, default: Any, kind: Any) -> Any:
-    with permanent_errors():
-        key = values.key_of(CURSOR, "cursor", name)
-        reject_read_annotation(f"cursor {name!r}", kind)
-    journal.check_active()
-    data = journal.cursor(key)
-    if data is None:
-        journal.check_room(key)
-        return default
-    with journal.reading(key):
-        data = journal.runtime.keyring.decrypt(
-            data, Location.in_task(journal.delivery.id, "cursor", name), kind or type(default)
-        )
-    return values.decode_like(data, default) if kind is None else values.decode(data, values.converter_for(kind))
-
-
-def _advance(replay: Replay, name: str, value: object) -> None:
-    journal = replay.journal
-    with permanent_errors():
-        key = values.key_of(CURSOR, "cursor", name)
-        data = _encode(
-            journal, f"the value of cursor {name!r}", value, Location.in_task(journal.delivery.id, "cursor", name)
-        )
-    journal.check_active()
-    if replay.failures:
-        entry = journal.get(key)
-        replay.note_continuation(is_work=True, is_new=entry is None or entry.value != data)
-    journal.advance(key, data)

@@ -15,12 +15,14 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Any
 
 import msgspec
 
+from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater, Signal, permanent
 from taskmq._long_tasks.child_batches import ChildBatch
 from taskmq._long_tasks.entries import (
@@ -38,7 +40,7 @@ from taskmq._long_tasks.entries import (
 from taskmq._long_tasks.failures import MAX_ORDERED, Failure, Failures, failures_named
 from taskmq._long_tasks.journal import Journal, enclosing_steps, log
 from taskmq._long_tasks.order import Mark, Order
-from taskmq._long_tasks.stored_errors import MissingClass, rebuild
+from taskmq._long_tasks.stored_errors import Cipher, MissingClass, is_other_definition, rebuild
 from taskmq.errors import InvalidArgument
 
 WORK = (STEP, CHILD)
@@ -100,6 +102,7 @@ class Replay:
     """The calls of one attempt.
 
     * ``retried_names``: The names that the handler has passed to ``try_again``.
+    * ``cursor_decoders``: For each cursor that the run has read, the function that converts its position.
     * ``skipped_sleeps``: The number of sleeps that an eager app has skipped.
     * ``ended_backoffs``: The keys of the backoffs that an operator has ended, or None until a step asks.
     """
@@ -108,6 +111,7 @@ class Replay:
         self.journal = journal
         self.failures = Failures(journal)
         self.child_batch = ChildBatch(journal)
+        self.cursor_decoders: dict[str, Callable[[msgspec.Raw], Any]] = {}
         self.skipped_sleeps = 0
         self.root = Scope(self, "")
         self.retried_names: set[str] = set()
@@ -340,7 +344,7 @@ class Replay:
 
     def fail(self, call: Call, error: BaseException, *, spent: int | None = None, is_seen: bool = False) -> None:
         """Record the exception of a call. It is stored once the scope continues, or immediately if it is ``spent``."""
-        failure = Failure.of(error)
+        failure = Failure.of(error, self._cipher)
         failure.spent = spent
         with self.journal.lock:
             self.mark_outcome(call, is_seen=is_seen)
@@ -393,6 +397,11 @@ class Replay:
             self._raised.setdefault(call.key, [])[MAX_ORDERED:] = [(error, original)]  # appends, or replaces the last
         return error
 
+    @cached_property
+    def _cipher(self) -> Cipher:
+        """One location serves all failures, because a step can raise the exception of an inner step."""
+        return Cipher(self.journal.runtime.keyring, Location.in_task(self.journal.delivery.id, "checkpoint"))
+
     def _copy_of(self, call: Call, failure: Failure) -> BaseException:
         journal, original = self.journal, call.error
 
@@ -405,7 +414,9 @@ class Replay:
 
         with journal.reading(call.key):
             try:
-                copy = rebuild(failure, original, on_unstored)
+                copy = rebuild(
+                    failure, self._cipher, original, on_unstored, marks_non_json=self._defaults.marks_non_json_errors
+                )
             except MissingClass as missing:
                 text = (
                     f"{call} has failed with {failure.summary}, and {missing} no longer exists: keep the old name as "
@@ -414,7 +425,7 @@ class Replay:
                 journal.abort(permanent(InvalidArgument(text)))
         if original is None:
             return copy
-        return copy.with_traceback(original.__traceback__) if isinstance(copy, type(original)) else original
+        return original if is_other_definition(copy, original) else copy.with_traceback(original.__traceback__)
 
     def original_of(self, error: BaseException) -> BaseException:
         """Return the exception that a step's function has raised in this run, if ``error`` is its copy."""

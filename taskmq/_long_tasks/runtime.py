@@ -95,6 +95,8 @@ class Runtime:
         """Closes the framework's resources in a thread that has run a step or a hook."""
         self.assumes_commit: Callable[[], bool] = lambda: traits_of(self.store()).assumes_commit
         """Returns whether the store is a substitute for tests, which cannot see the handler's transaction."""
+        self.cancel: Callable[[Delivery], None] = lambda _: None
+        """Stops an attempt as a heartbeat does when it finds a request to cancel the task."""
         self.on_reported_cost: Callable[[Delivery], None] | None = None
         """Saves a reported cost where it survives the death of this process."""
         self.draining = self.replays = False

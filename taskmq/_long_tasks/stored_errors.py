@@ -1,8 +1,8 @@
 """Convert an exception to JSON data, and back to a copy that the same ``except`` clauses catch.
 
-A class is looked up among those that are already loaded, and no code of that class runs to rebuild the exception. A
-value that is not a JSON scalar is stored as a list, whose first item names its kind. A request is never stored,
-because it holds credentials.
+A class is looked up among those that are already loaded, and none of its Python code runs to rebuild the exception. A
+value that is not a JSON scalar is stored as a list, whose first item names its kind. A value with an encrypted part is
+encrypted as a whole. A request is never stored, because it holds credentials.
 """
 
 from __future__ import annotations
@@ -16,11 +16,16 @@ from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
 from importlib.util import find_spec
-from typing import Any
+from types import BuiltinFunctionType
+from typing import Annotated, Any, NamedTuple
 from uuid import UUID
 
 import msgspec
 
+from taskmq._handlers.ciphertext import Location
+from taskmq._handlers.encryption import NO_KEYS, Keyring
+from taskmq._handlers.secret_parts import encrypted_attributes, has_encrypted_dict
+from taskmq._utils.annotations import Encrypted
 from taskmq.errors import StepFailed
 from taskmq.outcome import storable
 
@@ -30,6 +35,8 @@ MAX_FIELD_BYTES = 4000
 MAX_BYTES = 48_000
 """The maximum size of all arguments and attributes of an exception."""
 MAX_DEPTH = 12
+MAX_PROBLEMS = 50
+"""The number of errors that are stored with a ValidationError of pydantic."""
 
 _TEXT_TYPES: dict[str, tuple[type, Callable[[Any], str], Callable[[str], Any]]] = {
     "decimal": (Decimal, str, Decimal),
@@ -43,6 +50,7 @@ _RESPONSE_FIELDS = (
     *("is_server_error", "text"),
 )
 _UNSTORED = ["unstored"]
+_SECRET = Annotated[Any, Encrypted]
 
 OnUnstored = Callable[[str, bool], None]
 """Takes the path of an attribute that is not stored and is being read, and whether this run still has its value."""
@@ -50,6 +58,24 @@ OnUnstored = Callable[[str, bool], None]
 
 class MissingClass(Exception):
     """The class of a stored exception or of its enum no longer exists. The argument is the class's path."""
+
+
+class Cipher(NamedTuple):
+    """The keys and the location for the encrypted parts of an exception. Without a key, those parts are not stored."""
+
+    keyring: Keyring = NO_KEYS
+    location: Location = Location("checkpoint", ("",))
+
+    def encrypt(self, data: Any) -> Any:
+        """Return the ciphertext of JSON data."""
+        return msgspec.json.decode(self.keyring.encrypt(msgspec.json.encode(data), data, self.location, _SECRET))
+
+    def decrypt(self, ciphertext: Any) -> Any:
+        """Return the JSON data of a ciphertext."""
+        return self.keyring.decrypt_value(ciphertext, self.location, _SECRET)
+
+
+NO_CIPHER = Cipher()
 
 
 class StoredError(msgspec.Struct, omit_defaults=True):
@@ -112,13 +138,18 @@ class _Headers(dict[str, str]):
 # ── storing ──
 
 
-def capture(error: BaseException, depth: int = MAX_DEPTH) -> StoredError:
+def capture(error: BaseException, cipher: Cipher = NO_CIPHER, depth: int = MAX_DEPTH) -> StoredError:
     """Describe an exception as JSON data."""
-    kind = type(error)
+    kind: type = type(error)
+    if isinstance(source := vars(kind).get("_source"), StoredError):  # the exception is a combined copy
+        return source
     classes = [_path_of(base) for base in kind.__mro__ if issubclass(base, Exception)]
     stored = StoredError(classes, _text_of(error), has_path=_has_path(kind))
-    args = list(OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args)
-    plain_attributes = {name: value for name, value in vars(error).items() if _is_plain(value)}
+    args = _arguments_of(error)
+    secret_names = encrypted_attributes(kind)
+    plain_attributes = {
+        name: value for name, value in vars(error).items() if name not in secret_names and _is_plain(value)
+    }
     stored.attributes = plain_attributes if _is_plain(plain_attributes) else {}
     if len(stored.attributes) == len(vars(error)) and _is_plain(args):
         stored.args = args
@@ -127,27 +158,43 @@ def capture(error: BaseException, depth: int = MAX_DEPTH) -> StoredError:
                 stored.args = None
     if stored.args is None or error.__cause__ is not None:
         fields = vars(error) | ({} if error.__cause__ is None else {"__cause__": error.__cause__})
-        budget = [MAX_BYTES]
+        freezer = _Freezer(cipher, secret_names, depth)
         stored.state = (
-            [_freeze_field("", value, depth, budget) for value in args],
-            {name: _freeze_field(name, value, depth, budget) for name, value in fields.items()},
+            [freezer.freeze_field("", value) for value in args],
+            {name: freezer.freeze_field(name, value) for name, value in fields.items()},
         )
     return stored
 
 
-def _freeze_field(name: str, value: Any, depth: int, budget: list[int]) -> Any:
-    """Return the stored form of an argument or attribute, and subtract its size from the only item of ``budget``."""
-    with suppress(Exception):  # the value is of another type, or reading it has run the user's code
-        is_response = name == "response" and not isinstance(value, dict | list | str | bytes | int | None)
-        data = _freeze_response(value) if is_response else _freeze(value, depth)
-        size, is_large = len(msgspec.json.encode(data)), is_response or isinstance(value, Exception | list)
-        if size <= min(budget[0], MAX_FIELD_BYTES * (4 if is_large else 2)):
-            budget[0] -= size
-            return data
-    return _UNSTORED
+def _arguments_of(error: BaseException) -> list[Any]:
+    if _is_pydantic_error(type(error)):  # the inputs are omitted, because they may be large or secret
+        problems = error.errors()[:MAX_PROBLEMS]  # type: ignore[attr-defined]
+        return [error.title, [(item["type"], item["loc"], item["msg"]) for item in problems]]  # type: ignore[attr-defined]
+    return list(OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args)
 
 
-def _freeze(value: Any, depth: int) -> Any:
+class _Freezer:
+    """Converts the arguments and attributes of one exception, until they have ``MAX_BYTES``."""
+
+    def __init__(self, cipher: Cipher, secret_names: frozenset[str], depth: int) -> None:
+        self._cipher, self._secret_names, self._depth = cipher, secret_names, depth
+        self._free_bytes = MAX_BYTES
+
+    def freeze_field(self, name: str, value: Any) -> Any:
+        """Return the stored form of an attribute, or of an argument if ``name`` is empty."""
+        with suppress(Exception):  # another type, an error in the user's code, or a missing key
+            is_response = name == "response" and not isinstance(value, dict | list | str | bytes | int | None)
+            data = _freeze_response(value) if is_response else _freeze(value, self._cipher, self._depth)
+            if name in self._secret_names or has_encrypted_dict(value):
+                data = ["encrypted", self._cipher.encrypt(data)]
+            size, is_large = len(msgspec.json.encode(data)), is_response or isinstance(value, Exception | list)
+            if size <= min(self._free_bytes, MAX_FIELD_BYTES * (4 if is_large else 2)):
+                self._free_bytes -= size
+                return data
+        return _UNSTORED
+
+
+def _freeze(value: Any, cipher: Cipher, depth: int) -> Any:
     kind = type(value)
     if kind in (type(None), bool, int, str) or (kind is float and math.isfinite(value)):
         return value
@@ -157,10 +204,10 @@ def _freeze(value: Any, depth: int) -> Any:
         if kind is text_type:
             return [tag, as_text(value)]
     if depth > 0 and isinstance(value, Exception):
-        return ["error", msgspec.to_builtins(capture(value, depth - MAX_DEPTH // 3))]
+        return ["error", msgspec.to_builtins(capture(value, cipher, depth - MAX_DEPTH // 3))]
     if depth > 0 and kind in (list, tuple, dict) and len(value) <= MAX_FIELD_BYTES:
         items = [list(pair) for pair in value.items()] if kind is dict else value
-        return [kind.__name__, *(_freeze(item, depth - 1) for item in items)]
+        return [kind.__name__, *(_freeze(item, cipher, depth - 1) for item in items)]
     raise TypeError(kind)
 
 
@@ -179,10 +226,11 @@ def _freeze_response(response: Any) -> list[Any]:
 
 
 def _is_plain(value: Any) -> bool:
-    """Return whether a value is small, and comes back from JSON with the same types."""
+    """Return whether a value is small, has no encrypted part, and comes back from JSON with the same types."""
     try:
         data = msgspec.json.encode(value)
-        return len(data) <= MAX_FIELD_BYTES and repr(msgspec.json.decode(data)) == repr(value)
+        is_unchanged = len(data) <= MAX_FIELD_BYTES and repr(msgspec.json.decode(data)) == repr(value)
+        return is_unchanged and not has_encrypted_dict(value)
     except Exception:  # the representation of a user's object may raise anything
         return False
 
@@ -197,10 +245,18 @@ def _text_of(error: BaseException) -> str:
 # ── rebuilding ──
 
 
-def rebuild(stored: StoredError, original: Any = None, on_unstored: OnUnstored | None = None) -> Exception:
+def rebuild(
+    stored: StoredError,
+    cipher: Cipher = NO_CIPHER,
+    original: Any = None,
+    on_unstored: OnUnstored | None = None,
+    *,
+    marks_non_json: bool = False,
+) -> Exception:
     """Return a copy of the exception, or a StepFailed that the same ``except`` clauses catch.
 
-    The attributes that are not stored refer to those of ``original``, if there is one. Raises MissingClass.
+    The attributes that are not stored refer to those of ``original``, if there is one. With ``marks_non_json``, the
+    copy is a StepFailed whenever an argument or attribute is not plain JSON. Raises MissingClass and EncryptionError.
     """
     classes = [_find_exception_class(path) for path in stored.classes]
     if classes[0] is None and stored.has_path and not _may_be_imported(stored.classes[0].partition(":")[0]):
@@ -213,56 +269,70 @@ def rebuild(stored: StoredError, original: Any = None, on_unstored: OnUnstored |
 
     args, attributes = stored.args, stored.attributes
     if stored.state is not None:
-        args = [_thaw(data, "args", None, report) for data in stored.state[0]]
+        args = [_thaw(data, cipher, "args", None, report) for data in stored.state[0]]
         original_fields = {} if original is None else vars(original) | {"__cause__": original.__cause__}
         attributes = {
-            name: _thaw(data, name, original_fields.get(name), report) for name, data in stored.state[1].items()
+            name: _thaw(data, cipher, name, original_fields.get(name), report) for name, data in stored.state[1].items()
         }
-    error = _exact_copy(classes[0], args, attributes, stored.text) or _combined_copy(classes, attributes, stored)
+    error = _exact_copy(classes[0], args, attributes)
+    if error is None or _text_of(error) != stored.text or (marks_non_json and stored.args is None):
+        error = _combined_copy(classes[:1], args, attributes, stored) or error
+    error = error or _combined_copy(classes, None, attributes, stored)
+    error = error or _instantiate(StepFailed, [stored.summary], attributes)
     is_complete = True
     return error
 
 
-def _exact_copy(kind: type | None, args: list[Any] | None, attributes: dict[str, Any], text: str) -> Exception | None:
+def _exact_copy(kind: type | None, args: list[Any] | None, attributes: dict[str, Any]) -> Exception | None:
     if kind is not None and args is not None:
         with suppress(Exception):
-            error = _instantiate(kind, args, attributes)
-            if _text_of(error) == text:
-                return error
+            return _instantiate(kind, args, attributes)
     return None
 
 
-def _combined_copy(classes: list[type | None], attributes: dict[str, Any], stored: StoredError) -> Exception:
-    for kind in classes:
-        if kind is not None and not issubclass(StepFailed, kind):
-            with suppress(Exception):  # some classes cannot be combined
-                members = {"__module__": StepFailed.__module__, "__str__": Exception.__str__}
-                combined = type(StepFailed.__name__, (StepFailed, kind), members)
-                return _instantiate(combined, [stored.summary], attributes)
-    return _instantiate(StepFailed, [stored.summary], attributes)
+def _combined_copy(
+    classes: list[type | None], args: list[Any] | None, attributes: dict[str, Any], stored: StoredError
+) -> Exception | None:
+    """Return a StepFailed that derives from the first of these classes that allows it, or None."""
+    source = StoredError(*(getattr(stored, name) for name in StoredError.__struct_fields__))
+    members = {"__module__": StepFailed.__module__, "__str__": lambda _: source.summary, "_source": source}
+    for kind in filter(None, classes):
+        with suppress(Exception):  # some classes cannot be combined
+            bases = (StepFailed,) if issubclass(StepFailed, kind) else (StepFailed, kind)
+            return _instantiate(type(StepFailed.__name__, bases, members), args or [source.summary], attributes)
+    return None
 
 
 def _instantiate(kind: type[Any], args: list[Any], attributes: dict[str, Any]) -> Exception:
-    builtin: Any = next(base for base in kind.__mro__ if base.__module__ == "builtins")
-    error: Exception = builtin.__new__(kind, *args)
-    builtin.__init__(error, *args)
+    error: Exception
+    if _is_pydantic_error(kind):
+        make_type = sys.modules["pydantic_core"].PydanticCustomError
+        problems = [{"type": make_type(name, text), "loc": location, "input": None} for name, location, text in args[1]]
+        error = kind.from_exception_data(args[0], problems)
+    else:
+        native_bases = (base for base in kind.__mro__ if type(vars(base).get("__new__")) is BuiltinFunctionType)
+        builtin: Any = next(base for base in kind.__mro__ if base.__module__ == "builtins")
+        error = next(native_bases).__new__(kind, *args)
+        builtin.__init__(error, *args)
     vars(error).update(attributes)
     if isinstance(cause := vars(error).pop("__cause__", None), Exception):
         error.__cause__ = cause
     return error
 
 
-def _thaw(data: Any, path: str, original: Any, on_unstored: OnUnstored) -> Any:
+def _thaw(data: Any, cipher: Cipher, path: str, original: Any, on_unstored: OnUnstored) -> Any:
     if not isinstance(data, list):
         return data
     tag, *parts = data
+    if tag == "encrypted":
+        return _thaw(cipher.decrypt(parts[0]), cipher, path, original, on_unstored)
     if tag in _TEXT_TYPES:
         return _TEXT_TYPES[tag][2](parts[0])
     if tag in ("list", "tuple", "dict"):
-        items = [_thaw(part, path, None, on_unstored) for part in parts]
+        items = [_thaw(part, cipher, path, None, on_unstored) for part in parts]
         return items if tag == "list" else tuple(items) if tag == "tuple" else dict(items)
     if tag == "error":
-        return rebuild(msgspec.convert(parts[0], StoredError), original, on_unstored)
+        return rebuild(msgspec.convert(parts[0], StoredError), cipher, original, on_unstored)
     if tag == "enum":
         kind = _find_by_path(parts[0])
         if isinstance(kind, type) and issubclass(kind, Enum) and parts[1] in kind.__members__:
@@ -278,6 +348,17 @@ def _thaw(data: Any, path: str, original: Any, on_unstored: OnUnstored) -> Any:
 
 def _path_of(kind: type) -> str:
     return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def _is_pydantic_error(kind: type) -> bool:
+    """Return whether this is the ValidationError of pydantic, which keeps its state outside ``args`` and attributes."""
+    return issubclass(kind, getattr(sys.modules.get("pydantic_core"), "ValidationError", ()))
+
+
+def is_other_definition(copy: BaseException, original: BaseException) -> bool:
+    """Return whether a copy has another definition of the original's class, which a function has defined twice."""
+    kind = type(original)
+    return any(base is not kind and _path_of(base) == _path_of(kind) for base in type(copy).__mro__)
 
 
 def _has_path(kind: type) -> bool:

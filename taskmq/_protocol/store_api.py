@@ -99,10 +99,11 @@ class LeasedDeaths(msgspec.Struct, frozen=True):
 
 
 class SaveCheckpoints(msgspec.Struct, frozen=True):
-    """A request to store values under a delivery's lease."""
+    """A request to store values under a delivery's lease. Without ``reports_cancel``, the response is a boolean."""
 
     token: str
     values: dict[str, str]
+    reports_cancel: bool = False
 
 
 class LoadCheckpoints(msgspec.Struct, frozen=True):

@@ -9,7 +9,7 @@ from taskmq._protocol import store_api
 from taskmq.client.errors import FailedPrecondition, NotFound
 from taskmq.errors import ConfigError
 from taskmq.message import Delivery
-from taskmq.transport.checkpoints import Sent
+from taskmq.transport.checkpoints import Saved, Sent
 
 
 class ServerCheckpoints:
@@ -26,10 +26,11 @@ class ServerCheckpoints:
         except FailedPrecondition as error:
             raise ConfigError(str(error)) from error
 
-    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
+    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> Saved:
         """Store values under the delivery's lease."""
-        body = store_api.SaveCheckpoints(str(delivery.token), dict(values))
-        return bool(self._checkpoint_request("save_checkpoints", body, bool))
+        body = store_api.SaveCheckpoints(str(delivery.token), dict(values), reports_cancel=True)
+        saved: Saved = self._checkpoint_request("save_checkpoints", body, Saved)
+        return saved
 
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         """Return the values of each task, with one request for each."""

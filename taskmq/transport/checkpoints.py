@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, Protocol, cast
+from typing import Any, Final, Literal, Protocol, cast
 
 import msgspec
 
@@ -11,6 +11,10 @@ from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery
 from taskmq.transport.markers import marked_by, supports
 from taskmq.transport.traits import traits_of
+
+Saved = bool | Literal["cancel_requested"]
+CANCEL_REQUESTED: Final = "cancel_requested"
+"""The result of ``save_checkpoints`` if the values were stored, and the task has been asked to stop."""
 
 
 class Sent(msgspec.Struct, frozen=True):
@@ -33,10 +37,11 @@ class Checkpoints(Protocol):
     Such a store also accepts the outcome ``Suspend``.
     """
 
-    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
+    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> Saved:
         """Store the values atomically. Return False, and store nothing, if the delivery has lost its lease.
 
-        A value replaces an earlier one, unless its key is write-once.
+        A value replaces an earlier one, unless its key is write-once. A store may return ``"cancel_requested"`` instead
+        of True, so that the worker need not wait for a heartbeat to learn of a cancellation.
         """
         ...
 

@@ -16,6 +16,7 @@ from taskmq.client.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from taskmq.server.permissions import Grant
 from taskmq.testing.signals import TIMEOUT
 from tests.client.test_store import own_name
+from tests.handlers.test_cancel_requests import cancel_during_a_step
 from tests.server.kit import Running
 from tests.support.waiting import until
 
@@ -151,6 +152,11 @@ def test_server_cancels_the_children_of_a_cancelled_parent(tenant: Running, rout
             until(lambda: handle.status().waiting_for == ["child"])
         handle.cancel() if route == "library" else client.cancel_task(handle.id)
         assert app.handle(handle.checkpoints()[0].value).state() == "CANCELLED"
+
+
+def test_write_of_a_step_reports_a_cancellation(tenant: Running) -> None:
+    with App(tenant.url, credentials=tenant.credentials(), lease="10m") as app:
+        assert cancel_during_a_step(app) == ("CANCELLED", [])
 
 
 def test_returned_steps_fail_once_on_a_server(tenant: Running) -> None:

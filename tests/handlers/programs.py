@@ -7,6 +7,7 @@ history   What a handler had seen when it called a step that ran, every later ru
 twice     A function that has returned is not called again, unless the worker died before anybody saw its result.
 undone    A step does not start after the compensation or fallback for it, and no run takes both sides of a decision.
 policy    A step's function is not called after it has failed ``max_attempts`` times, until an operator retries.
+late      After a request to cancel, the handler starts no step once it has seen the result of a step that ran later.
 value     A step or a topic gives every run the same value, and no post is read twice.
 """
 
@@ -36,6 +37,21 @@ class StepError(Exception):
 
 class Glitch(Exception):
     """A passing error outside any step."""
+
+
+@dataclass
+class Position:
+    """The value of a cursor."""
+
+    row: int
+    token: Annotated[str, Encrypted] = SECRET
+
+
+@dataclass
+class Notice:
+    """The value of an event."""
+
+    name: Annotated[str, Encrypted]
 
 
 FAILURES = (StepError, TaskFailed)
@@ -148,11 +164,12 @@ class Observer:
     faults: dict = field(default_factory=dict)
     trace: list = field(default_factory=list)
     has_new_code: bool = False
+    is_cancel_requested: bool = False
 
     def __post_init__(self):
         self.body, self.run_count = self.program.body, 0
         self.calls, self.failures, self.rows = Counter(), Counter(), Counter()
-        self.returned, self.barred, self.known = set(), set(), set()
+        self.returned, self.barred, self.known, self.returned_after_request = set(), set(), set(), set()
         self.histories, self.sides, self.values, self.mail = {}, {}, {}, {}
 
     def point(self):
@@ -252,9 +269,12 @@ class Run:
 
     async def checkpoint(self, scope, name, failure_count=0, seconds=0, tries=0, bars=(), inner=None):
         observer, history = self.observer, list(self.seen.get(scope, []))
+        is_late = not observer.known.isdisjoint(observer.returned_after_request)
 
         async def function() -> Annotated[str, Encrypted]:
             observer.point()
+            if is_late:
+                observer.fault("late", name)
             if not self.is_over:
                 observer.start(scope, name, history, bars)
                 if tries and observer.failures[name] >= tries:
@@ -270,6 +290,7 @@ class Run:
                 self.failures[name] += 1
                 raise StepError(name)
             observer.returned |= set() if self.is_over else {name}
+            observer.returned_after_request |= {name} if observer.is_cancel_requested else set()
             observer.point()
             return f"{SECRET}{name}-{observer.calls[name]}"
 
@@ -308,9 +329,11 @@ class Run:
         await self.receive(scope, name, seconds, delay, topic="inbox")
 
     async def cursor(self, scope, name):
-        for row in range(await self.call("cursor", name, 0), ROW_COUNT):
+        for row in range((await self.call("cursor", name, Position(0))).row, ROW_COUNT):
             self.observer.rows[name, row] += 1
-            await self.call("advance", name, row + 1)
+            await self.call("advance", name, Position(row + 1))
+        await self.call("advance", name, Position(ROW_COUNT))  # a later run does not move the cursor
+        await self.emit(scope, name)
 
     async def child(self, scope, name, fails, child_count):
         history, children = list(self.seen.get(scope, [])), []
@@ -325,7 +348,7 @@ class Run:
         await self.observer.book(self, name, commits)
 
     async def emit(self, scope, name):
-        current().emit(name)
+        current().emit(Notice(name))
         self.emitted += [] if scope else [name]
 
     async def plain(self, scope, name, seconds):

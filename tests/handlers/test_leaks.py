@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import sqlite3
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from dataclasses import make_dataclass
 from random import Random
 from typing import Annotated, NamedTuple, TypedDict
@@ -26,6 +26,10 @@ from tests.support.waiting import until
 from tests.web.shop import opened
 
 KEY, SECRET, CUSTOMER = "k" * 43 + "=", "marked-plaintext", "marked-customer"
+
+
+class Declined(Exception):
+    number: Annotated[str, Encrypted]
 
 
 def in_class(random, annotation, value):
@@ -88,11 +92,18 @@ def define_routes(app, annotation, value):
 
     batch = app.batch(size=2, wait=0)(annotate(echo_all, list[annotation]))
 
+    def decline(item):
+        error = Declined("declined")
+        error.item, error.number = item, SECRET
+        raise Declined("declined again") from error
+
     @app.task(**options)
     @annotate
     def long_task(item):
         task = current()
         task.checkpoint("function", echo.function, item)
+        with suppress(Declined):
+            task.checkpoint("failure", decline, item)
         task.advance("cursor", item)
         task.emit(item)
         assert SECRET in repr(task.receive("message"))

@@ -69,8 +69,8 @@ def failing(errors, calls):
         (OutOfStock("lathe", {"left": 0}), True),
         (FileNotFoundError(2, "missing", "a.txt"), True),
         (KeyError("key"), True),
-        (OutOfStock("lathe", (Decimal("1.10"), TaskState.FAILED)), True),
-        (ValueError(b"bytes"), True),
+        (OutOfStock("lathe", (Decimal("1.10"), TaskState.FAILED)), False),
+        (ValueError(b"bytes"), False),
         (ValueError(object()), False),
     ],
 )

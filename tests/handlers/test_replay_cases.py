@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
+from decimal import Decimal
+from operator import attrgetter
 from types import SimpleNamespace
-from typing import Annotated
+from typing import Annotated, TypedDict
 
+import pydantic
 import pytest
 
 from taskmq import (
@@ -21,6 +24,7 @@ from taskmq import (
     QueueFull,
     Retry,
     RetryLater,
+    StepFailed,
     TaskState,
     current,
 )
@@ -134,6 +138,69 @@ def test_operator_calls_a_final_failure_again_or_ends_a_backoff(app):
         assert handle.result() == "done"
 
 
+class Order(pydantic.BaseModel):
+    cents: int
+
+
+def error_from(function, *args):
+    with pytest.raises(Exception) as caught:
+        function(*args)
+    return caught.value
+
+
+@pytest.mark.parametrize("defaults", ["1.0", "1.1", "1.2"])
+@pytest.mark.parametrize(
+    ("error", "read"),
+    [
+        (error_from(Order.model_validate, {}), lambda error: [item["loc"] for item in error.errors()]),
+        (error_from(b"\xff".decode), attrgetter("object", "start")),
+        (ExceptionGroup("steps", [KeyError("card")]), lambda error: repr(error.exceptions)),
+        (OSError(2, Decimal("1.10")), attrgetter("errno", "strerror")),
+    ],
+    ids=["pydantic", "unicode", "group", "decimal"],
+)
+def test_exception_that_is_not_json_data_is_caught_in_every_run(error, read, defaults):
+    seen, step = [], failing([error], [])
+
+    def reraise():
+        try:
+            current().checkpoint("inner", step)
+        except type(error):
+            current().sleep("first", 1)
+            raise
+
+    def handler():
+        try:
+            current().checkpoint("outer", reraise)
+        except type(error) as copy:
+            seen.append((read(copy), isinstance(copy, StepFailed)))
+        current().sleep("second", 1)
+
+    assert run(App("memory://", defaults=defaults), handler).state is TaskState.SUCCEEDED
+    is_step_failed = defaults == "1.1" or isinstance(error, pydantic.ValidationError)  # its message has the input
+    assert seen == [(read(error), is_step_failed)] * 2
+
+
+class Card(TypedDict):
+    primary_number: Annotated[str, Encrypted]
+
+
+def test_encrypted_part_of_an_exception_is_read_in_every_run():
+    app, error, seen = App("memory://", defaults="1.2", encryption_keys=["k" * 43 + "="]), OSError("declined"), []
+    error.cards, step = [Card(primary_number="4242")], failing([error], [])
+
+    def handler():
+        try:
+            current().checkpoint("pay", step)
+        except OSError as copy:
+            seen.append(copy.cards)
+        current().sleep("later", 1)
+        return "primary_number" in str(app.store.load_checkpoints([current().task_id]))
+
+    assert run(app, handler).result is False
+    assert seen == [error.cards] * 2
+
+
 def test_every_run_reads_the_response_and_only_the_first_reads_the_request(app, caplog):
     seen = []
 
@@ -209,7 +276,7 @@ class Receipt:
     number: int
 
 
-@pytest.mark.parametrize("damage", ["class", "type", "key", "child", "message"])
+@pytest.mark.parametrize("damage", ["class", "type", "key", "child", "message", "cursor", "default"])
 def test_unreadable_value_ends_the_attempt_whatever_is_caught(damage, monkeypatch):
     app, calls, kinds = App("memory://", encryption_keys=["k" * 43 + "="]), [], [Receipt]
     declined = type("Declined", (Exception,), {})
@@ -230,6 +297,9 @@ def test_unreadable_value_ends_the_attempt_whatever_is_caught(damage, monkeypatc
                 task.result(task.spawn("card", child.message()))
             elif damage == "message":
                 task.receive("card", type=kinds[0])
+            elif damage in ("cursor", "default"):
+                task.cursor("card", type=kinds[0]) if damage == "cursor" else task.cursor("card", kinds[0](0))
+                task.advance("card", Receipt(1))
             else:
                 task.checkpoint("card", charge)
         except Exception as error:
@@ -253,6 +323,17 @@ def test_unreadable_value_ends_the_attempt_whatever_is_caught(damage, monkeypatc
         tasks.run(raise_errors=False)
         assert (handle.state(), calls) == (TaskState.FAILED, [])
         assert "'card'" in handle.info().error
+
+
+@pytest.mark.parametrize(("position", "options"), [("page-2", {"default": 0}), (None, {"type": Receipt})])
+def test_cursor_that_never_had_the_type_of_its_default_comes_back_as_data(app, position, options):
+    def handler():
+        seen_position = current().cursor("page", **options)
+        current().advance("page", position)
+        current().sleep("later", 1)
+        return [seen_position]
+
+    assert run(app, handler).result == [position]
 
 
 def test_failure_that_1_1_has_stored_stays_final(app):

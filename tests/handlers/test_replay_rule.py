@@ -32,7 +32,8 @@ from tests.sizes import size
 from tests.stores import STORES
 from tests.support.sql_servers import postgres_server
 
-INTERRUPTIONS = ["crash", "shutdown", "deploy", "retry", "cancel", "timeout", "operator"]
+INTERRUPTIONS = ["crash", "shutdown", "deploy", "retry", "cancel", "timeout", "operator", "request"]
+"""A worker learns of a "cancel" from a heartbeat, and of a "request" to cancel only from its own writes."""
 LEASE = 30
 MAX_CLAIMS = 300
 
@@ -69,6 +70,8 @@ class Execution(Observer):
 
     def reach(self, node):
         self.point()
+        if self.is_due and self.interruption == "request":
+            self.is_due, self.is_cancel_requested = False, self.handle.cancel() is TaskState.RUNNING
         if self.is_due and self.interruption in ("retry", "operator") and not replay.enclosing_steps.get():
             self.is_due = False
             raise Glitch if self.interruption == "retry" else Halt("an operator must look at this")
@@ -169,7 +172,7 @@ class Execution(Observer):
         if any(not self.rows[name, earlier] for name, row in list(self.rows) for earlier in range(min(row, ROW_COUNT))):
             self.fault("cursor", f"a row was skipped: {self.rows}")
         if task.state is TaskState.SUCCEEDED:
-            events = Counter(event.value for event in self.handle.events())
+            events = Counter(event.value["name"] for event in self.handle.events())
             is_exact = not (self.program.catches or self.failures or self.interruption not in (None, "shutdown"))
             if any(not events[name] or (is_exact and events[name] > 1) for name in self.last_run.emitted):
                 self.fault("events", f"{events}")

@@ -38,11 +38,10 @@ async def save_checkpoints(call: Call) -> Reply:
     if signed_delivery is None:
         return data_reply(False)
     delivery, environment = signed_delivery.delivery(), call.identity.environment_id
-    return data_reply(
-        await call.node.on_behalf(
-            environment, "steps", _on_store, call, lambda store: store.save_checkpoints(delivery, body.values)
-        )
+    saved = await call.node.on_behalf(
+        environment, "steps", _on_store, call, lambda store: store.save_checkpoints(delivery, body.values)
     )
+    return data_reply(saved if body.reports_cancel else bool(saved))
 
 
 async def load_checkpoints(call: Call) -> Reply:

@@ -36,7 +36,7 @@ def _store(kit: Kit) -> Checkpoints:
 
 
 def _save(kit: Kit, of: str | Delivery, values: dict[str, str]) -> bool:
-    return _store(kit).save_checkpoints(kit.delivery(of) if isinstance(of, str) else of, values)
+    return bool(_store(kit).save_checkpoints(kit.delivery(of) if isinstance(of, str) else of, values))
 
 
 def _values(kit: Kit, name: str) -> dict[str, str]:

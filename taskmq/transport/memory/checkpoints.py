@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import RENEWED, accept_message, earlier_message, is_write_once, wakes
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.transport.checkpoints import Sent
+from taskmq.transport.checkpoints import CANCEL_REQUESTED, Saved, Sent
 from taskmq.transport.memory.records import TaskRecord
 from taskmq.transport.memory.settle import MemorySettle
 
@@ -18,7 +18,7 @@ from taskmq.transport.memory.settle import MemorySettle
 class MemoryCheckpoints(MemorySettle):
     """``Checkpoints`` and ``Delays``, with one dictionary for each task that has values."""
 
-    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
+    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> Saved:
         with self._lock:
             self._now()
             task = self._leased_task(delivery)
@@ -29,7 +29,7 @@ class MemoryCheckpoints(MemorySettle):
                 task.attempts = task.blamed = task.expiries = 0
             stored = self._checkpoints.setdefault(delivery.id, {})
             stored.update({key: data for key, data in values.items() if not (is_write_once(key) and key in stored)})
-            return True
+            return CANCEL_REQUESTED if task.cancel_requested else True
 
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         with self._lock:

@@ -11,7 +11,7 @@ from itertools import chain
 
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import MESSAGE, POST, SEPARATOR, companion_of, quota_of, topic_of
-from taskmq.transport.checkpoints import Sent
+from taskmq.transport.checkpoints import CANCEL_REQUESTED, Saved, Sent
 from taskmq.transport.endings import Post
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import RedisInspect
@@ -22,10 +22,11 @@ SAVE, SEND, RESTORE, END_DELAY = script("save"), script("send"), script("restore
 class RedisCheckpoints(RedisInspect):
     """``Checkpoints`` and ``Delays`` for Redis."""
 
-    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
+    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> Saved:
         """Store values under the delivery's lease."""
         args = (delivery.id, delivery.epoch, *chain.from_iterable(values.items()))
-        return bool(self._run(SAVE, *args, key_group=self._key_group(delivery.queue), idempotent=True))
+        reply = self._run(SAVE, *args, key_group=self._key_group(delivery.queue), idempotent=True)
+        return CANCEL_REQUESTED if reply == 2 else bool(reply)
 
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         """Return the values of each task."""

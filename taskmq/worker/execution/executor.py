@@ -128,6 +128,7 @@ class Executor:
             app.config, app.hooks, self.runtime, rng or Random(), host.worker if host else ""
         )
         self.deaths = DeathContexts(app.hooks, host)
+        self.runtime.cancel = self.cancel
         self.runtime.keyring = app.config._keyring
         self.runtime.defaults = app.config._defaults
         self.runtime.spawner = long_tasks.AppSpawner(

@@ -3,9 +3,9 @@
 -- values:<id>  HASH of a task's checkpoints and messages (policy/checkpoints.py)
 --
 -- ARGV   3 id, 4 epoch, then keys and values
--- reply  1, or 0 if the lease is lost
+-- reply  0 if the lease is lost, 2 if a cancel was requested, or else 1
 
-local epoch = match(redis.call('GET', shared_prefix .. 't:' .. ARGV[3]) or '', pattern.EPOCH_OF_RUNNING)
+local epoch, flags = match(redis.call('GET', shared_prefix .. 't:' .. ARGV[3]) or '', pattern.EPOCH_AND_FLAGS_OF_RUNNING)
 if epoch ~= ARGV[4] then return 0 end
 local key = shared_prefix .. 'values:' .. ARGV[3]
 local command, renews = {'HSET', key}, false
@@ -26,4 +26,4 @@ if renews then
 else
   send()
 end
-return 1
+return tonumber(flags) >= 2 and 2 or 1

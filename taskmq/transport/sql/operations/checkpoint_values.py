@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import is_write_once
+from taskmq.transport.checkpoints import CANCEL_REQUESTED, Saved
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.session import Session
 
@@ -28,7 +29,8 @@ _REPLACE_MYSQL = " ON DUPLICATE KEY UPDATE data=VALUES(data)"
 _KEEP_MYSQL = " ON DUPLICATE KEY UPDATE data=data"
 INSERT_IF_ABSENT = f"{INSERT} ON CONFLICT DO NOTHING"
 INSERT_IF_ABSENT_MYSQL = INSERT.replace("INSERT", "INSERT IGNORE")
-LOCK_IF_HELD_MYSQL = f"SELECT 1 {LEASED_TASK} FOR UPDATE"
+LOCK_IF_HELD_MYSQL = f"SELECT t.cancel_requested {LEASED_TASK} FOR UPDATE"
+_RETURNING_CANCEL = " RETURNING (SELECT cancel_requested FROM taskmq_tasks WHERE seq=:seq)"
 
 
 def read_values(session: Session, task_id: str, keys: Sequence[str]) -> dict[str, str]:
@@ -49,18 +51,23 @@ def add_value(session: Session, task_id: str, key: str, data: str, keep_until: i
     return session.count(statement, id=task_id, name=key, data=data, keep_until=keep_until) > 0
 
 
-def save_values(session: Session, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], bool]:
+def save_values(session: Session, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], Saved]:
     """Store values if the delivery holds its task. The result says whether it did, after the transaction."""
     holder = {"seq": delivery.token or 0, "id": delivery.id, "epoch": delivery.epoch}
     results = []
     if session.dialect.supports_on_conflict:
         for key, data in values.items():
             on_conflict = _KEEP if is_write_once(key) else _REPLACE
-            statement = f"{INSERT_IF_HELD}{session.dialect.lock}{on_conflict} RETURNING 1"
+            statement = f"{INSERT_IF_HELD}{session.dialect.lock}{on_conflict}{_RETURNING_CANCEL}"
             results.append(session.query_later(statement, **holder, name=key, data=data))
     else:
         results.append(session.query_later(LOCK_IF_HELD_MYSQL, **holder))  # an unchanged row would count as not written
         for key, data in values.items():
             on_conflict = _KEEP_MYSQL if is_write_once(key) else _REPLACE_MYSQL
             session.execute(INSERT_IF_HELD + on_conflict, **holder, name=key, data=data)
-    return lambda: all(rows() for rows in results)
+
+    def saved() -> Saved:
+        replies = [rows() for rows in results]
+        return all(replies) and (CANCEL_REQUESTED if any(rows[0][0] for rows in replies) else True)
+
+    return saved

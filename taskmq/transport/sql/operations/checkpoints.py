@@ -37,7 +37,7 @@ from taskmq.policy.checkpoints import (
     wakes,
 )
 from taskmq.state import UNKNOWN
-from taskmq.transport.checkpoints import Sent
+from taskmq.transport.checkpoints import Saved, Sent
 from taskmq.transport.endings import Post
 from taskmq.transport.sql.constants import DUE, FAILED, RUNNING
 from taskmq.transport.sql.engine import Engine
@@ -97,7 +97,7 @@ class SqlCheckpoints:
     _scan_after = ""
     _scan_at = 0
 
-    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> bool:
+    def save_checkpoints(self, delivery: Delivery, values: Mapping[str, str]) -> Saved:
         """Store values under the delivery's lease."""
         return self._engine.write(lambda session: _save(session, delivery, values))()
 
@@ -234,7 +234,7 @@ def _delete_unowned(session: Session, task_ids: Sequence[str]) -> None:
         session.execute(DELETE_ORPHANS, ids=orphans, now=session.now())
 
 
-def _save(session: Session, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], bool]:
+def _save(session: Session, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], Saved]:
     if RENEWED in values:
         session.execute(RENEW_BUDGET, seq=delivery.token or 0, id=delivery.id, epoch=delivery.epoch)
     return save_values(session, delivery, values)

@@ -93,7 +93,7 @@ pattern.PLAIN_NEW = '^W(.)(........)(..),0,0,,,0,,()\nc%d+m?%d*\n'
 -- Line 1 of a running task. Captures the parts before and after the 22-byte `claim`, which tasks of one claim usually
 -- share: the first with epoch and attempts, and the second with flags, started_at and worker.
 pattern.RUNNING = '^R...........(,(%d+),(%d+),%d+,)......................((,%d,)(%d*)(,[^\n]*\n))'
-pattern.EPOCH_OF_RUNNING = '^R...........,(%d+),'
+pattern.EPOCH_AND_FLAGS_OF_RUNNING = '^R...........,(%d+),%d+,%d*,[^,]*,(%d),'
 pattern.PLACE_OF_RUNNING = '^R(.)(........)(..)'
 -- Line 2 of a task whose success affects only its record, lease and partition. Also captures its retention.
 pattern.PLAIN_LINE_2 = '^(c[^\nfkzt]*t?(%d*))\n'
