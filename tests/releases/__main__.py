@@ -6,7 +6,7 @@ tests     the release's tests that use only public names, need no server, and ha
 examples  its examples, through their tests
 manual    the code in its README and manual, through their tests
 store     its memory store as a third-party store, under today's conformance suite
-upgrade   a rolling upgrade from it, on SQLite, Redis and PostgreSQL
+upgrade   a rolling upgrade from it, on SQLite, Redis and PostgreSQL, and a rollback to the last release
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import time
 import traceback
 from pathlib import Path
 
+from tests.releases.long_tasks import check_encrypted_upgrade, check_rollback
 from tests.releases.prune import drop_unchanged_tests, prune_folder
 from tests.releases.upgrade import RELEASES, ROOT, STORES, check_budget, check_upgrade, extract
 
@@ -146,13 +147,14 @@ def _pytest(release: str, part: str, folder: Path, options: argparse.Namespace) 
 
 def _upgrade(release: str, folder: Path, selection: str) -> bool:
     passed = True
+    checks = [check_upgrade, *[check_budget] * (release in RESPECTS_BUDGETS)]
+    if release == RELEASES[-1]:
+        checks += [check_encrypted_upgrade, check_rollback]
     for store in [name for name in STORES if selection in name]:
-        (folder / store).mkdir()
         try:
-            check_upgrade(store, folder / "package", folder / store)
-            if release in RESPECTS_BUDGETS:
-                (folder / store / "budget").mkdir()
-                check_budget(store, folder / "package", folder / store / "budget")
+            for check in checks:
+                (folder / store / check.__name__).mkdir(parents=True)
+                check(store, folder / "package", folder / store / check.__name__)
         except (AssertionError, subprocess.TimeoutExpired):
             traceback.print_exc()
             passed = False

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.releases.long_tasks import check_encrypted_upgrade, check_rollback
 from tests.releases.upgrade import RELEASES, STORES, check_upgrade, extract
 
 
@@ -22,3 +23,11 @@ def package_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize("store", STORES)
 def test_upgrade_loses_repeats_and_reorders_no_task(store: str, package_folder: Path, tmp_path: Path) -> None:
     check_upgrade(store, package_folder, tmp_path)
+
+
+def test_values_that_the_release_has_encrypted_are_read(package_folder, tmp_path):
+    check_encrypted_upgrade("sqlite", package_folder, tmp_path)
+
+
+def test_rollback_loses_and_repeats_no_task_or_step(package_folder, tmp_path):
+    check_rollback("sqlite", package_folder, tmp_path)

@@ -51,11 +51,11 @@ STORES: dict[str, Callable[[Path], str]] = {
 class Deployment:
     """One version of taskmq, which runs ``program.py`` in its own processes."""
 
-    def __init__(self, name: str, package_folder: Path, url: str, folder: Path) -> None:
+    def __init__(self, name: str, package_folder: Path, url: str, folder: Path, **settings: str) -> None:
         self._folder = folder
         path = os.pathsep.join([str(package_folder), str(Path(__file__).parent)])
         variables = {"PYTHONPATH": path, "TASKMQ_URL": url, "LEDGER": str(folder / "ledger"), "RELEASE": name}
-        self._environment = os.environ | variables
+        self._environment = os.environ | variables | settings
 
     def run(self, *arguments: str) -> str:
         """Run a module to its end and return its output."""
