@@ -54,7 +54,7 @@ def budget_is_used_in_order_and_never_exceeded(kit: Kit) -> None:
     assert sum(spent) >= 0.95 * 5 * 60_000
 
 
-@needs("budgets")
+@needs("budgets", "fairness")
 def budget_makes_small_tasks_wait_behind_a_large_one(kit: Kit) -> None:
     """Smaller tasks wait behind a large task of their partition although they would fit (§8)."""
     kit.publish("first", limit=_cost(40))
@@ -64,7 +64,7 @@ def budget_makes_small_tasks_wait_behind_a_large_one(kit: Kit) -> None:
     kit.publish("other", handler="another", limit=_cost(60))
     kit.publish("unlimited")
     # The other handler's tasks have their own turns, and a cheaper task has the earlier one.
-    assert kit.work_off(n=9) == ["other"] * kit.store.capabilities.fairness + ["unlimited"]
+    assert kit.work_off(n=9) == ["other", "unlimited"]
     kit.advance(PERIOD)
     assert kit.work_off(n=9)[:2] == ["large", "small"]
 
