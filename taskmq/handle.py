@@ -86,7 +86,7 @@ class Handle(StoreUser, Generic[R]):
         decode: Callable[[Any], Any] | None = None,
     ) -> None:
         """Convert the result with ``typed``, which takes the TaskInfo, or ``decode``, which takes the JSON value."""
-        StoreUser.__init__(self, store)  # super() would double the cost of this method
+        self._source = store  # a call of StoreUser.__init__ would double the cost of this method
         self._typed = typed if decode is None else _of_result(decode)
         self._queue = queue
         self.id = task_id

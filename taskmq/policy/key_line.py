@@ -320,12 +320,13 @@ class KeyLine:
     def _refresh(self, except_queue: str | None = None) -> None:
         """After a change, make the lists due whose fronts fit, or may be saving for a task that cannot start."""
         for name, parked_list in self.lists.items():
-            waiter, limit = self.state.waiters[name], self.limit_of(parked_list.id)
+            waiter = self.state.waiters[name]
             if waiter.queue != except_queue:
                 waiter.deferred_until = 0
-                must_be_read = waiter.is_stale and limit.budget is not None
-                if not parked_list.is_due and (must_be_read or self.usage.room_at(limit, 1, waiter.cost) == NOW):
-                    parked_list.is_due = True
+                if not parked_list.is_due:
+                    limit = self.limit_of(parked_list.id)
+                    must_be_read = waiter.is_stale and limit.budget is not None
+                    parked_list.is_due = must_be_read or self.usage.room_at(limit, 1, waiter.cost) == NOW
 
     def release(self) -> None:
         """Free a slot."""

@@ -56,6 +56,7 @@ def join(limit: Limit) -> tuple[str, int]:
     return (limit.key + MARK + text, limit.cost or 0) if text else (limit.key, limit.n or 0)
 
 
+@lru_cache(1024)
 def part(key: str, n: int | None) -> Limit:
     """Return the limit for a stored key and number. This is the inverse of ``join``."""
     plain, mark, text = key.partition(MARK)

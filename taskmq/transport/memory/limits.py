@@ -5,6 +5,7 @@ A ``key`` is a limit key if it is a string, and a task's sort key (``policy/orde
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache
@@ -42,7 +43,7 @@ class ParkedTasks:
         self._order: SortedList[tuple[int, int, int, int]] = SortedList()
         """(first and second part of the sort key, tag, seq)."""
         self._tasks: dict[int, tuple[Key, WaitingTask]] = {}
-        self._keys_by_lane: dict[str, SortedList[Key]] = {}
+        self._keys_by_lane: dict[str, SortedList[Key]] = defaultdict(SortedList)
 
     def __bool__(self) -> bool:
         return bool(self._tasks)
@@ -51,7 +52,7 @@ class ParkedTasks:
         """Add a parked task."""
         self._tasks[task.seq] = key, task
         self._order.add((key[0], key[1], task.tag, task.seq))
-        self._keys_by_lane.setdefault(task.lane, SortedList()).add(key)
+        self._keys_by_lane[task.lane].add(key)
 
     def remove(self, seq: int) -> tuple[Key, WaitingTask]:
         """Remove a parked task and return it."""
@@ -92,9 +93,9 @@ class Limits:
         self.definitions = StoredDefinitions()
         self._keys: SortedDict[str, KeyLine] = SortedDict()
         self.parked_tasks: dict[ListId, ParkedTasks] = {}
-        self._due_keys: dict[str, SortedSet[str]] = {}
+        self._due_keys: dict[str, SortedSet[str]] = defaultdict(SortedSet)
         """For each queue, the keys at which it has a list that is due."""
-        self._timers: dict[str, SortedList[tuple[int, str, str]]] = {}
+        self._timers: dict[str, SortedList[tuple[int, str, str]]] = defaultdict(SortedList)
         """For each queue, (time, key, name) of the lists that become due at some time."""
         self._indexed: dict[str, list[tuple[ListId, int | None]]] = {}
         """For each key, its lists and their times as they are in the two indexes."""
@@ -179,7 +180,7 @@ class Limits:
 
     def park(self, list_id: ListId, queue_weight: float, key: Key, task: WaitingTask, weight: int | None) -> None:
         """Park a task. ``weight`` is its partition's, or None in an aging queue."""
-        waiting = self.parked_tasks.setdefault(list_id, ParkedTasks())
+        waiting = self.parked_tasks[list_id] = self.parked_tasks.get(list_id) or ParkedTasks()
         with self.change(list_id.limit.key) as line:
             tag = line.park(list_id, queue_weight, task._replace(tag=key[0]), weight, waiting.first_of_lane(task.lane))
         waiting.add(key, task._replace(tag=tag))
@@ -239,9 +240,9 @@ class Limits:
             list_id, opens_at = parked_list.id, line.opens_at(parked_list)
             self._indexed.setdefault(key, []).append((list_id, opens_at))
             if parked_list.is_due:
-                self._due_keys.setdefault(list_id.queue, SortedSet()).add(key)
+                self._due_keys[list_id.queue].add(key)
             if opens_at is not None:
-                self._timers.setdefault(list_id.queue, SortedList()).add((opens_at, key, list_id.name))
+                self._timers[list_id.queue].add((opens_at, key, list_id.name))
         if line.usage.running or line.lists or line.state.waiters or key in self._claimed_keys:
             return
         if line.kept_until > self.now:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from taskmq._utils.clock import monotonic
@@ -118,7 +119,7 @@ class Heartbeat:
         """Renew the leases that are due and send ``reports``, which must have been read before the ledger is."""
         now = monotonic()
         jobs = list(self._ledger)
-        self._shortest = min([self._default_lease, *(job.delivery.lease for job in jobs)])
+        self._shortest = min([self._default_lease, *map(attrgetter("delivery.lease"), jobs)])
         if now >= self._last + self._period or self._outage.failures:
             self._renew(jobs, now, reports)
             self._last = now

@@ -19,7 +19,7 @@ from taskmq.policy.key_line import KeyLine, LineState, ListId, ParkedList
 from taskmq.policy.key_usage import NEVER, KeyUsage
 from taskmq.policy.limits import list_limit
 from taskmq.queue import Limit, Rate
-from taskmq.transport.limit_encoding import short_terms, terms, with_terms
+from taskmq.transport.limit_encoding import part, short_terms, terms, with_terms
 from taskmq.transport.sql.rows import LimitRow, ParkedRow, RateRow
 
 TIMER_TERMS = terms(Limit("timer", rate=Rate(count=1, per=0.001, burst=1)))
@@ -73,7 +73,7 @@ def add_lists(line: KeyLine, parked_rows: Sequence[ParkedRow], rate_rows: Sequen
             continue
         text = terms_by_number.get(row.n)
         list_id = list_id_of(
-            UNKNOWN_QUEUE, row.handler_id, with_terms(row.limit_key, text) if text else Limit(row.limit_key, row.n)
+            UNKNOWN_QUEUE, row.handler_id, with_terms(row.limit_key, text) if text else part(row.limit_key, row.n)
         )
         if waiter := line.state.waiters.get(list_id.name):
             list_id = list_id._replace(queue=waiter.queue)
