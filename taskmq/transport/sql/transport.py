@@ -274,10 +274,22 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
             reserved = _empty_claim if claim is None else reserve(session, claim, queue_states, now, unopened=unopened)
             self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)
         if self._engine.has_fast_statements:
+            taken = {name: state.row.served - served[name] for name, state in queue_states.items()}
+            is_busy = claim is None or sum(taken.values()) >= claim.limit
             for name, state in queue_states.items():
-                self._fast_path.observe(state, now, claimed=state.row.served != served[name])
-            self._fast_path.avoid(item.delivery.queue for item in items if isinstance(item.outcome, (Retry, Defer)))
+                self._fast_path.observe(state, now, claimed=bool(taken[name]), is_busy=is_busy)
+            if is_busy:
+                self._fast_path.avoid(item.delivery.queue for item in items if isinstance(item.outcome, (Retry, Defer)))
+            if claim is not None and len(claim.queues) == 1:
+                reserved = partial(self._note_next_timer, claim, reserved, now)
         return results, reserved, opened
+
+    def _note_next_timer(self, claim: Reserve, promise: Promise[Reserved], now: int) -> Reserved:
+        """Tell the fast path when the queue needs the general path again. A full claim does not know."""
+        reserved = promise()
+        if len(reserved.deliveries) < claim.limit and not reserved.more:
+            self._fast_path.expect_timer(claim.queues[0], reserved.next_due, now)
+        return reserved
 
     def extend(self, params: Extend) -> list[Renewed]:
         items = params.items

@@ -1,9 +1,9 @@
 """Waiting for work on a database server: sleep until a notification, a due time or the next poll.
 
 Notifications come from this process's commits and, if the server relays them, from other processes. A notification is
-only a hint, so a waiter normally queries the database to see whether anything can be claimed. After a claim that took
-tasks and left none, it skips two of these queries: the first one, and the one after the next notification. A process
-that then loses the task to another one goes back to querying, so idle workers do not contend for the queue's lock.
+only a hint, so a waiter normally queries the database to see whether anything can be claimed. After a claim that left
+no task, it skips the first query. A process that has recently taken a task also skips the query after a notification.
+If it twice finds nothing, it goes back to querying, so idle workers do not contend for the queue's lock.
 """
 
 from __future__ import annotations
@@ -22,15 +22,16 @@ MIN_WATCH_INTERVAL, MAX_WATCH_INTERVAL = 0.010, 0.250
 """The first and the longest interval, in seconds, between polls of an awaited task (settings.md)."""
 CLAIM_VALIDITY = 0.1
 """Seconds for which a claim that emptied its queues replaces the first poll of a wait."""
+TRUSTED_NOTIFICATIONS = 2
+"""How many notifications after a successful claim lead to a claim without a poll. The first may be for that task."""
 
 
 class _LastClaim(NamedTuple):
-    """A claim that emptied its queues. ``stamp`` is from before the claim, and ``won`` means that it took tasks."""
+    """A claim that emptied its queues. ``stamp`` is from before the claim."""
 
     queues: Collection[str]
     stamp: int
     next_due: int
-    won: bool
     ended: float
 
 
@@ -59,6 +60,7 @@ class Waiters:
         self._signals: dict[str | None, int] = {None: 0}
         """The number of signals for each queue that has been claimed from, and under None for all queues."""
         self._last_claim: _LastClaim | None = None
+        self._trusted_notifications = 0
 
     def stamp(self, queues: Iterable[str]) -> int:
         """Return a number that grows with each signal for one of these queues."""
@@ -68,7 +70,9 @@ class Waiters:
         self, queues: Collection[str], stamp: int, next_due: int | None, *, emptied: bool, won: bool
     ) -> None:
         """Record the result of a claim. ``stamp`` is that of its queues from before the claim."""
-        self._last_claim = _LastClaim(queues, stamp, next_due or NEVER, won, time.monotonic()) if emptied else None
+        self._last_claim = _LastClaim(queues, stamp, next_due or NEVER, time.monotonic()) if emptied else None
+        if won:  # an empty claim is no loss if it only accompanied a settle or followed a timeout
+            self._trusted_notifications = TRUSTED_NOTIFICATIONS
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
         """Wake the waiters for these queues and those that watch a task. With None, wake all waiters."""
@@ -112,7 +116,10 @@ class Waiters:
                 return poll()
             # A changed stamp means that these queues were signalled after the claim began.
             if self.stamp(queues) != claim.stamp:
-                return HAS_WORK if claim.won and self._wakes == wakes else poll()
+                if self._trusted_notifications <= 0 or self._wakes != wakes:
+                    return poll()
+                self._trusted_notifications -= 1
+                return HAS_WORK
             is_recent = was_first and time.monotonic() < claim.ended + CLAIM_VALIDITY
             return claim.next_due if is_recent and now() < claim.next_due else poll()
 

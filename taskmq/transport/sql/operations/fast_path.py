@@ -30,6 +30,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Sequence
+from math import inf
 
 from taskmq._utils.envelope import has_parent
 from taskmq._utils.ids import is_step
@@ -52,8 +53,10 @@ GENERAL_CLAIMS = 4
 """How many claims must take tasks from a queue that is simple again before the next one tries the fast path."""
 LOCKING_ENQUEUES = 20
 """How many unpartitioned enqueues after one that needed the queue lock also send the statement that takes it."""
-TIMER_HORIZON = 1_000_000
-"""A queue whose first timer is at most this many microseconds away does not count as simple."""
+TIMER_HORIZON = 2_000
+"""A claim takes the general path from this many microseconds before its queue's first timer."""
+BUSY_HORIZON = 1_000_000
+"""The same after a claim that was full, and so has not read the next timer."""
 
 Write = Callable[[Callable[[Session], Promise[bool]]], Promise[bool]]
 """``Engine.write``."""
@@ -75,6 +78,8 @@ class FastPath:
         """For each queue that has had partitions, how many more unpartitioned enqueues also try with the lock."""
         self._general_claims_left: dict[str, int] = {}
         """For each queue that was seen not to be simple, how many more claims use the general path."""
+        self._timer_at: dict[str, float] = {}
+        """The monotonic time of each queue's first timer, as the last claim saw it."""
 
     def publish(self, write: Write, messages: Sequence[Message]) -> bool:
         """Store plain tasks or one partitioned task. Return False, with nothing stored, if that is not possible."""
@@ -123,14 +128,19 @@ class FastPath:
 
         return write(send)()
 
-    def observe(self, queue_state: QueueState, now: int, *, claimed: bool) -> None:
+    def observe(self, queue_state: QueueState, now: int, *, claimed: bool, is_busy: bool) -> None:
         """Record the state in which the general path has left a queue, so that claims skip an unusable fast path."""
         row = queue_state.row
-        due_soon = queue_state.promoted or (row.due_at is not None and row.due_at <= now + TIMER_HORIZON)
+        due_soon = is_busy and (queue_state.promoted or (row.due_at is not None and row.due_at <= now + BUSY_HORIZON))
+        self._timer_at.pop(row.name, None)
         if row.flows or row.limited or row.rate or row.paused or due_soon or queue_state.freed_keys:
             self._general_claims_left[row.name] = GENERAL_CLAIMS
         elif claimed and self._general_claims_left.get(row.name):
             self._general_claims_left[row.name] -= 1
+
+    def expect_timer(self, name: str, due_at: int | None, now: int) -> None:
+        """Use the general path once this timer is due. Until then, a queue with timers still counts as simple."""
+        self._timer_at[name] = inf if due_at is None else time.monotonic() + (due_at - now - TIMER_HORIZON) / 1e6
 
     def avoid(self, names: Iterable[str]) -> None:
         """Use the general path for the next claims from these queues."""
@@ -141,7 +151,8 @@ class FastPath:
         if claim is not None:
             if not claim.takes_all or claim.reservation or len(claim.queues) != 1 or claim.limit < 1:
                 return False
-            if self._general_claims_left.get(claim.queues[0]):
+            name = claim.queues[0]
+            if self._general_claims_left.get(name) or time.monotonic() >= self._timer_at.get(name, inf):
                 return False
         return all(_is_plain_success(item) for item in items) and counts_of(_workflow_step_ids(items)) is not None
 
@@ -190,10 +201,10 @@ class FastPath:
         """Convert the result of ``claim_plain``. None means that the claim needs the general path."""
         name = claim.queues[0]
         if claimed is None:
+            self.avoid([name])
             return None
         now, lease = claimed.now, claimed.lease_us or claim.lease
-        if claimed.due_at is not None and claimed.due_at <= now + TIMER_HORIZON:
-            self.avoid([name])
+        self.expect_timer(name, claimed.due_at, now)
         deliveries = [delivery(task, name, bool(claimed.aging_us), now + lease, lease) for task in claimed.tasks]
         if len(deliveries) == claim.limit:
             return Reserved(deliveries=deliveries)
