@@ -35,7 +35,7 @@ OPTIONS: list[dict[str, Any]] = [
 KEY_LIFETIMES: list[dict[str, Any]] = [{}, {"key_ttl": 10_000 * HOUR}, {"key_until": "finished"}]
 TEXTS = ["NULL", "{a,b}", ' "quoted" ', "back\\slash\\", "größe 🙂"]
 TABLES = (
-    "SELECT to_jsonb(t)-'seq' FROM taskmq_tasks t ORDER BY seq",
+    "SELECT to_jsonb(t)-'seq'-'tx' FROM taskmq_tasks t ORDER BY seq",
     "SELECT * FROM taskmq_keys ORDER BY queue_id, idem_key",
     """SELECT handler_id, kind, priority, sum(n) FROM (SELECT handler_id, kind, priority, n FROM taskmq_counts
       UNION ALL SELECT handler_id, kind, priority, n FROM taskmq_count_deltas) c GROUP BY 1, 2, 3 ORDER BY 1, 2, 3""",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import psycopg
@@ -58,3 +60,30 @@ def test_doctor_names_an_open_transaction_early_if_many_tasks_have_run(server, u
             work_off(store)
         until(warnings, "the transaction is not reported")
         assert f"pid {backup.info.backend_pid}" in warnings()[0]
+
+
+def test_doctor_names_a_queue_whose_lock_is_saturated(tmp_path):
+    server = postgres_server()
+    schema = server.place(str(tmp_path))
+    stop = threading.Event()
+
+    def hold_lock_repeatedly():
+        with psycopg.connect(server.dsn(), options=f"-csearch_path={schema} -csynchronous_commit=off") as connection:
+            while not stop.is_set():
+                connection.execute("SELECT FROM taskmq_queues WHERE name='busy' FOR UPDATE")
+                connection.execute("SELECT pg_sleep(0.05)")
+                connection.commit()
+
+    def saturated_queues():
+        return [finding.queue for finding in store.checkup() if finding.check == "queue-lock"]
+
+    with closing(open_store(server.url(schema))) as store, ThreadPoolExecutor(4) as pool:
+        publish(store, 1, "busy")
+        publish(store, 1, "idle")
+        assert saturated_queues() == []
+        try:
+            for _ in range(4):
+                pool.submit(hold_lock_repeatedly)
+            until(lambda: saturated_queues() == ["busy"])
+        finally:
+            stop.set()

@@ -37,6 +37,7 @@ from taskmq.transport.sql.postgresql.errors import (
 )
 from taskmq.transport.sql.postgresql.listener import Listener, Notifier, channel
 from taskmq.transport.sql.postgresql.lock_holders import StalledSessions, session_tag
+from taskmq.transport.sql.postgresql.old_snapshots import SnapshotMonitor
 from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.prefetch import QueueHints
 from taskmq.transport.sql.postgresql.sequences import advance_sequences
@@ -85,6 +86,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         self.settings = settings
         self._database = CallerDatabase(settings.server_name)
         self._stall_timeout = idle_transaction_timeout(settings.read_timeout)
+        self._snapshots = SnapshotMonitor()
         self._begin = [BEGIN]
         if not settings.prepared:
             values = ", ".join(
@@ -116,6 +118,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
             connection.prepare_threshold = 0
         connection.exchanger = Exchanger(connection, self.settings.prepared, session_tag(self._stall_timeout))
         connection.exchanger.limit = self.settings.read_timeout
+        connection.exchanger.current_mode = partial(getattr, self._snapshots, "mode")
         host, port, address = connection.info.host, connection.info.port, connection.info.hostaddr
         # ``several`` means that the URL lists several hosts, so an unresponsive one can be left for another.
         if self.settings.several and address:
@@ -136,7 +139,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def _transaction(self, connection: PipelineConnection) -> PgSession:
         connection.exchanger.on_overdue = self._stalled_sessions.check_in_background
-        return PgSession(connection, self.namespace, self._begin, self._test_time(), self._hints)
+        return PgSession(connection, self.namespace, self._begin, self._test_time(), self._hints, self._snapshots)
 
     def _autocommit_session(self, connection: PipelineConnection) -> PgSession:
         return PgSession(connection, self.namespace, (), self._test_time())

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,6 +16,7 @@ from taskmq.transport.sql.networked.timeouts import LONG_LOCK_WAIT
 from taskmq.transport.sql.postgresql.lock_holders import GRANT, read_lock_holders
 from taskmq.transport.sql.postgresql.pipeline import PipelineConnection, is_pooled
 from taskmq.transport.sql.postgresql.settings import Settings
+from taskmq.transport.sql.schema import postgresql_bookmarks
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 
@@ -23,6 +26,8 @@ COSTLY_TRANSACTION, COSTLY_DEAD_ROWS = 5, 10_000
 """A transaction is reported after this many seconds if the tasks have this many dead rows. Each task leaves two."""
 MAX_CLEANUP_DELAY = 10
 """Seconds after which a due task that has not been promoted is reported."""
+LOCK_SAMPLES, LOCK_SAMPLE_INTERVAL, MAX_UNCONTENDED_SAMPLES = 20, 0.025, 5
+"""A queue's lock is saturated if sessions wait for it in all but a few samples, and its holder changes."""
 
 # The oldest transaction that holds back vacuum, if it is old or costly as defined above. One that waits for a
 # lock is not the cause.
@@ -43,6 +48,16 @@ SELECT relname, n_dead_tup FROM pg_stat_user_tables WHERE relid IN (
 NO_VACUUM = """
 SELECT relname FROM pg_class WHERE oid IN (to_regclass('taskmq_tasks'), to_regclass('taskmq_flows'),
   to_regclass('taskmq_queues'), to_regclass('taskmq_counts')) AND 'autovacuum_enabled=false' = ANY(reloptions)
+"""
+# The queues whose lock a session waits for, with the transaction that holds it.
+AWAITED_QUEUES = """
+WITH awaited AS MATERIALIZED (SELECT transactionid FROM pg_locks WHERE locktype='transactionid' AND NOT granted)
+SELECT name, xmax::text FROM taskmq_queues
+WHERE EXISTS (SELECT FROM awaited) AND namespace=%s AND xmax = ANY(ARRAY(SELECT transactionid FROM awaited))
+"""
+DISABLED_TRIGGERS = """
+SELECT tgrelid::regclass::text, tgname::text FROM pg_trigger WHERE tgenabled='D' AND starts_with(tgname, 'taskmq_stamp_')
+  AND tgrelid IN (to_regclass('taskmq_tasks'), to_regclass('taskmq_flows'))
 """
 LATE_TASKS = f"""
 SELECT count(*), coalesce(max(late), 0)::float8 FROM (
@@ -78,7 +93,9 @@ def checkup(connection: PipelineConnection, settings: Settings, namespace: str) 
         *check_encoding(connection),
         *pooler(connection, settings),
         *lock_holders(connection),
+        *saturated_locks(connection, namespace),
         *old_transactions(connection),
+        *bookmarks(connection),
         *vacuum(connection),
         *promotion(connection, namespace),
     ]
@@ -171,6 +188,42 @@ def lock_holders(connection: PipelineConnection) -> Iterator[Finding]:
         yield Finding(check="lock", level="error", text=text, fix=fix)
 
 
+def saturated_locks(connection: Connection, namespace: str) -> Iterator[Finding]:
+    """Report the queues whose lock limits their rate. Sampling ends as soon as no queue can qualify."""
+    holders: defaultdict[str, list[str]] = defaultdict(list)
+    for sample_count in range(1, LOCK_SAMPLES + 1):
+        for queue, transaction in connection.execute(AWAITED_QUEUES, (namespace,)).fetchall():
+            holders[queue].append(transaction)
+        if sample_count - max(map(len, holders.values()), default=0) > MAX_UNCONTENDED_SAMPLES:
+            return
+        time.sleep(LOCK_SAMPLE_INTERVAL if holders else 0)
+    for queue, transactions in sorted(holders.items()):
+        if len(transactions) >= LOCK_SAMPLES - MAX_UNCONTENDED_SAMPLES and len(set(transactions)) > 2:
+            yield Finding(
+                check="queue-lock",
+                level="warning",
+                text=f"the lock of queue {queue} is saturated: calls waited for it in {len(transactions)} of "
+                f"{LOCK_SAMPLES} samples, so more workers will not make the queue faster",
+                fix="run fewer workers with more slots each, or divide the tasks among several queues",
+                queue=queue,
+            )
+
+
+def bookmarks(connection: Connection) -> Iterator[Finding]:
+    """Report a schema on which tasks get slower while a transaction is open."""
+    if connection.execute(f"SELECT {postgresql_bookmarks.IS_COMPLETE}").fetchone() == (True,):
+        return
+    disabled_triggers = connection.execute(DISABLED_TRIGGERS).fetchall()
+    enabling = "; ".join(f"ALTER TABLE {table} ENABLE ALWAYS TRIGGER {name}" for table, name in disabled_triggers)
+    cause = "a trigger of taskmq is disabled" if enabling else "the table taskmq_bookmarks or its indexes are missing"
+    yield Finding(
+        check="bookmarks",
+        level="warning",
+        text=f"{cause}: tasks get slower while a backup or another long transaction runs",
+        fix=enabling or "run taskmq migrate up as the owner of the tables",
+    )
+
+
 def old_transactions(connection: Connection) -> Iterator[Finding]:
     """Report a transaction that has been open for long, or while many tasks have run."""
     row = connection.execute(OLDEST).fetchone()
@@ -182,7 +235,7 @@ def old_transactions(connection: Connection) -> Iterator[Finding]:
             check="snapshot",
             level="warning",
             text=f"a transaction has been open for {age} ({session}, {state}): nothing that was "
-            "deleted since can be cleaned away, and claims keep getting slower",
+            "deleted since can be cleaned away, so the tables grow and claims with partitions or limits get slower",
             fix=f"end it: SELECT pg_terminate_backend({pid}); and set idle_in_transaction_session_timeout",
         )
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from taskmq.transport.sql.postgresql.newest_rows import of_named_queues
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import next_due
+from taskmq.transport.sql.statements.fragments import claimable, next_due
 
 COUNTS = ("taskmq_counts", "taskmq_count_deltas")
 
@@ -49,5 +50,6 @@ DIALECT = Dialect(
     lookup=LOOKUP,
 )
 
-NEXT_DUE = DIALECT.text(next_due("least"))
+NEXT_DUE = of_named_queues(DIALECT.text(next_due("least")))
 """The query for the next due time of some queues."""
+of_named_queues(DIALECT.text(claimable(COUNTS)))

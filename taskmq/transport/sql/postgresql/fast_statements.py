@@ -19,17 +19,20 @@ from taskmq.transport.sql.constants import (
     COUNT_RUNNING,
     KEY_WITH_RECORD,
     KEY_WITH_TTL,
-    READY,
     RUNNING,
     SUCCEEDED,
 )
 from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.postgresql.bookmarks import READY_TASKS, first_entries
 from taskmq.transport.sql.postgresql.dialect import COUNTS, integers
+from taskmq.transport.sql.postgresql.newest_rows import add_to_counts, is_locked_queue, namespace_of, of_named_queues
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.statements import (
     CLAIMED,
+    COUNT_KEY,
     DELETED_COLUMNS,
+    DELTA_KEY,
     FAST_PATH_NOW,
     GUARD_ONE_SHARED,
     GUARD_SHARED,
@@ -40,6 +43,7 @@ from taskmq.transport.sql.postgresql.statements import (
     records,
 )
 from taskmq.transport.sql.postgresql.turn_statements import LOCK_FOR_TURN
+from taskmq.transport.sql.postgresql.variants import STAMP
 from taskmq.transport.sql.rows import ClaimedTask, LeaseRequest, PlainClaim, PlainSuccess, StageCount
 from taskmq.transport.sql.statements.fragments import EXPIRY, LEASE, TASK, count_expression, first
 
@@ -57,13 +61,14 @@ _LEASE_HOLDS = (
 
 def _succeed(condition: str = "", extra_ctes: str = "") -> str:
     """Return the statement that records successes. ``extra_ctes`` adds CTEs that use the tasks in ``deleted``."""
-    return f"""
+    counts = (
+        f"SELECT handler_id, {COUNT_RUNNING}, priority, %(slot)s, -count(*) FROM deleted GROUP BY handler_id, priority"
+    )
+    return of_named_queues(f"""
 {given_tasks(records(PlainSuccess, "%(rows)s"), _LEASE_HOLDS + condition)},
   deleted AS (DELETE FROM taskmq_tasks t USING r WHERE t.ctid=r.place AND t.epoch=r.epoch AND t.{_IS_RUNNING}
     RETURNING {columns(*DELETED_COLUMNS, prefix="t.")}, r.started_ago, r.result AS r_result),
-  counted AS (INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
-    SELECT handler_id, {COUNT_RUNNING}, priority, -count(*), %(slot)s FROM deleted GROUP BY handler_id, priority
-    ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n),
+  {add_to_counts("taskmq_count_deltas", DELTA_KEY, counts)},
   archived AS (INSERT INTO taskmq_history({columns(*HISTORY_COLUMNS)},
       finished_at, started_at, state, attempts, attempt_log, delete_at, result)
     SELECT {columns(*HISTORY_COLUMNS)},
@@ -72,7 +77,7 @@ def _succeed(condition: str = "", extra_ctes: str = "") -> str:
     FROM deleted, (SELECT {FAST_PATH_NOW} AS now) c WHERE coalesce(retention, 1)>0)
   {extra_ctes}
 SELECT seq FROM deleted
-"""
+""")
 
 
 SUCCEED_PLAIN = _succeed()
@@ -89,7 +94,11 @@ SUCCEED_STEPS = _succeed(
     WHERE {_STAGE})""",
 )
 """Runs after LOCK_STAGES, and only if every stage still waits for other steps, so that no step becomes due."""
-CLAIM_PLAIN = f"""
+_FIRST_READY = first_entries(READY_TASKS, "-h.handler_id", "ctid, s1, s2, seq", "%(limit)s")
+_CLAIMED_COUNTS = f"""SELECT handler_id, v.kind, priority, sum(v.delta) FROM claimed
+    CROSS JOIN (VALUES ({COUNT_READY}, -1), ({COUNT_RUNNING}, 1)) v(kind, delta)
+    GROUP BY handler_id, v.kind, priority"""
+_CLAIM_PLAIN = f"""
 WITH
   -- the queue, if it is simple; room: how many tasks max_running leaves
   queue AS MATERIALIZED (SELECT queue_id, aging_us, lease_us, {first(TASK)} AS due_at, {first(LEASE)} AS lease_end,
@@ -101,30 +110,24 @@ WITH
   claimable AS MATERIALIZED (SELECT * FROM queue WHERE coalesce(least(due_at, lease_end, expire_at)>now, true)),
   -- the first tasks of all handlers' lines
   picked AS MATERIALIZED (SELECT first.*, row_number() OVER ()-1 AS place FROM (SELECT line.* FROM claimable
-      JOIN taskmq_handlers h USING (queue_id) CROSS JOIN LATERAL (SELECT t.ctid AS tid, s1, s2, seq FROM taskmq_tasks t
-        WHERE t.lane=-h.handler_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT %(limit)s) line
+      JOIN taskmq_handlers h USING (queue_id) CROSS JOIN LATERAL ({_FIRST_READY}) line(tid)
     ORDER BY s1, s2, seq LIMIT (SELECT room FROM claimable)) first),
-  claimed AS (UPDATE taskmq_tasks t SET state={RUNNING},
+  claimed AS (UPDATE taskmq_tasks t SET {STAMP} state={RUNNING},
     due_at=(SELECT now+coalesce(lease_us, %(lease)s) FROM claimable),
     epoch=epoch+1, worker=%(worker)s, batch=%(batch)s, position=picked.place, started=0, run_lane=NULL, progress=NULL
     FROM picked WHERE t.ctid=picked.tid RETURNING picked.place, {columns(*CLAIMED, prefix="t.")}),
-  counted AS (INSERT INTO taskmq_counts AS k(handler_id, kind, priority, n)
-    SELECT handler_id, v.kind, priority, sum(v.delta) FROM claimed
-    CROSS JOIN (VALUES ({COUNT_READY}, -1), ({COUNT_RUNNING}, 1)) v(kind, delta) GROUP BY handler_id, v.kind, priority
-    ON CONFLICT (handler_id, kind, priority) DO UPDATE SET n=k.n+excluded.n),
+  {add_to_counts("taskmq_counts", COUNT_KEY, _CLAIMED_COUNTS)},
   served AS (UPDATE taskmq_queues SET served=served+(SELECT count(*) FROM claimed)
-    WHERE queue_id=(SELECT queue_id FROM claimable) AND EXISTS (SELECT 1 FROM claimed))
+    WHERE {is_locked_queue("(SELECT queue_id FROM claimable)")} AND EXISTS (SELECT 1 FROM claimed))
 SELECT claimable.now, claimable.aging_us, claimable.lease_us, claimable.due_at, claimable.lease_end, claimed.*
 FROM claimable LEFT JOIN claimed ON true
 """
+CLAIM_PLAIN = of_named_queues(_CLAIM_PLAIN, "ARRAY[%(name)s::text]")
 LOCK_TASKS = "SELECT 1 FROM taskmq_tasks WHERE seq = ANY(%s::bigint[]) FOR UPDATE"
-_LEASED = (
-    f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_IS_RUNNING}"
-    " AND (SELECT namespace FROM taskmq_queues q WHERE q.queue_id=g.queue_id)=%(namespace)s"
-)
+_LEASED = f" AND g.id||''=r.id AND g.epoch=r.epoch AND g.{_IS_RUNNING} AND {namespace_of('g.queue_id')}=%(namespace)s"
 EXTEND = f"""
 {given_tasks(records(LeaseRequest, "%(rows)s"), _LEASED)}
-UPDATE taskmq_tasks t SET due_at={FAST_PATH_NOW}+r.lease,
+UPDATE taskmq_tasks t SET {STAMP} due_at={FAST_PATH_NOW}+r.lease,
   started_at=CASE WHEN t.started=0 AND r.started THEN {FAST_PATH_NOW} ELSE t.started_at END,
   started=greatest(t.started, r.started::int), progress=coalesce(r.progress, t.progress)
 FROM r WHERE t.ctid=r.place RETURNING t.seq, t.due_at, t.cancel_requested

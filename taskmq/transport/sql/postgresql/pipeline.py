@@ -24,6 +24,7 @@ from psycopg.errors import error_from_result
 
 from taskmq._utils import system
 from taskmq.transport.sql.networked.timeouts import PROBE_INTERVAL, READ_TIMEOUT
+from taskmq.transport.sql.postgresql.variants import Mode, text_in
 
 Parameters = Sequence[Any] | dict[str, Any]
 Rows = list[tuple[Any, ...]]
@@ -55,7 +56,7 @@ class Sent:
 
 
 @lru_cache(1024)
-def _compile(statement: str) -> tuple[bytes, tuple[str, ...]]:
+def _compile(statement: str, mode: Mode = Mode.UNSTAMPED) -> tuple[bytes, tuple[str, ...]]:
     """Return the statement with ``$n`` placeholders, and its parameter names in order (empty if positional)."""
     names: list[str] = []
     count = 0
@@ -69,7 +70,7 @@ def _compile(statement: str) -> tuple[bytes, tuple[str, ...]]:
             names.append(match[1])
         return f"${names.index(match[1]) + 1}"
 
-    return PLACEHOLDER.sub(number, statement).encode(), tuple(names)
+    return PLACEHOLDER.sub(number, text_in(mode, statement)).encode(), tuple(names)
 
 
 def _bound(value: Any) -> tuple[int, bytes | None]:
@@ -123,6 +124,8 @@ class Exchanger:
         """Called periodically with the start time of an overdue wait. Returns whether to abandon the connection."""
         self.on_overdue: Callable[[], None] = lambda: None
         """Called periodically during an overdue wait. It must return immediately."""
+        self.current_mode: Callable[[], Mode] = lambda: Mode.UNSTAMPED
+        """Returns the form in which statements are sent (variants.py)."""
         self._loader = Transformer(connection)
         self._read_poll = system.poller(self._pgconn.socket)
 
@@ -161,11 +164,11 @@ class Exchanger:
 
     def _send(self, statements: Sequence[Sent]) -> list[_Expected]:
         """Queue the statements and a sync, and return the expected results in order."""
-        pgconn, names = self._pgconn, self._names
+        pgconn, names, mode = self._pgconn, self._names, self.current_mode()
         expected: list[_Expected] = []
         fresh: dict[_Prepared, bytes] = {}
         for sent in statements:
-            text, order = _compile(sent.statement)
+            text, order = _compile(sent.statement, mode)
             parameters = sent.parameters
             values = [parameters[name] for name in order] if isinstance(parameters, dict) else parameters
             types, encoded_values = zip(*map(_bound, values), strict=True) if values else ((), ())

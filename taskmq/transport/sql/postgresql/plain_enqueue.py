@@ -25,6 +25,8 @@ from taskmq.message import Message
 from taskmq.transport.sql.constants import COUNT_READY, COUNT_SCHEDULED, DUE, READY
 from taskmq.transport.sql.operations.publish import key_mode
 from taskmq.transport.sql.postgresql.dialect import integers
+from taskmq.transport.sql.postgresql.newest_rows import add_to_counts, of_named_queues
+from taskmq.transport.sql.postgresql.statements import DELTA_KEY
 from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW as NOW
 from taskmq.transport.sql.postgresql.turn_statements import (
     HAS_NO_CUSTOMERS,
@@ -174,10 +176,11 @@ def _statement(
     keys = f"""INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
   SELECT queue_id, {value["idem_key"]} COLLATE "C", {value["id"]}, {value["key_digest"]}, now+{value["key_ttl"]}
   {source} AND {value["idem_key"]} IS NOT NULL {"ORDER BY 1, 2" if several else ""}"""
-    counts = f"""INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, slot, n)
-  SELECT handler_id, CASE WHEN {is_ready} THEN {COUNT_READY} ELSE {COUNT_SCHEDULED} END, {value["priority"]}, %(slot)s,
-    {"count(*)" if mixed else "%(count)s"} FROM target WHERE {all_accepted} {"GROUP BY 1, 2, 3" if mixed else ""}
-  ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n"""
+    counts = f"""SELECT handler_id, CASE WHEN {is_ready} THEN {COUNT_READY} ELSE {COUNT_SCHEDULED} END,
+    {value["priority"]}, %(slot)s, {"count(*)" if mixed else "%(count)s"}
+  FROM target WHERE {all_accepted} {"GROUP BY 1, 2, 3" if mixed else ""}"""
     # The main statement runs before the others, so no count is locked during a wait for another transaction's key.
     main = f", stored AS ({tasks})\n{keys}" if keyed else f"\n{tasks}"
-    return f"WITH target AS MATERIALIZED ({target}),{turn_ctes}\n  counted AS ({counts}){main}", names, arrays
+    counted = add_to_counts("taskmq_count_deltas", DELTA_KEY, counts)
+    statement = f"WITH target AS MATERIALIZED ({target}),{turn_ctes}\n  {counted}{main}"
+    return of_named_queues(statement, "%(queue)s::text[]" if mixed else "ARRAY[%(queue)s::text]"), names, arrays

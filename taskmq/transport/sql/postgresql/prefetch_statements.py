@@ -9,8 +9,10 @@ In the tables, a partition is a *flow*, a task's ``lane`` is its ready list, ``s
 
 from __future__ import annotations
 
-from taskmq.transport.sql.constants import DUE, KEYS_PER_READ, PARKED, READY
+from taskmq.transport.sql.constants import KEYS_PER_READ, PARKED, READY
+from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS, TURNS, first_entries
 from taskmq.transport.sql.postgresql.dialect import DIALECT
+from taskmq.transport.sql.postgresql.newest_rows import of_named_queues
 from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW, PARTITION_ROW, columns
 from taskmq.transport.sql.rows import DueTask
 from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, TASK_ROW
@@ -47,20 +49,18 @@ _SERVING_DEPTH = _depth(
 """The depth for a partition in the serving order. Even with a fair share of the claim, its next head is known."""
 
 # The first keys of each handler's unpartitioned tasks, whose lane is the negated id of the handler.
-READY_LISTS = f"""
+READY_LISTS = of_named_queues(f"""
 SELECT first_keys.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)}
-CROSS JOIN LATERAL (SELECT lane, {_KEY_COLUMNS} FROM taskmq_tasks t
-  WHERE t.lane=-h.handler_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT %(max_keys)s) first_keys
+CROSS JOIN LATERAL ({first_entries(READY_TASKS, "-h.handler_id", f"lane, {_KEY_COLUMNS}", "%(max_keys)s")}) first_keys
 WHERE {_IS_NAMED_QUEUE}
-"""
-_SERVING_ORDER = f"""SELECT {PARTITION_ROW} FROM taskmq_flows
-  WHERE queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT %(max_partitions)s"""
+""")
+_SERVING_ORDER = first_entries(TURNS, "q.queue_id", PARTITION_ROW, "%(max_partitions)s")
 """The first eligible partitions of a queue, in the order of their turns."""
-PARTITIONS_IN_TURN = f"""
+PARTITIONS_IN_TURN = of_named_queues(f"""
 SELECT {_partition_with_keys("q.queue_id", _SERVING_DEPTH)} FROM taskmq_queues q
 CROSS JOIN LATERAL (SELECT *, count(*) OVER () AS partition_count FROM ({_SERVING_ORDER}) serving_order) flow
 WHERE {_IS_NAMED_QUEUE} AND q.flows>0
-"""
+""")
 PARTITIONS_OF_TASKS = f"""
 SELECT {_partition_with_keys("flow.queue_id", _JOINING_DEPTH)} FROM unnest(%(seqs)s::bigint[]) settled(seq)
 CROSS JOIN LATERAL (
@@ -81,58 +81,58 @@ SELECT {TASK_ROW} FROM taskmq_tasks t WHERE run_lane IS NOT NULL
   AND run_lane = ANY(ARRAY(SELECT run_lane FROM taskmq_tasks WHERE seq = ANY(%(seqs)s::bigint[])))
 ORDER BY run_lane, s1, s2, seq FOR UPDATE OF t
 """
-DUE_TASKS = f"""
+_FIRST_DUE = first_entries(DELAYED_TASKS, "q.queue_id", columns(*DueTask._fields), "%(max_due)s", until=FAST_PATH_NOW)
+DUE_TASKS = of_named_queues(f"""
 SELECT due_task.*, {_partition_with_keys("q.queue_id", _JOINING_DEPTH)}
-FROM taskmq_queues q CROSS JOIN LATERAL (SELECT {columns(*DueTask._fields)} FROM taskmq_tasks
-  WHERE queue_id=q.queue_id AND state={DUE} AND due_at<={FAST_PATH_NOW} ORDER BY due_at, seq LIMIT %(max_due)s) due_task
+FROM taskmq_queues q CROSS JOIN LATERAL ({_FIRST_DUE}) due_task
 LEFT JOIN LATERAL (SELECT * FROM taskmq_flows WHERE queue_id=q.queue_id AND code=due_task.code LIMIT 1) flow ON true
 WHERE {_IS_NAMED_QUEUE}
-"""
-DUE_PARTITIONS = f"""
+""")
+DUE_PARTITIONS = of_named_queues(f"""
 SELECT {_partition_with_keys("q.queue_id", _JOINING_DEPTH)}
 FROM taskmq_queues q CROSS JOIN LATERAL (SELECT * FROM taskmq_flows
   WHERE queue_id=q.queue_id AND blocked_until IS NOT NULL AND blocked_until<={FAST_PATH_NOW}
   ORDER BY blocked_until, blocked_seq LIMIT %(max_due)s) flow
 WHERE {_IS_NAMED_QUEUE}
-"""
+""")
 
 # ── enqueueing ──
 
-PARTITIONS_BY_CODE = f"""
+PARTITIONS_BY_CODE = of_named_queues(f"""
 SELECT q.queue_id, pair.value, flow.* FROM {_PAIRS_WITH_QUEUES}
 LEFT JOIN LATERAL (SELECT {PARTITION_ROW} FROM taskmq_flows
   WHERE queue_id=q.queue_id AND code=pair.value LIMIT 1) flow ON true
-"""
-IDEMPOTENCY_KEYS = f"""
+""")
+IDEMPOTENCY_KEYS = of_named_queues(f"""
 SELECT q.queue_id, pair.value, stored_key.* FROM {_PAIRS_WITH_QUEUES}
 LEFT JOIN LATERAL (SELECT task_id, digest, expires_at FROM taskmq_keys
   WHERE queue_id=q.queue_id AND idem_key=pair.value LIMIT 1) stored_key ON true
-"""
-NEXT_SEQS = f"""
+""")
+NEXT_SEQS = of_named_queues(f"""
 SELECT nextval('taskmq_seq') FROM generate_series(1, %(count)s)
 WHERE NOT EXISTS (SELECT FROM taskmq_tasks WHERE id = ANY(%(ids)s))
   AND NOT EXISTS (SELECT FROM taskmq_history WHERE id = ANY(%(ids)s))
   AND (SELECT count(*) FROM taskmq_queues q WHERE {_IS_NAMED_QUEUE} AND max_queued IS NULL)=cardinality(%(names)s)
   AND NOT EXISTS (SELECT FROM {_PAIRS_WITH_QUEUES}
     CROSS JOIN LATERAL (SELECT FROM taskmq_keys WHERE queue_id=q.queue_id AND idem_key=pair.value LIMIT 1) stored_key)
-"""
+""")
 """Draws numbers only if every message will be stored, so that they are the same as on other stores."""
 
 # ── limits. A parked list has the tasks of one handler that wait for one limit. ──
 
 # The parked lists from which a task may return because a slot has been freed.
-LISTS_WITH_RETURNS_DUE = f"""
+LISTS_WITH_RETURNS_DUE = of_named_queues(f"""
 SELECT q.queue_id, h.handler_id, parked_list.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT limit_key, n, owed FROM taskmq_parked WHERE handler_id=h.handler_id AND owed>0 OFFSET 0) parked_list
 WHERE {_IS_NAMED_QUEUE} AND q.limited>0
-"""
+""")
 # The parked lists whose next rate token is available.
-LISTS_WITH_TOKENS = f"""
+LISTS_WITH_TOKENS = of_named_queues(f"""
 SELECT q.queue_id, h.handler_id, parked_list.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT limit_key, terms FROM taskmq_rates WHERE handler_id=h.handler_id AND opens_at<={FAST_PATH_NOW}
   ORDER BY opens_at LIMIT %(max_lists)s) parked_list
 WHERE {_IS_NAMED_QUEUE}
-"""
+""")
 
 
 def _parked_lists(number_column: str) -> str:

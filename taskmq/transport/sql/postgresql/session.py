@@ -47,6 +47,7 @@ from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Stat
 from taskmq.transport.sql.postgresql import prefetch_statements, statements
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
+from taskmq.transport.sql.postgresql.old_snapshots import SnapshotMonitor
 from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.prefetch import Prefetch, QueueHints
 from taskmq.transport.sql.postgresql.read_ahead import ReadAhead, Row
@@ -112,9 +113,13 @@ class PgSession(PlainStatements, NetworkedSession):
         begin: Sequence[str],
         fixed_time: int | None = None,
         hints: QueueHints | None = None,
+        snapshots: SnapshotMonitor | None = None,
     ) -> None:
         super().__init__(namespace, [Sent(statement, ()) for statement in begin], fixed_time)
         self._connection = connection
+        self._begin_statements = begin
+        self._snapshots = snapshots
+        self._used_queues: set[str] = set()
         self._key_writes: list[Sent] = []
         self._cache = ReadAhead()
         self._expected = _NOTHING
@@ -164,15 +169,21 @@ class PgSession(PlainStatements, NetworkedSession):
         commit = self._defer("COMMIT")
         if self._notice is not None:
             self._defer(statements.NOTIFY, self._notice)
+        upkeep = self._snapshots and self._snapshots.statements_after_commit(
+            self.namespace, self._used_queues, self._begin_statements
+        )
+        self._pending += upkeep or ()
         self.committing = True
         try:
             self.send()
         except psycopg.Error as error:
             # A statement gets its ``count`` only when it has succeeded.
-            if not hasattr(commit, "count"):  # otherwise only the notification has failed, and waiters also poll
+            if not hasattr(commit, "count"):  # otherwise only the notification or the upkeep has failed
                 self.committing = not (isinstance(error, NotSent) or any(sent.failed for sent in before))
                 raise
         self.committing = False
+        if upkeep and self._snapshots is not None:
+            self._snapshots.record(upkeep)
 
     def notify_after_commit(self, notice: Notice) -> None:
         self._notice = notice
@@ -196,12 +207,21 @@ class PgSession(PlainStatements, NetworkedSession):
     def expect(self, expected: Expected) -> None:
         self._expected = expected
 
+    def keep_queues(self, names: Sequence[str]) -> None:
+        self._used_queues.update(names)
+        super().keep_queues(names)
+
+    def lock_later(self, names: Sequence[str]) -> None:
+        self._used_queues.update(names)
+        super().lock_later(names)
+
     def lock_queues(
         self, names: Sequence[str], read_ahead: int = 0, seqs: Sequence[int] = (), *, new: bool = True
     ) -> list[QueueRow]:
         sorted_names = sorted(set(names))
         if not sorted_names:
             return []
+        self._used_queues.update(sorted_names)
         parameters = {
             "namespace": self.namespace,
             "names": sorted_names,

@@ -25,8 +25,18 @@ from typing import Any
 
 import msgspec
 
-from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_RUNNING, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS, TURNS, ListKind, first_entries
 from taskmq.transport.sql.postgresql.dialect import COUNTS
+from taskmq.transport.sql.postgresql.newest_rows import (
+    add_to_counts,
+    is_locked_queue,
+    named_queues,
+    namespace_of,
+    newest,
+    of_named_queues,
+)
+from taskmq.transport.sql.postgresql.variants import STAMP, with_stamp, with_variant
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     DueTask,
@@ -37,6 +47,7 @@ from taskmq.transport.sql.rows import (
     Success,
     TaskUpdate,
 )
+from taskmq.transport.sql.schema.postgresql_bookmarks import has_moved
 from taskmq.transport.sql.statements.fragments import (
     BLOCK,
     EXPIRY,
@@ -82,6 +93,14 @@ def given_tasks(rows: str, condition: str = "") -> str:
     return _with_rows(rows, "taskmq_tasks", "seq", condition)
 
 
+def _page(kind: ListKind, columns: str) -> str:
+    """Return the statement for a page of a list. Its parameters are the list's owner, a limit and an offset."""
+    entries = first_entries(kind, "owner_id", columns, "page_size+skipped")
+    return f"""SELECT page.*
+FROM (SELECT %s::bigint AS owner_id, %s::bigint AS page_size, %s::bigint AS skipped) request
+CROSS JOIN LATERAL (SELECT * FROM ({entries}) first_entries OFFSET skipped) page"""
+
+
 PARTITION_ROW = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
     "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running, has_customers, lent_seq"
@@ -96,10 +115,14 @@ FAST_PATH_NOW = f"coalesce(%(now)s::bigint, {CLOCK})"
 _NAMED_QUEUES = "namespace=%(namespace)s AND name = ANY(%(names)s)"
 _IN_ORDER = "ORDER BY queue_id+0"
 """Without the +0, the planner would scan the whole primary key index to avoid sorting a few queues."""
-LOCK = f"SELECT queue_id FROM taskmq_queues WHERE {_NAMED_QUEUES} {_IN_ORDER} FOR UPDATE"
+LOCK = with_variant(
+    f"SELECT queue_id FROM taskmq_queues WHERE {_NAMED_QUEUES} {_IN_ORDER} FOR UPDATE",
+    f"""SELECT locked.* FROM (SELECT queue_id FROM ({named_queues("%(names)s::text[]")}) q ORDER BY 1 OFFSET 0) q
+CROSS JOIN LATERAL {newest("taskmq_queues", "queue_id", {"queue_id": "q.queue_id"}, " FOR UPDATE")} locked""",
+)
 _QUEUED = count_expression(*COUNT_QUEUED, COUNT_RESERVED, tables=COUNTS)
 # The columns of QueueRow.
-QUEUES = f"""
+QUEUES = of_named_queues(f"""
 SELECT queue_id, name, aging_us, weight, served, v, clocks, utags, ulive, flows, paused, max_running,
   CASE WHEN max_running IS NULL THEN 0 ELSE {count_expression(COUNT_RUNNING, tables=COUNTS)}::bigint END, max_queued,
   CASE WHEN max_queued IS NULL THEN 0 ELSE {_QUEUED}::bigint END,
@@ -109,24 +132,23 @@ SELECT queue_id, name, aging_us, weight, served, v, clocks, utags, ulive, flows,
   hold, lease_us, {first(TASK)}, {first(BLOCK)}, {first(LEASE)}, {first(EXPIRY)}, open_at,
   {CLOCK}
 FROM taskmq_queues q WHERE {_NAMED_QUEUES} {_IN_ORDER}
-"""
+""")
 NEW_QUEUES = """
 INSERT INTO taskmq_queues(namespace, name) SELECT %(namespace)s, n FROM unnest(%(names)s::text[]) n ORDER BY n
 ON CONFLICT DO NOTHING
 """
-WRITE_QUEUE = """
+WRITE_QUEUE = f"""
 UPDATE taskmq_queues SET served=%s, clocks=%s, utags=%s, ulive=%s, flows=%s, level=%s, level_at=%s, open_at=%s,
-  limited=%s WHERE queue_id=%s
+  limited=%s WHERE {is_locked_queue("%s::bigint")}
 """
 ADD_HANDLER = """
 INSERT INTO taskmq_handlers(queue_id, name, version, keyed) VALUES (%s, %s, %s, %s)
 ON CONFLICT (queue_id, name, version, keyed) DO UPDATE SET name=excluded.name RETURNING handler_id
 """
 _COUNTED = "unnest(%s::bigint[], %s::bigint[], %s::bigint[], %s::bigint[]) r(handler_id, kind, priority, n)"
-ADD_COUNTS = f"""
-INSERT INTO taskmq_counts AS c(handler_id, kind, priority, n) SELECT handler_id, kind, priority, n FROM {_COUNTED}
-ON CONFLICT (handler_id, kind, priority) DO UPDATE SET n=c.n+excluded.n
-"""
+COUNT_KEY = ("handler_id", "kind", "priority")
+DELTA_KEY = (*COUNT_KEY, "slot")
+ADD_COUNTS = f"WITH {add_to_counts('taskmq_counts', COUNT_KEY, f'SELECT * FROM {_COUNTED}')} SELECT"
 OWN_DELTAS = f"""
 INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
 SELECT handler_id, kind, priority, n*0, %s FROM {_COUNTED}
@@ -135,11 +157,8 @@ ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n RETURNING han
 SLOT_LOCKS = 0x746D71
 """The first key of the advisory lock with which a caller's transaction owns a slot. The second key is the slot."""
 OWNED_SLOTS = f"SELECT slot FROM unnest(%s::int[]) slot WHERE NOT pg_try_advisory_xact_lock_shared({SLOT_LOCKS}, slot)"
-ADD_DELTAS = f"""
-INSERT INTO taskmq_count_deltas AS c(handler_id, kind, priority, n, slot)
-SELECT handler_id, kind, priority, n, %s FROM {_COUNTED}
-ON CONFLICT (handler_id, kind, priority, slot) DO UPDATE SET n=c.n+excluded.n
-"""
+_ADDED_DELTAS = f"SELECT handler_id, kind, priority, %s::bigint, n FROM {_COUNTED}"
+ADD_DELTAS = f"WITH {add_to_counts('taskmq_count_deltas', DELTA_KEY, _ADDED_DELTAS)} SELECT"
 # Slots from 16 on belong to callers' transactions (``LONG_SLOTS`` in networked/session.py).
 FOLD_DELTAS = """
 WITH gone AS (DELETE FROM taskmq_count_deltas WHERE ctid = ANY(ARRAY(
@@ -160,9 +179,7 @@ SELECT f.* FROM unnest(%s::text[]) c(code)
 CROSS JOIN LATERAL (SELECT {PARTITION_ROW} FROM taskmq_flows WHERE queue_id=%s AND code=c.code LIMIT 1) f
 """
 PARTITIONS_BY_ID = f"SELECT {PARTITION_ROW} FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
-PARTITIONS_IN_TURN = f"""
-SELECT {PARTITION_ROW} FROM taskmq_flows WHERE queue_id=%s AND elig=1 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
-"""
+PARTITIONS_IN_TURN = _page(TURNS, PARTITION_ROW)
 PARTITIONS_OF_HANDLER = f"""
 SELECT {PARTITION_ROW} FROM taskmq_flows WHERE hhandler=%s AND elig=1
 ORDER BY h1, k2, k3, code LIMIT %s OFFSET %s
@@ -176,15 +193,18 @@ _PARTITION_COLUMNS = columns(*_PARTITION_FIELDS)
 INSERT_PARTITIONS = f"""
 INSERT INTO taskmq_flows({_PARTITION_COLUMNS}) SELECT {_PARTITION_COLUMNS} FROM {records(PartitionValues)}
 """
+# A partition that keeps its place keeps its ``tx``, so that the update changes no index.
+_STAMP_IF_MOVED = with_stamp(
+    "/* stamp if moved */", f"tx=CASE WHEN {has_moved('taskmq_flows', 'r', 'f')} THEN txid_current() ELSE f.tx END,"
+)
 UPDATE_PARTITIONS = f"""
 {_with_rows(records(PartitionValues), "taskmq_flows", "flow_id")}
-UPDATE taskmq_flows f SET {", ".join(f"{name}=r.{name}" for name in _PARTITION_FIELDS[3:])} FROM r WHERE f.ctid=r.place
+UPDATE taskmq_flows f SET {_STAMP_IF_MOVED} {", ".join(f"{name}=r.{name}" for name in _PARTITION_FIELDS[3:])}
+FROM r WHERE f.ctid=r.place
 """
 DELETE_PARTITIONS = "DELETE FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
 _LINE = "s1, s2, seq, handler_id"
-LINE = f"""
-SELECT {_LINE} FROM taskmq_tasks WHERE lane=%s AND state={READY} ORDER BY s1, s2, seq LIMIT %s OFFSET %s
-"""
+LINE = _page(READY_TASKS, _LINE)
 HEADS = f"""
 SELECT l.lane, y.* FROM unnest(%s::bigint[]) l(lane)
 CROSS JOIN LATERAL (SELECT {_LINE}, limit_key, limit_n FROM taskmq_tasks t WHERE t.lane=l.lane AND t.state={READY}
@@ -208,23 +228,24 @@ SELECT id FROM taskmq_tasks WHERE id = ANY(%(ids)s) UNION ALL SELECT id FROM tas
 """
 _DUE = columns(*DueTask._fields)
 DUE_TASKS = f"""
-SELECT {_DUE} FROM taskmq_tasks WHERE queue_id=%s AND state={DUE} AND due_at<=%s ORDER BY due_at, seq LIMIT %s
+SELECT due_task.* FROM (SELECT %s::bigint AS owner_id, %s::bigint AS due_by, %s::bigint AS page_size) request
+CROSS JOIN LATERAL ({first_entries(DELAYED_TASKS, "owner_id", _DUE, "page_size", until="due_by")}) due_task
 """
 MAKE_READY = f"""
 {given_tasks("unnest(%s::bigint[], %s::bigint[], %s::bigint[]) r(seq, lane, state)")}
-UPDATE taskmq_tasks t SET state=r.state, due_at=NULL, lane=r.lane FROM r WHERE t.ctid=r.place
+UPDATE taskmq_tasks t SET {STAMP} state=r.state, due_at=NULL, lane=r.lane FROM r WHERE t.ctid=r.place
 """
 CLAIMED = ClaimedTask.__struct_fields__
 CLAIM = f"""
 {given_tasks("unnest(%s::bigint[], %s::boolean[]) WITH ORDINALITY r(seq, run, n)", f" AND g.state+0={READY}")}
-UPDATE taskmq_tasks t SET state={RUNNING}, due_at=%s, epoch=epoch+1, worker=%s, batch=%s, position=r.n-1, started=0,
-  run_lane=CASE WHEN r.run THEN lane END, progress=NULL
+UPDATE taskmq_tasks t SET {STAMP} state={RUNNING}, due_at=%s, epoch=epoch+1, worker=%s, batch=%s, position=r.n-1,
+  started=0, run_lane=CASE WHEN r.run THEN lane END, progress=NULL
 FROM r WHERE t.ctid=r.place
 RETURNING {columns(*CLAIMED, prefix="t.")}
 """
 BY_SEQ = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE seq = ANY(%s::bigint[])
-  AND (SELECT namespace FROM taskmq_queues q WHERE q.queue_id=t.queue_id)=%s
+  AND {namespace_of("t.queue_id")}=%s
 """
 BY_SEQ_LOCKED = f"{BY_SEQ}FOR UPDATE OF t"
 RUN_MATES = f"""
@@ -248,13 +269,13 @@ SELECT {TASK_ROW} FROM taskmq_tasks t WHERE queue_id=%s AND expires_at IS NOT NU
 ATTEMPT_LOGS = "SELECT seq, attempt_log FROM taskmq_tasks WHERE seq = ANY(%s::bigint[])"
 UPDATE_TASKS = f"""
 {given_tasks(records(TaskUpdate))}
-UPDATE taskmq_tasks t SET {", ".join(f"{name}=r.{name}" for name in TaskUpdate.__struct_fields__[:-2])},
+UPDATE taskmq_tasks t SET {STAMP} {", ".join(f"{name}=r.{name}" for name in TaskUpdate.__struct_fields__[:-2])},
   attempt_log=coalesce(r.attempt_log, t.attempt_log), worker=NULL, started_at=NULL, batch=NULL, position=NULL,
   run_lane=NULL, started=0 FROM r WHERE t.ctid=r.place
 """
 RENEW = f"""
 {given_tasks(records(Renewal))}
-UPDATE taskmq_tasks t SET due_at=r.due_at,
+UPDATE taskmq_tasks t SET {STAMP} due_at=r.due_at,
   started_at=CASE WHEN t.started=0 AND r.started THEN %s ELSE t.started_at END,
   started=greatest(t.started, r.started::int), progress=coalesce(r.progress, t.progress)
 FROM r WHERE t.ctid=r.place
@@ -337,7 +358,7 @@ INSERT INTO taskmq_rates(namespace, limit_key, n, moment, handler_id, terms, ope
 FROM json_to_recordset(%s::json)
   r(limit_key text, n bigint, moment bigint, handler_id bigint, terms text, opens_at bigint)
 """
-MOVE = "UPDATE taskmq_tasks SET state=%s WHERE seq = ANY(%s::bigint[])"
+MOVE = f"UPDATE taskmq_tasks SET {STAMP} state=%s WHERE seq = ANY(%s::bigint[])"
 
 # ── idempotency keys ──
 

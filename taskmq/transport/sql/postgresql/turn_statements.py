@@ -15,13 +15,18 @@ from __future__ import annotations
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.partition_fairness import ALL_ZERO, TURN_LENGTH
+from taskmq.transport.sql.postgresql.newest_rows import is_locked_queue, newest
+from taskmq.transport.sql.postgresql.variants import STAMP, with_variant
 from taskmq.transport.sql.statements.fragments import IN_LINE, exists
 
-LOCK_FOR_TURN = """
-SELECT set_config('taskmq.locked_queue', queue_id::text, true) FROM (SELECT queue_id FROM taskmq_queues
-  WHERE namespace=%(namespace)s AND name=%(name)s
-    AND NOT EXISTS (SELECT FROM taskmq_tasks WHERE id=%(id)s) FOR UPDATE) q
-"""
+_SET_LOCKED_QUEUE = "SELECT set_config('taskmq.locked_queue', queue_id::text, true) FROM"
+_IS_NOT_STORED = "NOT EXISTS (SELECT FROM taskmq_tasks WHERE id=%(id)s)"
+_QUEUE_KEY = {"namespace": "%(namespace)s", "name": "%(name)s::text"}
+LOCK_FOR_TURN = with_variant(
+    f"""{_SET_LOCKED_QUEUE} (SELECT queue_id FROM taskmq_queues
+  WHERE namespace=%(namespace)s AND name=%(name)s AND {_IS_NOT_STORED} FOR UPDATE) q""",
+    f"{_SET_LOCKED_QUEUE} {newest('taskmq_queues', 'queue_id', _QUEUE_KEY, ' FOR UPDATE')} q WHERE {_IS_NOT_STORED}",
+)
 """Locks the queue, unless an earlier statement has stored the task without the lock."""
 IS_LOCKED = "queue_id::text=current_setting('taskmq.locked_queue', true)"
 """False for a queue that another session has created since LOCK_FOR_TURN."""
@@ -53,7 +58,7 @@ UNPARTITIONED_TURN = f"""
     clocks=CASE WHEN aging_us>0 THEN clocks ELSE {_with_number("clocks", _PRIORITY, _stamped_at(_PRIORITY))} END,
     utags=CASE WHEN aging_us>0 THEN utags
       ELSE {_with_number("utags", _PRIORITY, f"{_stamped_at(_PRIORITY)}+{TURN_LENGTH}")} END
-    WHERE q.queue_id=(SELECT queue_id FROM target WHERE flows>0 AND ulive=0)),"""
+    WHERE q.{is_locked_queue("(SELECT queue_id FROM target WHERE flows>0 AND ulive=0)")}),"""
 PARTITION_TURN = f"""
   -- the partition as it is stored or as a new one, with the task's settings
   stored_partition AS MATERIALIZED (SELECT t.*, f.flow_id IS NULL AS created, coalesce(f.flow_id, t.seq) AS flow_id,
@@ -88,7 +93,7 @@ PARTITION_TURN = f"""
     SELECT flow_id, queue_id, %(code)s::text, weight, max_running, declared_weight, declared_max_running, elig, new_tag,
       h1, h2, hseq, hhandler,
       CASE WHEN aging_us>0 THEN h2 ELSE new_tag END, CASE WHEN aging_us>0 THEN hseq ELSE 0 END FROM changed
-    ON CONFLICT (flow_id) DO UPDATE SET weight=excluded.weight, max_running=excluded.max_running,
+    ON CONFLICT (flow_id) DO UPDATE SET {STAMP} weight=excluded.weight, max_running=excluded.max_running,
       declared_weight=excluded.declared_weight, declared_max_running=excluded.declared_max_running, elig=excluded.elig,
       tag=excluded.tag, h1=excluded.h1, h2=excluded.h2, hseq=excluded.hseq, hhandler=excluded.hhandler,
       k2=excluded.k2, k3=excluded.k3),
@@ -96,4 +101,4 @@ PARTITION_TURN = f"""
     SET clocks=CASE WHEN p.is_stamped THEN {_with_number("q.clocks", "p.priority", "p.stamped_at")} ELSE q.clocks END,
       flows=q.flows+p.created::int, ulive=CASE WHEN q.flows>0 THEN q.ulive
         ELSE ({exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id AND {IN_LINE}")})::int END
-    FROM changed p WHERE q.queue_id=(SELECT queue_id FROM changed WHERE created OR is_stamped)),"""
+    FROM changed p WHERE q.{is_locked_queue("(SELECT queue_id FROM changed WHERE created OR is_stamped)")}),"""

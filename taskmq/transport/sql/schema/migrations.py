@@ -131,7 +131,7 @@ class Plan:
 
     * ``book``: the name of the version table.
     * ``tables``: the engine's statements that create each table of the latest schema.
-    * ``begun``: the statements that record the version of a new database.
+    * ``begun``: the statements that complete a new database and record its version.
     * ``done`` and ``undone``: return the statement that records a step as applied or reverted.
     * ``added``: unversioned tables.
     * ``columns``: unversioned columns as ``table.column``, with the statements that add them.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from taskmq.transport.sql.constants import (
@@ -14,6 +15,7 @@ from taskmq.transport.sql.constants import (
     SCHEMA_VERSION,
     SHORTLIST_INDEXES,
 )
+from taskmq.transport.sql.schema import postgresql_bookmarks
 from taskmq.transport.sql.schema.migrations import Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 
@@ -24,7 +26,7 @@ STEPS: tuple[Step, ...] = ()
 def store_plan(engine: str, collation: str = "") -> Plan:
     """Return the plan for this engine."""
     tables = read_script(Path(__file__).parent, engine, collation)
-    return Plan(
+    plan = Plan(
         book="taskmq_schema",
         version=SCHEMA_VERSION,
         tables=tables,
@@ -38,6 +40,23 @@ def store_plan(engine: str, collation: str = "") -> Plan:
             name: statement for name in ADDED_INDEXES + SHORTLIST_INDEXES if (statement := _index(engine, tables, name))
         },
     )
+    return _with_bookmarks(plan) if engine == "postgresql" else plan
+
+
+def _with_bookmarks(plan: Plan) -> Plan:
+    """Add PostgreSQL's bookmarks. Only a new database gets their indexes inside its transaction."""
+    indexes = postgresql_bookmarks.INDEXES.items()
+    return replace(
+        plan,
+        tables={**plan.tables, postgresql_bookmarks.TABLE: postgresql_bookmarks.STATEMENTS},
+        added=(*plan.added, postgresql_bookmarks.TABLE),
+        begun=(*(f"CREATE INDEX IF NOT EXISTS {name} {text}" for name, text in indexes), *plan.begun),
+        indexes={**plan.indexes, **{name: _concurrent_index(name, text) for name, text in indexes}},
+    )
+
+
+def _concurrent_index(name: str, text: str) -> tuple[str, ...]:
+    return f"DROP INDEX CONCURRENTLY IF EXISTS {name}", f"CREATE INDEX CONCURRENTLY {name} {text}"
 
 
 def _column(tables: Mapping[str, Sequence[str]], name: str) -> tuple[str, ...]:
@@ -56,5 +75,5 @@ def _index(engine: str, tables: Mapping[str, Sequence[str]], name: str) -> tuple
                 return (f"CREATE INDEX {name} ON {table} {text.rstrip(',')}",)
             if engine == "sqlite":
                 return (f"CREATE INDEX {name} {text}",)
-            return f"DROP INDEX CONCURRENTLY IF EXISTS {name}", f"CREATE INDEX CONCURRENTLY {name} {text}"
+            return _concurrent_index(name, text)
     return ()

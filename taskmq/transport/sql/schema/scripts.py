@@ -6,7 +6,9 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-_CREATED_OBJECT = re.compile(r"^CREATE (TABLE|SEQUENCE) IF NOT EXISTS (\w+)", re.MULTILINE)
+_CREATED_OBJECT = re.compile(
+    r"^CREATE (?:UNLOGGED |OR REPLACE )?(TABLE|SEQUENCE|FUNCTION) (?:IF NOT EXISTS )?(\w+)", re.MULTILINE
+)
 
 
 def read_script(folder: Path, engine: str, collation: str) -> dict[str, tuple[str, ...]]:
@@ -19,6 +21,6 @@ def read_script(folder: Path, engine: str, collation: str) -> dict[str, tuple[st
 
 def drops(statements: Iterable[str]) -> list[str]:
     """Return statements that drop everything that these statements create, in reverse order."""
-    return [f"DROP {kind} IF EXISTS {name}" for text in statements for kind, name in _CREATED_OBJECT.findall(text)][
-        ::-1
-    ]
+    created = [match for text in statements for match in _CREATED_OBJECT.findall(text)]
+    # The triggers of a function go with it.
+    return [f"DROP {kind} IF EXISTS {name}{' CASCADE' * (kind == 'FUNCTION')}" for kind, name in reversed(created)]

@@ -62,6 +62,11 @@ IN_LINE = exists(f"taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}
 """The condition that a handler ``h`` has a ready unpartitioned task."""
 
 
+def has_turn(condition: str = "") -> str:
+    """Return the condition that the queue has an eligible partition, for which ``condition`` also holds."""
+    return exists(f"taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {condition}")
+
+
 def any_due(*kinds: Kind) -> str:
     """Return the condition that a timer of one of these kinds is due."""
     return " OR ".join(
@@ -94,7 +99,7 @@ SELECT 1 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
   AND paused=0 AND (max_running IS NULL OR {count_expression(COUNT_RUNNING, tables=counts)}<max_running)
   AND ((open_at IS NULL OR open_at<=:now) AND (
       {exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id {line} AND {IN_LINE}")}
-      OR {exists(f"taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {partition}")}
+      OR {has_turn(partition)}
       OR EXISTS (SELECT 1 FROM taskmq_handlers h CROSS JOIN taskmq_parked p
         WHERE p.handler_id=h.handler_id AND owed>0 AND h.queue_id=q.queue_id))
     OR {any_due(TASK, LEASE, BLOCK)})

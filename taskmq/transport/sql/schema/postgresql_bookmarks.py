@@ -1,0 +1,80 @@
+"""The optional part of PostgreSQL's schema that postgresql/bookmarks.py needs.
+
+Each task and partition has the id of the transaction that put it in its place in a list, ``tx``. taskmq's frequent
+statements set it themselves. Triggers set it after any other statement, such as one of an older version, an operator or
+a restore, at the cost of a second write.
+"""
+
+from __future__ import annotations
+
+from taskmq.transport.sql.constants import READY
+
+TABLE = "taskmq_bookmarks"
+PLACE_COLUMNS = {
+    "taskmq_tasks": ("queue_id", "state", "lane", "due_at", "s1", "s2", "seq"),
+    "taskmq_flows": ("queue_id", "elig", "h1", "k2", "k3"),
+}
+"""The columns that decide in which list a row is, and where."""
+_HOT_ROW_INDEXES = ("taskmq_queues_pkey", "uq_taskmq_queues_name", "taskmq_counts_pkey", "taskmq_count_deltas_pkey")
+
+
+def has_moved(table: str, new: str, old: str) -> str:
+    """Return the condition that two versions of a row are in different places."""
+    new_place, old_place = (", ".join(f"{row}.{name}" for name in PLACE_COLUMNS[table]) for row in (new, old))
+    return f"({new_place}) IS DISTINCT FROM ({old_place})"
+
+
+def _add_stamps(table: str) -> list[str]:
+    statements = [
+        f"ALTER TABLE {table} ADD COLUMN IF NOT EXISTS tx BIGINT DEFAULT 0 NOT NULL",  # a constant rewrites no row
+        f"ALTER TABLE {table} ALTER COLUMN tx SET DEFAULT txid_current()",
+    ]
+    for event, condition in (("insert", "true"), ("update", has_moved(table, "NEW", "OLD"))):
+        statements += [
+            f"DROP TRIGGER IF EXISTS taskmq_stamp_{event} ON {table}",
+            (
+                f"CREATE TRIGGER taskmq_stamp_{event} AFTER {event.upper()} ON {table} FOR EACH ROW "
+                f"WHEN (NEW.tx<>txid_current() AND {condition}) EXECUTE FUNCTION taskmq_stamp()"
+            ),
+            f"ALTER TABLE {table} ENABLE ALWAYS TRIGGER taskmq_stamp_{event}",
+        ]
+    return statements
+
+
+STATEMENTS = (
+    f"""CREATE UNLOGGED TABLE IF NOT EXISTS {TABLE} (
+    server TIMESTAMPTZ NOT NULL,
+    kind SMALLINT NOT NULL,
+    owner BIGINT NOT NULL,
+    since BIGINT NOT NULL,
+    running BIGINT[] NOT NULL,
+    lows BIGINT[] NOT NULL,
+    low_seqs BIGINT[] NOT NULL,
+    highs BIGINT[] NOT NULL,
+    stragglers BIGINT[] NOT NULL
+)""",
+    f"CREATE INDEX IF NOT EXISTS ix_taskmq_bookmarks_last ON {TABLE} (server, kind, owner, since)",
+    (
+        "CREATE OR REPLACE FUNCTION taskmq_stamp() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN "
+        "EXECUTE 'UPDATE ' || TG_RELID::regclass || ' SET tx=txid_current() WHERE ctid=$1' USING NEW.ctid; "
+        "RETURN NULL; END$$"
+    ),
+    *(statement for table in PLACE_COLUMNS for statement in _add_stamps(table)),
+    # A deduplicated index entry lists its rows from the oldest, even in a backward scan (postgresql/newest_rows.py).
+    *(f"ALTER INDEX {name} SET (deduplicate_items=off)" for name in _HOT_ROW_INDEXES),
+)
+INDEXES = {
+    "ix_taskmq_tasks_written": f"ON taskmq_tasks ((-state), (CASE WHEN state={READY} THEN lane ELSE queue_id END), tx)",
+    "ix_taskmq_flows_written": "ON taskmq_flows ((-elig), (queue_id+0), tx)",
+}
+"""Their expressions keep the planner from using them for any other statement."""
+
+IS_COMPLETE = f"""(SELECT count(*) FROM pg_index WHERE indisvalid
+    AND indexrelid IN ({", ".join(f"to_regclass('{name}')" for name in INDEXES)}))={len(INDEXES)}
+  AND (SELECT count(*) FROM pg_trigger WHERE tgenabled<>'D' AND starts_with(tgname, 'taskmq_stamp_')
+    AND tgrelid IN ({", ".join(f"to_regclass('{name}')" for name in PLACE_COLUMNS)}))={2 * len(PLACE_COLUMNS)}
+  AND to_regclass('{TABLE}') IS NOT NULL"""
+"""The condition that all of this exists."""
+IS_USABLE = f"""{IS_COMPLETE} AND NOT pg_is_in_recovery()
+  AND (SELECT bool_and(has_table_privilege(to_regclass('{TABLE}'), name))
+    FROM unnest('{{SELECT,INSERT,UPDATE,DELETE}}'::text[]) name)"""

@@ -1,0 +1,22 @@
+"""Run the conformance suite on PostgreSQL with the statements for an old snapshot, and with many bookmarks."""
+
+from __future__ import annotations
+
+import pytest
+
+from taskmq.testing.conformance import conformance
+from taskmq.transport.sql.postgresql import old_snapshots
+from taskmq.transport.sql.postgresql.variants import Mode
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import exhaustive
+from tests.stores import STORES
+from tests.transport.sql.bookmark_kit import use_mode
+
+
+@pytest.fixture(autouse=True)
+def _frequent_bookmarks(monkeypatch):
+    monkeypatch.setattr(old_snapshots, "TRANSACTIONS_PER_BOOKMARK", 2)
+
+
+tests = conformance(lambda clock, folder: use_mode(STORES["postgresql"](clock, folder), Mode.VARIANTS))
+globals().update(sample_each_family(tests, 8, others=exhaustive))

@@ -1,0 +1,174 @@
+"""A PostgreSQL store notices an old snapshot, keeps the cost of a task low beside it, and hides no task afterwards."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from taskmq.testing.pgbouncer import pgbouncer
+from taskmq.testing.sql_servers import PostgresServer, postgres_server, programs
+from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.sql.postgresql import old_snapshots
+from taskmq.transport.sql.postgresql.variants import Mode
+from tests.support.waiting import until
+from tests.transport.sql.bookmark_kit import use_mode
+from tests.transport.sql.helpers import acknowledge, claim, publish, work_off
+
+PAGES = "SELECT sum(heap_blks_hit+heap_blks_read+idx_blks_hit+idx_blks_read) FROM pg_statio_user_tables"
+
+
+@pytest.fixture
+def stack(monkeypatch):
+    monkeypatch.setattr(old_snapshots, "CHECK_INTERVAL", 0)
+    monkeypatch.setattr(old_snapshots, "TRANSACTIONS_PER_CHECK", 40)
+    with ExitStack() as stack:
+        yield stack
+
+
+def start_server(stack, **arguments):
+    server = PostgresServer(**arguments)
+    stack.callback(server.stop)
+    return server
+
+
+def connect(stack, url):
+    return stack.enter_context(closing(open_store(url)))
+
+
+def hold_snapshot(stack, server):
+    connection = stack.enter_context(closing(psycopg.connect(server.dsn())))
+    connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+    connection.execute("SELECT 1")
+    return connection
+
+
+def run_tasks(store, count):
+    """Run this many tasks, eight at a time, and return the mode in which the store ends."""
+    for _ in range(count // 200):
+        ids = [receipt.id for receipt in publish(store, 200)]
+        claimed_ids = []
+        while deliveries := claim(store, 8):
+            claimed_ids += [delivery.id for delivery in deliveries]
+            assert all(acknowledge(store, deliveries))
+        assert claimed_ids == ids
+    return store._engine._snapshots.mode
+
+
+def test_cost_of_a_task_stays_low_beside_an_old_snapshot(stack):
+    server = start_server(stack)
+    open_schema(server.url()).up()
+
+    def pages_for(count):
+        """Return the pages that tasks touch. A session reports its statistics when it ends."""
+        (before,) = server.execute(PAGES)[0]
+        with closing(open_store(server.url())) as store:
+            run_tasks(store, count)
+        sessions = "SELECT 1 FROM pg_stat_activity WHERE application_name='taskmq'"
+        until(lambda: not server.execute(sessions))
+        return server.execute(PAGES)[0][0] - before
+
+    pages_for(400)
+    usual_pages = pages_for(1000)
+    hold_snapshot(stack, server)
+    pages_for(6000)
+    assert pages_for(1000) < 2 * usual_pages
+
+
+def test_bookmarks_are_used_only_while_a_snapshot_is_old(stack, tmp_path):
+    pooler = pgbouncer()
+    schema = pooler.server.place(str(tmp_path))
+    store = connect(stack, pooler.url(schema, prepared="off"))
+    reader = hold_snapshot(stack, pooler.server)
+    assert run_tasks(store, 800) is Mode.VARIANTS
+    assert pooler.server.execute("SELECT 1 FROM taskmq_bookmarks", schema)
+    reader.rollback()
+    assert run_tasks(store, 400) is Mode.STAMPED
+    assert pooler.server.execute("SELECT 1 FROM taskmq_bookmarks", schema) == []
+
+
+def test_snapshot_of_a_replica_is_noticed_and_a_failover_hides_no_task(stack):
+    primary = start_server(stack)
+    open_schema(primary.url()).up()
+    replica = start_server(stack, follows=primary)
+    for setting in ("hot_standby_feedback=on", "wal_receiver_status_interval=1"):
+        replica.execute(f"ALTER SYSTEM SET {setting}")
+    replica.execute("SELECT pg_reload_conf()")
+    hold_snapshot(stack, replica)
+    until(lambda: primary.execute("SELECT 1 FROM pg_stat_replication WHERE backend_xmin IS NOT NULL"))
+    store = connect(stack, primary.url())
+    assert run_tasks(store, 800) is Mode.VARIANTS
+    ids = {receipt.id for receipt in publish(store, 50)}
+    until(lambda: replica.execute("SELECT count(*) FROM taskmq_tasks") == [(50,)])
+    primary.halt(crash=True)
+    replica.execute("SELECT pg_promote()")
+    assert set(work_off(use_mode(connect(stack, replica.url()), Mode.VARIANTS))) == ids
+
+
+def test_restore_on_a_server_with_lower_transaction_ids_hides_no_task(stack):
+    source, target = start_server(stack), start_server(stack)
+    open_schema(source.url()).up()
+    store = use_mode(connect(stack, source.url()), Mode.VARIANTS)
+    ids = set()
+    for _ in range(100):
+        ids |= {receipt.id for receipt in publish(store, 3)}
+        deliveries = claim(store, 1)
+        ids.remove(deliveries[0].id)
+        acknowledge(store, deliveries)
+    dump = subprocess.run([programs() / "pg_dump", source.dsn()], capture_output=True, check=True).stdout
+    restore = [programs() / "psql", "--set=ON_ERROR_STOP=1", "--single-transaction", target.dsn()]
+    subprocess.run(restore, input=dump, capture_output=True, check=True)
+    assert target.execute("SELECT 1 FROM taskmq_tasks WHERE tx>txid_current()")
+    restored_store, claimed_ids = use_mode(connect(stack, target.url()), Mode.VARIANTS), []
+    while deliveries := claim(restored_store, 1):  # meanwhile, the server's ids pass those of the restored rows
+        claimed_ids.append(deliveries[0].id)
+        acknowledge(restored_store, deliveries)
+    assert claimed_ids == sorted(ids)
+
+
+def test_wraparound_of_transaction_ids_hides_no_task(stack):
+    server, next_id = start_server(stack), 2**32 - 5000
+    server.execute("VACUUM FREEZE")
+    server.halt()
+    commit_log = Path(server.folder, "data", "pg_xact", "0FFF")
+    commit_log.write_bytes(bytes(32 * 8192))
+    os.chown(commit_log, commit_log.parent.stat().st_uid, -1)
+    server._run("pg_resetwal", f"--next-transaction-id={next_id}", f"--oldest-transaction-id={next_id}", "data")
+    server.start()
+    open_schema(server.url()).up()
+    server.execute(f"DO $$BEGIN WHILE txid_current()<{2**32 - 150} LOOP COMMIT; END LOOP; END$$")
+    hold_snapshot(stack, server)
+    run_tasks(use_mode(connect(stack, server.url()), Mode.VARIANTS), 1000)
+    ((first_id, last_id),) = server.execute("SELECT min(since), max(since) FROM taskmq_bookmarks")
+    assert first_id < 2**32 < last_id
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "DROP TABLE taskmq_bookmarks; ALTER TABLE taskmq_tasks DROP tx CASCADE; ALTER TABLE taskmq_flows DROP tx CASCADE",
+        "DROP INDEX ix_taskmq_tasks_written",
+        "ALTER TABLE taskmq_tasks DISABLE TRIGGER taskmq_stamp_update",
+    ],
+    ids=["no migration", "interrupted migration", "disabled trigger"],
+)
+def test_store_works_without_bookmarks_and_doctor_says_so(stack, tmp_path, damage):
+    server, schema = postgres_server(), f"without_bookmarks_{tmp_path.name[-1]}"
+    server.execute(f"CREATE SCHEMA {schema}")
+    stack.callback(server.execute, f"DROP SCHEMA {schema} CASCADE")
+    open_schema(server.url(schema)).up()
+    server.execute(damage, schema)
+    store, reader = connect(stack, server.url(schema)), hold_snapshot(stack, server)
+    assert run_tasks(store, 600) is Mode.UNSTAMPED
+    reader.rollback()
+    (finding,) = [finding for finding in store.checkup() if finding.check == "bookmarks"]
+    if "TRIGGER" in damage:
+        server.execute(finding.fix, schema)
+    else:
+        assert "taskmq migrate up" in finding.fix
+        open_schema(server.url(schema)).up()
+    assert [finding for finding in store.checkup() if finding.check == "bookmarks"] == []
