@@ -21,7 +21,8 @@ import psycopg
 
 from bench.common import Median, alternate, duration, fill, message, report, seconds
 from bench.stores import new_url, settle_down
-from taskmq import App
+from taskmq import App, Limit
+from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_store
@@ -31,6 +32,11 @@ ROUNDS, PROCESSES, CUSTOMERS, TRANSACTIONS = 3, 4, 100, 12
 ROUND_TRIPS = (0.001, 0.005)
 SLOW_DISK = "-c commit_delay=20000 -c commit_siblings=0"
 COLUMN = "PostgreSQL"
+SHAPES: dict[str, Callable[[int], Message]] = {
+    "plain tasks": lambda number: message(),
+    "20 customers": lambda number: message(partition=str(number % 20)),
+    "20 limit keys": lambda number: message(limit=Limit(f"key-{number % 20}", 1000)),
+}
 
 _processes = multiprocessing.get_context("spawn")
 
@@ -129,28 +135,34 @@ def commits(tasks: int) -> None:
     report(row, COLUMN, with_task, duration, with_task.over(without))
 
 
-def run_tasks(store: Store, count: int) -> float:
+def settle_and_claim(store: Store, deliveries: list[Delivery], count: int) -> list[Delivery]:
+    """Acknowledge these deliveries, and claim up to ``count`` tasks in the same call."""
+    settle = Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])
+    return store.settle_and_reserve(settle, Reserve(queues=["q"], limit=count, worker="w"))[1].deliveries
+
+
+def run_tasks(store: Store, count: int, make: Callable[[int], Message]) -> float:
     """Enqueue and run tasks, and return the median seconds per task of settling and claiming eight."""
-    fill(store, count, lambda _: message())
-    claim, durations = Reserve(queues=["q"], limit=8, worker="w"), []
-    deliveries = store.reserve(claim).deliveries
+    fill(store, count, make)
+    deliveries, durations = settle_and_claim(store, [], 8), []
     while deliveries:
-        settle, began = Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries]), time.perf_counter()
-        deliveries = store.settle_and_reserve(settle, claim)[1].deliveries
-        durations.append((time.perf_counter() - began) / claim.limit)
+        began = time.perf_counter()
+        deliveries = settle_and_claim(store, deliveries, 8)
+        durations.append((time.perf_counter() - began) / 8)
     return statistics.median(durations)
 
 
 def backup(tasks: int) -> None:
     """Report the cost of a task while a transaction stays open, relative to the cost before it began."""
-    with closing(open_store(url := new_url("postgresql"))) as store, psycopg.connect(url) as reader:
-        before = Median([run_tasks(store, 500) for _ in range(ROUNDS)])
-        reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
-        reader.execute("SELECT 1")
-        run_tasks(store, tasks)
-        during = Median([run_tasks(store, 200) for _ in range(ROUNDS)])
-    row = f"a task after {tasks:,} others during an open transaction, relative to none open"
-    report(row, COLUMN, during, duration, during.over(before))
+    for shape, make in SHAPES.items():
+        with closing(open_store(url := new_url("postgresql"))) as store, psycopg.connect(url) as reader:
+            before = Median([run_tasks(store, 500, make) for _ in range(ROUNDS)])
+            reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+            reader.execute("SELECT 1")
+            run_tasks(store, tasks, make)
+            during = Median([run_tasks(store, 200, make) for _ in range(ROUNDS)])
+        row = f"{shape}: a task after {tasks:,} others during an open transaction, relative to none open"
+        report(row, COLUMN, during, duration, during.over(before))
 
 
 MEASUREMENTS = {measure.__name__: measure for measure in (customers, producers, commits, backup)}

@@ -53,6 +53,13 @@ SECTIONS = (
         "transaction is read-only, like a backup, and tasks are claimed eight at a time meanwhile.",
         ["production 20000"],
     ),
+    Section(
+        "The ceiling of one queue",
+        "Six claimers settle and claim tasks of one queue on PostgreSQL without a pause, so that its lock is always "
+        "held. A proxy adds the round-trip time. A slower disk lowers these rates, because the lock is held until the "
+        "commit is flushed.",
+        ["queue_lock 20000"],
+    ),
     Section("Enqueueing", "One process enqueues the tasks.", _each_store("publish", 1000, 300)),
     Section(
         "Workers",
@@ -136,7 +143,7 @@ LIMITS = """\
   created between them. It inspects every queue while dozens of them hold tasks that are more urgent than the claimed
   ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
 * PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
-* PostgreSQL: claims get slower with every task while [a transaction stays open](capacity.md#open-transactions).
+* PostgreSQL: customers and limit keys get slower while [a transaction stays open](capacity.md#open-transactions).
 * MariaDB plans every statement again and has no notifications, so an idle worker polls every 40 ms.
 * Redis: when hundreds of thousands of tasks become due together, single scripts block the server for up to 10 ms.
 * Redis with `?lua=off`: concurrent claims from one queue conflict, so several processes are no faster than one.

@@ -232,8 +232,8 @@ FAULTS = {
     ),
     "postgresql: a renewal does not extend the lease": PlantedFault(
         "transport/sql/postgresql/fast_statements.py",
-        "SET due_at={FAST_PATH_NOW}+r.lease,",
-        "SET due_at=t.due_at,",
+        "due_at={FAST_PATH_NOW}+r.lease,",
+        "due_at=t.due_at,",
         seeds("a_lease_expires_only_with_its_worker", "calm", store="postgresql"),
     ),
     "postgresql: progress is not stored": PlantedFault(

@@ -1,4 +1,4 @@
-"""A list that is read through its bookmarks has the same entries as the list itself, whoever writes and however late."""
+"""A list has the same entries when it is read through its bookmarks, whoever writes and however late."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 from taskmq import App, QueueConfig
 from taskmq.outcome import Ack, Retry, Yield
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.sql_servers import postgres_server
 from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import READY
@@ -20,6 +19,7 @@ from taskmq.transport.sql.postgresql import old_snapshots, statements
 from taskmq.transport.sql.postgresql.variants import Mode, text_in
 from taskmq.transport.sql.statements.fragments import LEASE, TASK, first
 from tests.sizes import TEST_ALL
+from tests.support.sql_servers import postgres_server
 from tests.transport.sql.bookmark_kit import use_mode
 
 QUEUES = ["plain", "plain", "partitioned", "aging"]
@@ -37,7 +37,7 @@ FAULTS = {
 
 
 class Workload:
-    """Random calls of a current process, of one that sets no ``tx`` as in 1.1, of open transactions and of an operator."""
+    """Random calls of a current process, a process of 1.1 that sets no ``tx``, open transactions and an operator."""
 
     def __init__(self, stack: ExitStack, location: str, seed: int) -> None:
         server, self.random, self.clock = postgres_server(), Random(seed), FakeClock()

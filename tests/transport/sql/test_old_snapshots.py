@@ -10,16 +10,22 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from taskmq.testing.pgbouncer import pgbouncer
-from taskmq.testing.sql_servers import PostgresServer, postgres_server, programs
+from taskmq import Limit
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.postgresql import old_snapshots
 from taskmq.transport.sql.postgresql.variants import Mode
+from tests.support.pgbouncer import pgbouncer
+from tests.support.sql_servers import PostgresServer, postgres_server, programs
 from tests.support.waiting import until
 from tests.transport.sql.bookmark_kit import use_mode
-from tests.transport.sql.helpers import acknowledge, claim, publish, work_off
+from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all, work_off
 
 PAGES = "SELECT sum(heap_blks_hit+heap_blks_read+idx_blks_hit+idx_blks_read) FROM pg_statio_user_tables"
+SHAPES = {
+    "plain": lambda number: {},
+    "customers": lambda number: {"partition": f"customer-{number % 20}"},
+    "limit keys": lambda number: {"limit": Limit(f"key-{number % 20}", 5)},
+}
 
 
 @pytest.fixture
@@ -47,19 +53,21 @@ def hold_snapshot(stack, server):
     return connection
 
 
-def run_tasks(store, count):
+def run_tasks(store, count, shape="plain"):
     """Run this many tasks, eight at a time, and return the mode in which the store ends."""
     for _ in range(count // 200):
-        ids = [receipt.id for receipt in publish(store, 200)]
-        claimed_ids = []
+        messages = [message(**SHAPES[shape](number)) for number in range(200)]
+        publish_all(store, *messages)
+        ids, claimed_ids = [task.id for task in messages], []
         while deliveries := claim(store, 8):
             claimed_ids += [delivery.id for delivery in deliveries]
             assert all(acknowledge(store, deliveries))
-        assert claimed_ids == ids
+        assert (sorted(claimed_ids) if shape == "customers" else claimed_ids) == ids
     return store._engine._snapshots.mode
 
 
-def test_cost_of_a_task_stays_low_beside_an_old_snapshot(stack):
+@pytest.mark.parametrize("shape", SHAPES)
+def test_cost_of_a_task_stays_low_beside_an_old_snapshot(stack, shape):
     server = start_server(stack)
     open_schema(server.url()).up()
 
@@ -67,7 +75,7 @@ def test_cost_of_a_task_stays_low_beside_an_old_snapshot(stack):
         """Return the pages that tasks touch. A session reports its statistics when it ends."""
         (before,) = server.execute(PAGES)[0]
         with closing(open_store(server.url())) as store:
-            run_tasks(store, count)
+            run_tasks(store, count, shape)
         sessions = "SELECT 1 FROM pg_stat_activity WHERE application_name='taskmq'"
         until(lambda: not server.execute(sessions))
         return server.execute(PAGES)[0][0] - before
@@ -75,20 +83,22 @@ def test_cost_of_a_task_stays_low_beside_an_old_snapshot(stack):
     pages_for(400)
     usual_pages = pages_for(1000)
     hold_snapshot(stack, server)
-    pages_for(6000)
+    pages_for(4000)
     assert pages_for(1000) < 2 * usual_pages
 
 
-def test_bookmarks_are_used_only_while_a_snapshot_is_old(stack, tmp_path):
+def test_bookmarks_and_rows_of_idle_keys_are_kept_only_while_a_snapshot_is_old(stack, tmp_path):
     pooler = pgbouncer()
     schema = pooler.server.place(str(tmp_path))
     store = connect(stack, pooler.url(schema, prepared="off"))
     reader = hold_snapshot(stack, pooler.server)
-    assert run_tasks(store, 800) is Mode.VARIANTS
+    assert run_tasks(store, 800, "limit keys") is Mode.VARIANTS
     assert pooler.server.execute("SELECT 1 FROM taskmq_bookmarks", schema)
+    assert len(pooler.server.execute("SELECT 1 FROM taskmq_limits", schema)) == 20
+    assert store.limits() == store.busy_limits() == []
     reader.rollback()
     assert run_tasks(store, 400) is Mode.STAMPED
-    assert pooler.server.execute("SELECT 1 FROM taskmq_bookmarks", schema) == []
+    assert pooler.server.execute("SELECT 1 FROM taskmq_bookmarks UNION SELECT 1 FROM taskmq_limits", schema) == []
 
 
 def test_snapshot_of_a_replica_is_noticed_and_a_failover_hides_no_task(stack):
@@ -150,7 +160,10 @@ def test_wraparound_of_transaction_ids_hides_no_task(stack):
 @pytest.mark.parametrize(
     "damage",
     [
-        "DROP TABLE taskmq_bookmarks; ALTER TABLE taskmq_tasks DROP tx CASCADE; ALTER TABLE taskmq_flows DROP tx CASCADE",
+        (
+            "DROP TABLE taskmq_bookmarks; ALTER TABLE taskmq_tasks DROP tx CASCADE; "
+            "ALTER TABLE taskmq_flows DROP tx CASCADE"
+        ),
         "DROP INDEX ix_taskmq_tasks_written",
         "ALTER TABLE taskmq_tasks DISABLE TRIGGER taskmq_stamp_update",
     ],

@@ -137,7 +137,7 @@ STATEMENTS: dict[str, tuple[str, dict[str, Any] | tuple[Any, ...], str]] = {
         {"namespace": "default", "names": ["parts"], "claim_limit": 10, "max_partitions": 10, "takes_runs": 0},
         "ix_taskmq_flows_turn",
     ),
-    "flows by their codes": (statements.PARTITIONS_BY_CODE, ("{!1,!2}", 2), "uq_taskmq_flows_code"),
+    "flows by their codes": (statements.PARTITIONS_BY_CODE, ("{!1,!2}", 2), "ix_taskmq_flows_code"),
     "flows of a handler": (statements.PARTITIONS_OF_HANDLER, (2, 10, 0), "ix_taskmq_flows_of_handler"),
     "the claim": (statements.CLAIM, ("{1,2,3}", "{f,f,f}", 1, "w", 2), "taskmq_tasks_pkey"),
     "what is due": (statements.DUE_TASKS, (1, 0, 10), "ix_taskmq_tasks_due"),

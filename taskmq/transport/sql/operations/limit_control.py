@@ -35,6 +35,7 @@ from taskmq.transport.sql.operations.limit_rows import TIMER_TERMS
 from taskmq.transport.sql.operations.limit_state import LimitState
 from taskmq.transport.sql.rows import PAUSE_HANDLER, RateRow
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.fragments import IS_ACTIVE_KEY
 from taskmq.transport.sql.statements.queries import Queries
 
 _BUSY_KEYS = f"""
@@ -65,10 +66,10 @@ _DELETE_DEFINITIONS = "DELETE FROM taskmq_limit_settings WHERE namespace=:namesp
 _INSERT_DEFINITIONS = """
 INSERT INTO taskmq_limit_settings(namespace, revision, sources, rules) VALUES (:namespace, :revision, :sources, :rules)
 """
-LIMITS = """
+LIMITS = f"""
 SELECT limit_key, running, (SELECT coalesce(sum(parked), 0) FROM taskmq_parked p
   WHERE p.namespace=l.namespace AND p.limit_key=l.limit_key)
-FROM taskmq_limits l WHERE namespace=:namespace{key_filter} ORDER BY limit_key
+FROM taskmq_limits l WHERE namespace=:namespace AND {IS_ACTIVE_KEY}{{key_filter}} ORDER BY limit_key
 """
 BOOKED = """
 SELECT limit_key, n, moment, handler_id, terms, opens_at FROM taskmq_rates

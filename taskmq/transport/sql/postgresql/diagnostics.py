@@ -56,7 +56,8 @@ SELECT name, xmax::text FROM taskmq_queues
 WHERE EXISTS (SELECT FROM awaited) AND namespace=%s AND xmax = ANY(ARRAY(SELECT transactionid FROM awaited))
 """
 DISABLED_TRIGGERS = """
-SELECT tgrelid::regclass::text, tgname::text FROM pg_trigger WHERE tgenabled='D' AND starts_with(tgname, 'taskmq_stamp_')
+SELECT tgrelid::regclass::text, tgname::text FROM pg_trigger
+WHERE tgenabled='D' AND starts_with(tgname, 'taskmq_stamp_')
   AND tgrelid IN (to_regclass('taskmq_tasks'), to_regclass('taskmq_flows'))
 """
 LATE_TASKS = f"""

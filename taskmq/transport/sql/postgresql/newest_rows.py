@@ -1,4 +1,4 @@
-"""Variants that find the current version of a queue's or a count's row without visiting its old versions.
+"""Variants that find the current version of a frequently changed row without visiting its old versions.
 
 An index lists the versions of one key in the order of their addresses, and new versions are appended while none can be
 removed. A backward scan with LIMIT 1 therefore meets the current version first. variants.py explains the variants.
@@ -19,6 +19,24 @@ def newest(table: str, columns: str, key: dict[str, str], suffix: str = "") -> s
     ]
     return f"""(SELECT {columns} FROM {table} newest WHERE {" AND ".join(conditions)}
   ORDER BY newest.{last} DESC LIMIT 1{suffix})"""
+
+
+def row_of(table: str, columns: str, key: dict[str, str]) -> str:
+    """Return a subquery for the row with these values of a key, whose variant is ``newest``."""
+    conditions = " AND ".join(f"newest.{name}={value}" for name, value in key.items())
+    return with_variant(
+        f"(SELECT {columns} FROM {table} newest WHERE {conditions} LIMIT 1)", newest(table, columns, key)
+    )
+
+
+def partition_by_code(queue_id: str, code: str, columns: str = "*") -> str:
+    """Return a subquery for the partition with this code."""
+    return row_of("taskmq_flows", columns, {"queue_id": queue_id, "code": code})
+
+
+def partition_by_id(flow_id: str, columns: str = "*") -> str:
+    """Return a subquery for the partition with this id."""
+    return row_of("taskmq_flows", columns, {"flow_id": flow_id})
 
 
 def named_queues(names: str) -> str:

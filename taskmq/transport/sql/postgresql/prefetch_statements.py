@@ -12,7 +12,7 @@ from __future__ import annotations
 from taskmq.transport.sql.constants import KEYS_PER_READ, PARKED, READY
 from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS, TURNS, first_entries
 from taskmq.transport.sql.postgresql.dialect import DIALECT
-from taskmq.transport.sql.postgresql.newest_rows import of_named_queues
+from taskmq.transport.sql.postgresql.newest_rows import of_named_queues, partition_by_code, partition_by_id
 from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW, PARTITION_ROW, columns
 from taskmq.transport.sql.rows import DueTask
 from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, TASK_ROW
@@ -63,12 +63,12 @@ WHERE {_IS_NAMED_QUEUE} AND q.flows>0
 """)
 PARTITIONS_OF_TASKS = f"""
 SELECT {_partition_with_keys("flow.queue_id", _JOINING_DEPTH)} FROM unnest(%(seqs)s::bigint[]) settled(seq)
-CROSS JOIN LATERAL (
-  SELECT * FROM taskmq_flows WHERE flow_id=(SELECT lane FROM taskmq_tasks t WHERE t.seq=settled.seq) LIMIT 1) flow
+CROSS JOIN LATERAL (SELECT lane FROM taskmq_tasks WHERE seq=settled.seq LIMIT 1) task
+CROSS JOIN LATERAL {partition_by_id("task.lane")} flow
 """
-_ORDERS_OF_TASKS = """unnest(%(seqs)s::bigint[]) settled(seq)
+_ORDERS_OF_TASKS = f"""unnest(%(seqs)s::bigint[]) settled(seq)
 CROSS JOIN LATERAL (SELECT queue_id, code FROM taskmq_tasks WHERE seq=settled.seq AND customer IS NOT NULL LIMIT 1) lent
-CROSS JOIN LATERAL (SELECT * FROM taskmq_flows WHERE queue_id=lent.queue_id AND code=lent.code LIMIT 1) flow"""
+CROSS JOIN LATERAL {partition_by_code("lent.queue_id", "lent.code")} flow"""
 # The orders of those of the tasks that have customers, and the next task of each order.
 ORDERS_OF_TASKS = f"SELECT {_partition_with_keys('flow.queue_id', '1')} FROM {_ORDERS_OF_TASKS}"
 ORDER_HEADS = f"""
@@ -85,7 +85,7 @@ _FIRST_DUE = first_entries(DELAYED_TASKS, "q.queue_id", columns(*DueTask._fields
 DUE_TASKS = of_named_queues(f"""
 SELECT due_task.*, {_partition_with_keys("q.queue_id", _JOINING_DEPTH)}
 FROM taskmq_queues q CROSS JOIN LATERAL ({_FIRST_DUE}) due_task
-LEFT JOIN LATERAL (SELECT * FROM taskmq_flows WHERE queue_id=q.queue_id AND code=due_task.code LIMIT 1) flow ON true
+LEFT JOIN LATERAL {partition_by_code("q.queue_id", "due_task.code")} flow ON true
 WHERE {_IS_NAMED_QUEUE}
 """)
 DUE_PARTITIONS = of_named_queues(f"""
@@ -100,8 +100,7 @@ WHERE {_IS_NAMED_QUEUE}
 
 PARTITIONS_BY_CODE = of_named_queues(f"""
 SELECT q.queue_id, pair.value, flow.* FROM {_PAIRS_WITH_QUEUES}
-LEFT JOIN LATERAL (SELECT {PARTITION_ROW} FROM taskmq_flows
-  WHERE queue_id=q.queue_id AND code=pair.value LIMIT 1) flow ON true
+LEFT JOIN LATERAL {partition_by_code("q.queue_id", "pair.value", PARTITION_ROW)} flow ON true
 """)
 IDEMPOTENCY_KEYS = of_named_queues(f"""
 SELECT q.queue_id, pair.value, stored_key.* FROM {_PAIRS_WITH_QUEUES}
@@ -155,7 +154,7 @@ CROSS JOIN LATERAL (SELECT lane, count(*)+request.max_turns/count(*) OVER () AS 
   FROM ({_FIRST_TURNS}) turn GROUP BY lane) by_lane
 CROSS JOIN LATERAL (SELECT {TASK_ROW} FROM taskmq_tasks t WHERE t.lane=by_lane.lane AND {_IS_IN_LIST}
   ORDER BY s1, s2, seq LIMIT by_lane.depth) t
-LEFT JOIN LATERAL (SELECT * FROM taskmq_flows WHERE flow_id=by_lane.lane LIMIT 1) flow ON true
+LEFT JOIN LATERAL {partition_by_id("by_lane.lane")} flow ON true
 """
 # The first task of one partition in each list.
 FIRSTS_OF_LANES = f"""

@@ -516,12 +516,11 @@ class PgSession(PlainStatements, NetworkedSession):
     def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
         for key in limits:
             self._limit_rows.pop(key, None)
-        for statement in (statements.DELETE_LIMITS, statements.DELETE_PARKED):
-            self._defer(statement, (list(limits), self.namespace))
         waiting = {row.limit_key for row in rows}
-        if active := {key: row for key, row in limits.items() if row.running or row.line or key in waiting}:
-            counts, lines = integers(row.running for row in active.values()), [row.line for row in active.values()]
-            self._defer(statements.INSERT_LIMITS, (self.namespace, list(active), counts, lines))
+        counts, lines = integers(row.running for row in limits.values()), [row.line for row in limits.values()]
+        are_active = integers(int(bool(row.running or row.line or key in waiting)) for key, row in limits.items())
+        self._defer(statements.WRITE_LIMITS, (self.namespace, list(limits), counts, lines, are_active, self.namespace))
+        self._defer(statements.DELETE_PARKED, (list(limits), self.namespace))
         if rows:
             self._defer(statements.INSERT_PARKED, (self.namespace, _json([row._asdict() for row in rows])))
 

@@ -35,6 +35,9 @@ from taskmq.transport.sql.postgresql.newest_rows import (
     namespace_of,
     newest,
     of_named_queues,
+    partition_by_code,
+    partition_by_id,
+    row_of,
 )
 from taskmq.transport.sql.postgresql.variants import STAMP, with_stamp, with_variant
 from taskmq.transport.sql.rows import (
@@ -51,6 +54,7 @@ from taskmq.transport.sql.schema.postgresql_bookmarks import has_moved
 from taskmq.transport.sql.statements.fragments import (
     BLOCK,
     EXPIRY,
+    IS_ACTIVE_KEY,
     LEASE,
     TASK,
     TASK_ROW,
@@ -79,18 +83,13 @@ def record_columns(struct: type[msgspec.Struct]) -> str:
     return ", ".join(fields)
 
 
-def _with_rows(rows: str, table: str, key: str, condition: str = "") -> str:
-    """Return a CTE ``r`` of the given rows, which a statement can join to ``table`` with ``ctid=r.place``.
-
-    ``key`` is a unique column of both. ``condition`` further restricts the table's row ``g``.
-    """
-    ctid_query = f"SELECT g.ctid FROM {table} g WHERE g.{key}=r.{key}{condition}"
-    return f"WITH r AS MATERIALIZED (SELECT r.*, ({ctid_query}) AS place FROM {rows})"
-
-
 def given_tasks(rows: str, condition: str = "") -> str:
-    """Like ``_with_rows``, for rows that identify tasks by ``seq``."""
-    return _with_rows(rows, "taskmq_tasks", "seq", condition)
+    """Return a CTE ``r`` of rows with a ``seq``, which a statement can join to the tasks with ``ctid=r.place``.
+
+    ``condition`` further restricts the task ``g``.
+    """
+    ctid_query = f"SELECT g.ctid FROM taskmq_tasks g WHERE g.seq=r.seq{condition}"
+    return f"WITH r AS MATERIALIZED (SELECT r.*, ({ctid_query}) AS place FROM {rows})"
 
 
 def _page(kind: ListKind, columns: str) -> str:
@@ -176,7 +175,7 @@ GUARD = "SELECT pg_advisory_xact_lock(hashtextextended(n, 0)) FROM unnest(%s::te
 
 PARTITIONS_BY_CODE = f"""
 SELECT f.* FROM unnest(%s::text[]) c(code)
-CROSS JOIN LATERAL (SELECT {PARTITION_ROW} FROM taskmq_flows WHERE queue_id=%s AND code=c.code LIMIT 1) f
+CROSS JOIN LATERAL {partition_by_code("%s", "c.code", PARTITION_ROW)} f
 """
 PARTITIONS_BY_ID = f"SELECT {PARTITION_ROW} FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
 PARTITIONS_IN_TURN = _page(TURNS, PARTITION_ROW)
@@ -198,7 +197,7 @@ _STAMP_IF_MOVED = with_stamp(
     "/* stamp if moved */", f"tx=CASE WHEN {has_moved('taskmq_flows', 'r', 'f')} THEN txid_current() ELSE f.tx END,"
 )
 UPDATE_PARTITIONS = f"""
-{_with_rows(records(PartitionValues), "taskmq_flows", "flow_id")}
+WITH r AS MATERIALIZED (SELECT r.*, {partition_by_id("r.flow_id", "ctid")} AS place FROM {records(PartitionValues)})
 UPDATE taskmq_flows f SET {_STAMP_IF_MOVED} {", ".join(f"{name}=r.{name}" for name in _PARTITION_FIELDS[3:])}
 FROM r WHERE f.ctid=r.place
 """
@@ -333,7 +332,11 @@ SELECT k.* FROM unnest(%s::text[]) r(key) CROSS JOIN LATERAL (
 """
 
 
-LIMITS_RUNNING = _of_limits("limit_key, running, line", "limits")
+_LIMIT_KEY = {"namespace": "%s", "limit_key": "r.key"}
+LIMITS_RUNNING = f"""
+SELECT k.* FROM unnest(%s::text[]) r(key)
+CROSS JOIN LATERAL {row_of("taskmq_limits", "limit_key, running, line", _LIMIT_KEY)} k
+"""
 LIMITS_PARKED = _of_limits("limit_key, handler_id, n, parked, owed, v, j", "parked")
 LIMITS_RATES = _of_limits("limit_key, n, moment, handler_id, terms, opens_at", "rates")
 WRITE_TURNS = f"""
@@ -344,11 +347,19 @@ _DELETE_OF_KEYS = """
 DELETE FROM taskmq_{0} WHERE ctid = ANY(ARRAY(SELECT k.ctid FROM unnest(%s::text[]) r(key)
   CROSS JOIN LATERAL (SELECT ctid FROM taskmq_{0} WHERE namespace=%s AND limit_key=r.key OFFSET 0) k))
 """
-DELETE_LIMITS, DELETE_PARKED, DELETE_RATES = map(_DELETE_OF_KEYS.format, ("limits", "parked", "rates"))
-INSERT_LIMITS = """
+DELETE_PARKED, DELETE_RATES = map(_DELETE_OF_KEYS.format, ("parked", "rates"))
+# Beside an old snapshot an idle key keeps its row, because a lookup or an insert would visit all deleted versions.
+_KEEPS_ROW = with_variant("/* keeps its row */ r.is_active", "true")
+WRITE_LIMITS = f"""
+WITH r AS MATERIALIZED (SELECT r.*, {row_of("taskmq_limits", "ctid", _LIMIT_KEY)} AS place
+    FROM unnest(%s::text[], %s::bigint[], %s::text[], %s::int[]::bool[]) r(key, running, line, is_active)),
+  updated AS (UPDATE taskmq_limits l SET running=r.running, line=r.line FROM r WHERE l.ctid=r.place AND {_KEEPS_ROW}),
+  deleted AS (DELETE FROM taskmq_limits WHERE ctid = ANY(ARRAY(SELECT place FROM r WHERE NOT {_KEEPS_ROW})))
 INSERT INTO taskmq_limits(namespace, limit_key, running, line)
-SELECT %s, * FROM unnest(%s::text[], %s::bigint[], %s::text[])
+SELECT %s, key, running, line FROM r WHERE place IS NULL AND is_active
 """
+DELETE_IDLE_LIMITS = f"DELETE FROM taskmq_limits l WHERE namespace=%s AND NOT {IS_ACTIVE_KEY}"
+"""Needs ``LOCK_LIMITS``."""
 INSERT_PARKED = """
 INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j) SELECT %s, * FROM json_to_recordset(
   %s::json) r(limit_key text, handler_id bigint, n bigint, parked bigint, owed bigint, v bigint, j bigint)

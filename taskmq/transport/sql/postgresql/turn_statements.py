@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.partition_fairness import ALL_ZERO, TURN_LENGTH
-from taskmq.transport.sql.postgresql.newest_rows import is_locked_queue, newest
+from taskmq.transport.sql.postgresql.newest_rows import is_locked_queue, newest, partition_by_code
 from taskmq.transport.sql.postgresql.variants import STAMP, with_variant
 from taskmq.transport.sql.statements.fragments import IN_LINE, exists
 
@@ -30,8 +30,8 @@ LOCK_FOR_TURN = with_variant(
 """Locks the queue, unless an earlier statement has stored the task without the lock."""
 IS_LOCKED = "queue_id::text=current_setting('taskmq.locked_queue', true)"
 """False for a queue that another session has created since LOCK_FOR_TURN."""
-HAS_NO_CUSTOMERS = """(left(%(code)s::text, 1)<>'!' OR (SELECT has_customers FROM taskmq_flows f
-    WHERE f.queue_id=t.queue_id AND f.code=%(code)s::text LIMIT 1) IS NULL)"""
+HAS_NO_CUSTOMERS = f"""(left(%(code)s::text, 1)<>'!'
+    OR {partition_by_code("t.queue_id", "%(code)s::text", "has_customers")} IS NULL)"""
 """False for an order whose head may have to be lent or recalled (transport/customers.py)."""
 SORT_KEY = f""", nextval('taskmq_seq') AS seq, CASE WHEN aging_us>0 THEN {{priority}} ELSE 0 END AS s2,
     CASE WHEN aging_us>0 THEN now-{{priority}}*aging_us ELSE {MAX_PRIORITY}-{{priority}} END AS s1"""
@@ -68,8 +68,7 @@ PARTITION_TURN = f"""
       f.h1 IS NULL OR (t.s1, t.s2, t.seq)<(f.h1, f.h2, f.hseq) AND f.hseq IS DISTINCT FROM f.started_seq AS is_head,
       (f.blocked_until IS NULL AND f.held_by IS NULL AND coalesce(f.paused, 0)=0 AND coalesce(f.n_run<
         least(CASE WHEN left(f.code, 1)='!' THEN 1 END, s.max_running), true))::int AS elig
-    FROM target t LEFT JOIN LATERAL (SELECT * FROM taskmq_flows
-      WHERE queue_id=t.queue_id AND code=%(code)s::text LIMIT 1) f ON true
+    FROM target t LEFT JOIN LATERAL {partition_by_code("t.queue_id", "%(code)s::text")} f ON true
     CROSS JOIN LATERAL (SELECT
       coalesce(CASE WHEN f.declared_weight IS NULL THEN %(pweight)s::bigint END, f.weight, 1) AS weight,
       coalesce(CASE WHEN f.declared_max_running IS NULL THEN %(pmax)s::bigint END, f.max_running) AS max_running,

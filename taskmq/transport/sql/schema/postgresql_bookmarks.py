@@ -15,7 +15,15 @@ PLACE_COLUMNS = {
     "taskmq_flows": ("queue_id", "elig", "h1", "k2", "k3"),
 }
 """The columns that decide in which list a row is, and where."""
-_HOT_ROW_INDEXES = ("taskmq_queues_pkey", "uq_taskmq_queues_name", "taskmq_counts_pkey", "taskmq_count_deltas_pkey")
+_HOT_ROW_INDEXES = (
+    "taskmq_queues_pkey",
+    "uq_taskmq_queues_name",
+    "taskmq_counts_pkey",
+    "taskmq_count_deltas_pkey",
+    "taskmq_flows_pkey",
+    "ix_taskmq_flows_code",
+    "taskmq_limits_pkey",
+)
 
 
 def has_moved(table: str, new: str, old: str) -> str:
@@ -60,6 +68,9 @@ STATEMENTS = (
         "RETURN NULL; END$$"
     ),
     *(statement for table in PLACE_COLUMNS for statement in _add_stamps(table)),
+    # A unique index checks every old version of a code. Partitions are created only under their queue's lock.
+    "CREATE INDEX IF NOT EXISTS ix_taskmq_flows_code ON taskmq_flows (queue_id, code)",
+    "ALTER TABLE taskmq_flows DROP CONSTRAINT IF EXISTS uq_taskmq_flows_code",
     # A deduplicated index entry lists its rows from the oldest, even in a backward scan (postgresql/newest_rows.py).
     *(f"ALTER INDEX {name} SET (deduplicate_items=off)" for name in _HOT_ROW_INDEXES),
 )

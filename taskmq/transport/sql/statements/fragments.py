@@ -125,3 +125,8 @@ FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
 
 
 WRITE_BODY = "UPDATE taskmq_tasks SET body=:body WHERE seq=:seq"
+
+
+IS_ACTIVE_KEY = """(running>0 OR line IS NOT NULL OR (SELECT count(*) FROM taskmq_parked p
+  WHERE p.namespace=l.namespace AND p.limit_key=l.limit_key)>0)"""
+"""The condition that the row ``l`` of ``taskmq_limits`` means more than a missing row."""
