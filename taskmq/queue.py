@@ -347,6 +347,11 @@ class Limit:
         budget = "" if self.budget is None else f", budget={self.budget!r}, cost={self.cost}"
         return f"Limit(key={self.key!r}, n={self.n}, rate={self.rate!r}{budget})"
 
+    @property
+    def _exceeds_budget(self) -> bool:
+        """Whether the cost is above the whole budget, which happens only after the budget has been lowered."""
+        return self._budget is not None and (self.cost or 0) > self._budget.amount
+
     def _with_numbers(self, n: int | None, rate: Rate | None, budget: Budget | None) -> Limit:
         """Return a limit with other bounds that are known to be valid. Its cost stays, even above the budget."""
         limit = object.__new__(Limit)

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections import Counter
+from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from taskmq import App, Dead, Defer, Limit, Partition, Retry, TaskState
+from taskmq.cli.main import cli
 from taskmq.metrics import as_text, of_store
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve
@@ -119,3 +123,13 @@ def test_backlog_behind_a_queue_s_rate_is_no_demand_for_workers() -> None:
             b'taskmq_queue_demand{queue="default"} 0.0'
             in as_text(of_store(app.store.stats(), [], [], app.store.now()))[1]
         )
+
+
+@pytest.mark.parametrize("program", ["taskmq", "manage.py taskmq"])
+def test_advice_names_the_program_that_the_operator_has_run(program: str, tmp_path: Path) -> None:
+    with App(f"sqlite:///{tmp_path}/tasks.db") as app:
+        handle = app.ref("ask").enqueue()
+        app.queue("default").pause()
+    for arguments in (["why", handle.id], ["doctor"]):
+        output = CliRunner().invoke(cli, [*arguments, "--url", app.config.url], prog_name=program).output
+        assert re.search(f"(:|run) {program} queue resume default", output)

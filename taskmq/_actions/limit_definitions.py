@@ -26,7 +26,8 @@ from taskmq._actions.computed_limits import Copy, changed_copies, with_limit_fun
 from taskmq.errors import ConfigError, InvalidArgument, TaskMQError
 from taskmq.policy import key_rate
 from taskmq.queue import Limit
-from taskmq.transport.base import LimitInfo, Store
+from taskmq.state import TaskState
+from taskmq.transport.base import MAX_SCANNED, Find, LimitInfo, Store
 from taskmq.transport.customers import earlier_workers
 from taskmq.transport.limit_control import SUPPORTED_STORES, ControlsLimits
 from taskmq.transport.limit_rules import (
@@ -322,15 +323,19 @@ def _warnings(store: Store, bounds: Limit) -> Iterator[str]:
     pattern, sources = bounds.key, _decode(_limit_store(store).limit_definitions())
     infos = list(_busy_keys(store, pattern))
     copies = [numbers_of(label) for key, label in chain(*sources.copies.values()) if covers(pattern, key)]
+    # A key is not busy before one of its tasks has been claimed or parked.
+    states = [TaskState.QUEUED, TaskState.SCHEDULED, TaskState.RETRYING]
+    newest_tasks = store.find(Find(states=states, limit=_PAGE_SIZE, look=MAX_SCANNED)).tasks
+    copies += [task.limit for task in newest_tasks if task.limit is not None and covers(pattern, task.limit.key)]
     if not (infos or copies or pattern in sources.declared_bounds):
         yield f"no task uses the limit key {pattern} at present: check its spelling. The setting applies once one does"
-    costs = [backlog.cost for info in infos for backlog in info.backlogs]
+    costs = [backlog.cost for info in infos for backlog in info.backlogs] + [copy.cost or 0 for copy in copies]
     if (budget := bounds._budget) and max(costs, default=0) > budget.amount:
         yield (
             f"a waiting task of {pattern} costs {max(costs):,}, which is above the whole budget of {budget}: such "
             "tasks wait until the budget is raised"
         )
-    elif budget and (costs or copies) and not any(costs) and not any(copy.budget for copy in copies):
+    elif budget and costs and not any(costs) and not any(copy.budget for copy in copies):
         yield f"the tasks of {pattern} have no costs: a budget applies only to tasks whose Limit has one"
     if worker_ids := earlier_workers(store.workers()):
         yield f"worker {', '.join(worker_ids)} runs an earlier version of taskmq and ignores the setting: upgrade it"

@@ -119,10 +119,8 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         yield Reason("state", _waits(store, task), "steps")
         return
     limit = None if task.limit is None else stored_rules(store).current(task.limit)
-    if limit is not None and (budget := limit._budget) and (limit.cost or 0) > budget.amount:
-        text = f"its cost of {limit.cost:,} is above the whole budget of its limit {limit.key}, which is now {budget}"
-        remedy = f"raise it in the code or with taskmq limit configure {shlex.quote(limit.key)} --budget"
-        yield Reason("limit", f"{text}: {remedy}", "resource_rate")
+    if text := _cost_above_budget(limit):
+        yield Reason("limit", text, "resource_rate")
     due = _time(task.available_at)
     suspension = _awaited_checkpoint(checkpoints)
     if suspension is not None:
@@ -165,6 +163,25 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     # The key has room, so a parked task's position matters only after every other rule.
     yield from (_with_busy_workers(reason, workers) for reason in limit_reasons if reason.rule == "parked")
     yield Reason("turn", _turn(task, queue, shared, workers), "turn")
+
+
+def _cost_above_budget(limit: Limit | None) -> str:
+    """Explain that a task with this current limit can never start, or return an empty string if it can."""
+    if limit is None or not limit._exceeds_budget:
+        return ""
+    return (
+        f"its cost of {limit.cost:,} is above the whole budget of its limit {limit.key}, which is now {limit._budget}: "
+        f"raise it in the code or with taskmq limit configure {shlex.quote(limit.key)} --budget"
+    )
+
+
+def _block_cause(store: Store, partition: PartitionInfo) -> str:
+    """Say what has blocked a partition. A task that costs more than its budget blocks its order as a retry does."""
+    rules = stored_rules(store)
+    head = store.get([partition.head])[0] if partition.ordered and partition.head and rules.text else None
+    if head is not None and head.limit is not None and (text := _cost_above_budget(rules.current(head.limit))):
+        return f"by task {head.id}, because {text}"
+    return f"until {_time(partition.blocked_until)} by a retry or defer"
 
 
 def _with_busy_workers(reason: Reason, workers: Sequence[WorkerInfo]) -> Reason:
@@ -311,7 +328,7 @@ def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | No
         text = f"{subject} waits for the steps that its first task has returned{_holder(store, partition)}"
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)
     elif partition.blocked_until is not None:
-        text = f"{subject} is blocked until {_time(partition.blocked_until)} by a retry or defer"
+        text = f"{subject} is blocked {_block_cause(store, partition)}"
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)
     if not is_stopped and partition.ordered and partition.running and partition.head is None:
         command = f"taskmq partition resume {task.queue} {shlex.quote(partition.code)}"

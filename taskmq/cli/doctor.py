@@ -10,7 +10,7 @@ import click
 from taskmq.cli.errors import FAILED, OK
 from taskmq.cli.output import echo_json, echo_table, json_option
 from taskmq.cli.target import Target, open_app, require_store, target_options
-from taskmq.cli.terminal import echo
+from taskmq.cli.terminal import echo, with_program_name
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Finding
 
@@ -36,7 +36,10 @@ def command(target: Target, as_json: bool) -> int:
         for finding in findings:
             echo_json(asdict(finding))
     elif findings:
-        echo_table(_COLUMNS, [(finding.level, finding.check, finding.text, finding.fix) for finding in findings])
+        echo_table(
+            _COLUMNS,
+            [(finding.level, finding.check, finding.text, with_program_name(finding.fix)) for finding in findings],
+        )
     else:
         echo("no problems found")
     return FAILED if any(finding.level == "error" for finding in findings) else OK

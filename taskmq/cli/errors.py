@@ -16,7 +16,7 @@ from typing import IO, Any
 import click
 
 from taskmq._utils.escaping import sanitize
-from taskmq.cli.terminal import echo
+from taskmq.cli.terminal import echo, with_program_name
 from taskmq.errors import (
     ConfigError,
     InvalidArgument,
@@ -74,7 +74,7 @@ class CliError(click.ClickException):
     """An error with a one-line message for the user and an exit code."""
 
     def __init__(self, message: str, code: int = FAILED) -> None:
-        super().__init__(_line(message))
+        super().__init__(_line(with_program_name(message)))
         self.exit_code = code  # type: ignore[misc]  # click declares it per class
 
     def show(self, file: IO[Any] | None = None) -> None:

@@ -8,7 +8,7 @@ from taskmq._diagnostics.explain import why
 from taskmq._diagnostics.search import full_id
 from taskmq.cli.output import echo_json, json_option
 from taskmq.cli.target import Target, opened_store, target_options
-from taskmq.cli.terminal import echo
+from taskmq.cli.terminal import echo, with_program_name
 from taskmq.handle import find_task
 
 
@@ -20,7 +20,7 @@ def command(target: Target, task_id: str, as_json: bool) -> None:
     """Explain what a task is waiting for, which worker runs it, or how it finished."""
     with opened_store(target) as store:
         task = find_task(store, full_id(store, task_id))
-        text = why(store, task)
+        text = with_program_name(why(store, task))
     if as_json:
         echo_json({"id": task.id, "state": task.state, "why": text})
     else:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from taskmq.policy.limits import UNTIL_RESUMED
-from taskmq.transport.base import Finding, LimitInfo
+from taskmq.transport.base import Backlog, Finding, LimitInfo
 from taskmq.web.context import PageContext
 from taskmq.web.formatting import clock, count, plain
 
@@ -48,11 +48,22 @@ def causes_by_queue(blockages: Sequence[Blockage], findings: Sequence[Finding]) 
     }
 
 
+def limited_backlogs(context: PageContext, info: LimitInfo) -> list[Backlog]:
+    """Return the backlogs of a key that wait for the limit, and not for a worker.
+
+    A busy key has room for an instant whenever a task ends. A backlog that has free workers still waits for the limit.
+    """
+    is_in_use = info.running or info.spent or info.booked_until or info.windows
+
+    def has_free_slot(queue: str) -> bool:
+        return any(worker.running < worker.concurrency for worker in context.snapshot.serving(queue))
+
+    return [backlog for backlog in info.backlogs if not backlog.is_open or (is_in_use and has_free_slot(backlog.queue))]
+
+
 def _of_limits(context: PageContext) -> Iterator[Blockage]:
     for info in context.limits.get() or ():
-        # A busy key has room for an instant whenever a task ends, and is still what its backlog waits for.
-        is_in_use = info.running or info.spent or info.booked_until or info.windows
-        if backlogs := [backlog for backlog in info.backlogs if is_in_use or not backlog.is_open]:
+        if backlogs := limited_backlogs(context, info):
             yield Blockage(
                 cause=f"Limit {plain(info.key, MAX_NAME_LENGTH)} is {_describe_limit_state(context, info)}",
                 tasks=sum(backlog.parked for backlog in backlogs),

@@ -31,7 +31,7 @@ def app(request, tmp_path):
     urls = {"memory": "memory://", "sqlite": f"sqlite:///{tmp_path}/tasks.db"}
     with App(urls.get(request.param) or request.getfixturevalue("redis_server").url()) as app:
         app.store.flush()
-        app.store.heartbeat(worker(handlers=["ask", ROOT]), 600_000_000)
+        app.store.heartbeat(worker(handlers=["ask", ROOT], fairness=True), 600_000_000)
         yield app
 
 
@@ -217,3 +217,66 @@ def test_health_routes_need_no_access():
         dashboard = Dashboard(app, access=lambda request: None)
         statuses = [dashboard.answer(Request(method="GET", path=path)).status for path in ("/healthz", "/readyz", "/")]
     assert statuses == [200, 200, 403]
+
+
+def heading_without_pauses(app):
+    """Return the overview's heading. Apart from SQLite, the stores of these tests have a finding about durability."""
+    return "Some tasks are paused" if app.config.url.startswith("sqlite") else "1 problem found"
+
+
+def test_task_of_a_paused_customer_offers_to_resume_the_customer(app):
+    enqueue(app, 1, ordered_by="order-7")
+    app.partition("default", "customer-42").pause()
+    (task,) = app.tasks()
+    with opened(app) as visitor:
+        overview = text(visitor.get("/"))
+        assert heading_without_pauses(app) in overview
+        assert "Ready to run 0 and 1 paused" in overview
+        page = visitor.get(f"/tasks/{task.id}")
+        assert "Customer customer-42" in text(page)
+        visitor.post("/do/resume_partition", **dict(forms(page))["/do/resume_partition"])
+    assert len(claim(app)) == 1
+
+
+def test_paused_limit_is_neither_a_problem_nor_ready_to_run(app):
+    app.limit("llm").pause()
+    enqueue(app, limit=Limit("llm", 1))
+    with opened(app) as visitor:
+        overview = text(visitor.get("/"))
+    assert heading_without_pauses(app) in overview
+    assert "Ready to run 0 and 5 paused" in overview
+    assert "until the queue is resumed" not in overview
+
+
+def test_lowered_budget_is_named_for_its_tasks_and_those_behind_them(app, caplog):
+    enqueue(app, 1, limit=Limit("llm", budget="100/h", cost=60))
+    enqueue(app, 1, "other", ordered_by="order-7", limit=Limit("llm", budget="100/h", cost=60))
+    behind = app.ref("ask").using(partition="other", ordered_by="order-7").enqueue()
+    app.limit("llm").configure(budget="50/h")
+    assert [record.message.partition(",")[0] for record in caplog.records] == ["a waiting task of llm costs 60"]
+    assert claim(app) + claim(app) == []
+    assert "its cost of 60 is above the whole budget" in app.why(behind.id)
+    (task,) = app.tasks(partition="customer-42")
+    with opened(app) as visitor:
+        assert "customer-42 Waiting for a limit" in text(visitor.get("/partitions"))
+        assert "Limit llm : budget 50 in 3600 s" in text(visitor.get(f"/tasks/{task.id}"))
+
+
+@pytest.mark.parametrize(("busy_slots", "is_reached"), [(0, True), (2, False)])
+def test_overview_and_limits_page_agree_whether_a_limit_with_room_is_reached(app, busy_slots, is_reached):
+    app.store.heartbeat(worker(handlers=["ask"], concurrency=2, running=busy_slots), 600_000_000)
+    enqueue(app, limit=Limit("llm", 2))
+    first, _ = claim(app)
+    app.store.settle(Settle(items=[Settlement(first, Ack())]))
+    with opened(app) as visitor:
+        assert ("Limit llm is reached" in text(visitor.get("/"))) == is_reached
+        assert ("Reached" in text(visitor.get("/limits"))) == is_reached
+
+
+def test_filtered_tasks_page_has_no_counts_of_other_customers(app):
+    enqueue(app, partition="other")
+    with opened(app) as visitor:
+        assert "Ready 5" in text(visitor.get("/tasks"))
+        page = visitor.get("/tasks?partition=customer-42")
+    assert "Ready 5" not in text(page)
+    assert "/tasks?partition=customer-42&state=queued" in links(page)

@@ -18,6 +18,7 @@ from taskmq.transport.customers import earlier_workers
 from taskmq.transport.queue_config import config_drift
 
 SECOND = 1_000_000
+_RESUME_FIX = "to resume it"
 MAX_CLOCK_SKEW = 5 * SECOND
 """The largest difference between two clocks that is not reported."""
 LONG_BLOCK = 600 * SECOND
@@ -132,13 +133,18 @@ def misfits(facts: Facts) -> Iterator[Finding]:
             )
 
 
+def reports_pause(finding: Finding) -> bool:
+    """Return whether a finding is about a queue, a partition or a limit key that has been paused."""
+    return finding.fix.startswith(_RESUME_FIX)
+
+
 def paused_queues(facts: Facts) -> Iterator[Finding]:
     """Report paused queues that have waiting tasks."""
     for queue in facts.queues:
         waiting = queue.ready + queue.scheduled + queue.retrying
         if queue.config.paused and waiting:
             text = f"queue {queue.name} is paused, and {counted(waiting, 'task waits', 'tasks wait')} in it"
-            yield _make_warning("paused", text, f"to resume it, run taskmq queue resume {queue.name}", queue.name)
+            yield _make_warning("paused", text, f"{_RESUME_FIX}, run taskmq queue resume {queue.name}", queue.name)
 
 
 def paused_limits(facts: Facts) -> Iterator[Finding]:
@@ -146,7 +152,7 @@ def paused_limits(facts: Facts) -> Iterator[Finding]:
     for info in facts.paused_keys:
         if (info.paused_until or 0) - facts.now > LONG_BLOCK:
             text = f"limit {info.key} is paused, and {counted(info.parked, 'task waits', 'tasks wait')} for it"
-            yield _make_warning("paused", text, f"to resume it, run taskmq limit resume {shlex.quote(info.key)}")
+            yield _make_warning("paused", text, f"{_RESUME_FIX}, run taskmq limit resume {shlex.quote(info.key)}")
 
 
 def backlog(facts: Facts) -> Iterator[Finding]:
@@ -182,7 +188,7 @@ def partitions(facts: Facts) -> Iterator[Finding]:
                 f"{_describe_partitions(paused, queue)} paused, with {counted(_count_waiting(paused), 'task')} waiting"
             )
             yield _make_warning(
-                "partitions", problem, f"resume it when you are ready: taskmq partition resume {queue} CODE", queue
+                "partitions", problem, f"{_RESUME_FIX}, run taskmq partition resume {queue} CODE", queue
             )
         blocked = [
             partition
@@ -220,7 +226,8 @@ def rates(facts: Facts) -> Iterator[Finding]:
 def changed_limits(facts: Facts) -> Iterator[Finding]:
     """Report tasks that cost more than their current budgets, and workers that ignore the current numbers."""
     for limit in facts.limits:
-        if (budget := limit._budget) and (limit.cost or 0) > budget.amount:
+        if limit._exceeds_budget:
+            budget = limit._budget
             text = f"tasks with the limit {limit.key} cannot start, because they cost more than its budget of {budget}"
             fix = f"cancel them, or raise it in the code or with taskmq limit configure {shlex.quote(limit.key)}"
             yield _make_warning("rates", text, fix)

@@ -37,28 +37,27 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
     holding = [rule.rule for rule in rules if rule.rule is not None]
     queue = context.url(queue_path(task.queue))
     partition = context.url("/partitions", queue=task.queue, code=task.partition)
+    capped_partition = context.url("/partitions", queue=task.queue, code=task.customer or task.partition)
     start = f"taskmq worker module:app --queues {shlex.quote(task.queue)}"
     if holding == ["turn"]:
         return [Remedy(f"A worker for {task.queue} alone", command=start), *_suggest_aging(context, task)]
     if holding == ["steps"]:
         return list(_suggest_retry(context, task))
     resume_queue = Button("resume_queue", "Resume queue", {"queue": task.queue})
-    resume_partition = Button(
-        "resume_partition", "Resume partition", {"queue": task.queue, "code": task.partition or ""}
-    )
     remedies_by_rule = {
         "paused": Remedy(f"Resuming queue {task.queue}", queue, button=resume_queue),
         "max_running": Remedy(f"A higher max_running for {task.queue}", queue),
         "start_rate": Remedy(f"A higher rate for {task.queue}", queue),
-        "partition_paused": Remedy("Resuming its partition", partition, button=resume_partition),
         "partition_held": Remedy("Retrying or skipping the failed task that blocks its partition", partition),
-        "partition_full": Remedy("A higher max_running for its partition", partition),
+        "partition_full": Remedy("A higher max_running for its partition", capped_partition),
         "no_worker": Remedy(f"A worker for {task.queue}", command=start),
         "handler_unknown": Remedy(f"A worker whose app defines {task.handler}", command=start),
         "arguments": Remedy(f"A worker whose version of {task.handler} accepts these arguments"),
         "application_max_running": Remedy("A higher max_running in its application's quota"),
         "application_start_rate": Remedy("A higher start rate in its application's quota"),
     }
+    if "partition_paused" in holding:
+        remedies_by_rule["partition_paused"] = _resume_remedy(context, task)
     for rule in {"resource_key", "resource_rate"}.intersection(holding):
         assert task.limit is not None
         remedies_by_rule[rule] = _limit_remedy(context, task.limit.key)
@@ -66,11 +65,19 @@ def remedies(context: PageContext, task: TaskInfo, rules: Sequence[Reason]) -> l
     return list({remedy.text: remedy for remedy in suggestions}.values())
 
 
+def _resume_remedy(context: PageContext, task: TaskInfo) -> Remedy:
+    """Suggest resuming the task's customer if that is paused, and otherwise its partition."""
+    customers = context.store.partitions(task.queue, [task.customer]) if task.customer else []
+    code = next((customer.code for customer in customers if customer.paused), task.partition or "")
+    button = Button("resume_partition", "Resume partition", {"queue": task.queue, "code": code})
+    return Remedy("Resuming its partition", context.url("/partitions", queue=task.queue, code=code), button=button)
+
+
 def _limit_remedy(context: PageContext, key: str) -> Remedy:
     page = context.url("/limits", key=key)
     if any(info.paused_until is not None for info in context.store.limits([key])):
         return Remedy(f"Resuming the limit {key}", page, button=Button("resume_limit", "Resume limit", {"key": key}))
-    return Remedy(f"Waiting, or raising the limit {key} in the code that enqueues these tasks", page)
+    return Remedy(f"Waiting, or raising the limit {key} in the code or with taskmq limit configure", page)
 
 
 def _suggest_retry(context: PageContext, step: TaskInfo) -> Iterator[Remedy]:

@@ -18,6 +18,7 @@ from taskmq.transport.base import MAX_PAGE_SIZE, Find, LimitInfo
 from taskmq.transport.limit_control import ControlsLimits, has_room
 from taskmq.transport.limit_rules import Rules, stored_rules
 from taskmq.transport.markers import supports
+from taskmq.web.blockages import limited_backlogs
 from taskmq.web.context import Page, PageContext
 from taskmq.web.formatting import SECOND, clock, count
 from taskmq.web.pages.partition_status import Status
@@ -88,7 +89,7 @@ def _backlog_status(context: PageContext, info: LimitInfo, limit: Limit | None) 
     """Say which part of a limit holds the backlog back."""
     if not info.parked:
         return Status("Open")
-    closed = [backlog for backlog in info.backlogs if not backlog.is_open]
+    closed = limited_backlogs(context, info)
     if info.backlogs and not closed:
         return Status("Open", "", "its next task can start as soon as a worker claims it")
     detail = ""

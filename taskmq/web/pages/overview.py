@@ -7,9 +7,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from taskmq._diagnostics.doctor.checks import reports_pause
 from taskmq._diagnostics.doctor.workflows import reports_failed_steps
 from taskmq.errors import ConfigError
-from taskmq.transport.base import Finding, QueueStats
+from taskmq.transport.base import MAX_PAGE_SIZE, Finding, QueueStats
 from taskmq.web.blockages import causes_by_queue, find_blockages
 from taskmq.web.charts import Chart, chart
 from taskmq.web.context import Page, PageContext, queue_path
@@ -67,7 +68,7 @@ def overview(context: PageContext) -> Page:
     total = sum(rates.values(), Point()) if rates else None
     return Page(
         "overview.html",
-        _title(None if findings is None else len(findings) + bool(failed_workflows), bool(blockages)),
+        _title(findings, bool(failed_workflows), bool(blockages)),
         {
             "findings": findings,
             "advice": FINDING_ADVICE,
@@ -76,7 +77,7 @@ def overview(context: PageContext) -> Page:
             "queues": served[:MAX_QUEUES],
             "more": max(0, len(served) - MAX_QUEUES),
             "ready": sum(queue.ready for queue in context.snapshot.queues),
-            "ready_in_paused_queues": sum(queue.ready for queue in context.snapshot.queues if queue.name in paused),
+            "paused_count": _count_paused(context, findings or ()),
             "lagging": any(queue.lagging for queue in context.snapshot.queues),
             "longest": _longest({name: ages for name, ages in waits.items() if name not in paused}),
             "waits": {name: max(ages.values(), default=None) for name, ages in waits.items()},
@@ -116,13 +117,32 @@ def _finding_link(context: PageContext, finding: Finding) -> tuple[str, str] | N
     return None if finding.queue is None else ("See the queue", context.url(queue_path(finding.queue)))
 
 
-def _title(findings: int | None, has_blockages: bool) -> str:
-    """Return the heading. A limit that holds tasks back is doing its work, so it does not count as a problem."""
+def _count_paused(context: PageContext, findings: Sequence[Finding]) -> int:
+    """Return how many ready tasks are known to wait for a paused queue, limit key or partition."""
+    paused_counts: Counter[str] = Counter()
+    for info in context.limits.get() or ():
+        for backlog in info.backlogs if info.paused_until is not None else ():
+            paused_counts[backlog.queue] += backlog.parked
+    queues = [finding.queue for finding in findings if finding.check == "partitions" and reports_pause(finding)]
+    with context.part("the paused partitions"):
+        for name in filter(None, queues[:MAX_BLOCKAGES]):
+            partitions = context.store.partitions(name, stopped=True, limit=MAX_PAGE_SIZE)
+            paused_counts[name] += sum(partition.waiting for partition in partitions if partition.paused)
+    return sum(
+        queue.ready if queue.config.paused else min(queue.ready, paused_counts[queue.name])
+        for queue in context.snapshot.queues
+    )
+
+
+def _title(findings: Sequence[Finding] | None, has_failed_workflows: bool, has_blockages: bool) -> str:
+    """Return the heading. A limit that holds tasks back and a pause are intended, so they do not count as problems."""
     if findings is None:
         return "Checking for problems"
-    if not findings:
-        return "Some tasks wait for a limit" if has_blockages else "No problems found"
-    return "1 problem found" if findings == 1 else f"{number(findings)} problems found"
+    if problem_count := sum(not reports_pause(finding) for finding in findings) + has_failed_workflows:
+        return f"{count(problem_count, 'problem')} found"
+    if findings:
+        return "Some tasks are paused"
+    return "Some tasks wait for a limit" if has_blockages else "No problems found"
 
 
 def _sort_queues(served: list[Served], sort: str) -> list[Served]:

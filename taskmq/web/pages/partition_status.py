@@ -22,6 +22,8 @@ from taskmq.transport.base import (
     Store,
     WorkerInfo,
 )
+from taskmq.transport.limit_rules import DefinesLimits, StoredDefinitions
+from taskmq.transport.markers import supports
 from taskmq.web.context import PageContext
 from taskmq.web.formatting import clock, span
 
@@ -126,7 +128,9 @@ def _head_status(store: Store, partition: PartitionInfo, head: TaskInfo | None) 
         return Status("Waiting for a limit or a retry", "warn")
     with suppress(ConfigError):  # a server's token may not read everything that the rules need
         if head is not None and head.state is TaskState.RETRYING:
-            return Status("Waiting for a retry or a deferral", "warn", blocking_reason(store, head).text)
+            reason = blocking_reason(store, head)  # a task that costs more than its budget is deferred, too
+            label = _LABELS["parked"] if reason.about == "limit" else "Waiting for a retry or a deferral"
+            return Status(label, "warn", reason.text)
         if head is not None and (reason := blocking_reason(store, head)).rule in _LABELS:
             return Status(_LABELS[reason.rule], "warn", reason.text)
     return Status("Waiting for its turn" if partition.waiting else "Running")
@@ -147,6 +151,14 @@ class _PageStore:
     @cached_property
     def _limits(self) -> list[LimitInfo]:
         return self._context.store.limits(self._limit_keys)
+
+    @cached_property
+    def _limit_definitions(self) -> StoredDefinitions:
+        store = self._context.store
+        return store.limit_definitions() if supports(store, DefinesLimits) else StoredDefinitions()
+
+    def limit_definitions(self) -> StoredDefinitions:
+        return self._limit_definitions
 
     def stats(self, queues: Sequence[str]) -> list[QueueStats]:
         return [self._context.queue(name) for name in queues]

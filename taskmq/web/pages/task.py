@@ -21,6 +21,7 @@ from taskmq._workflows.runtime import with_retention
 from taskmq.state import Checkpoint, Event, LogLine, TaskInfo, TaskState
 from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.delays import can_end_delays
+from taskmq.transport.limit_rules import stored_rules
 from taskmq.web.context import Page, PageContext
 from taskmq.web.failures import STEP_FAILED, Group, is_failed_root, kind_of
 from taskmq.web.formatting import clock, count, sentence, without_commands
@@ -38,10 +39,11 @@ def task(context: PageContext, task_id: str) -> Page:
     """Show one task."""
     context.query_parameters()
     info = _without_step_errors(with_retention(context.store, find(context, task_id)))
-    rules = []
+    rules, limit = [], info.limit
     if not info.state.terminal:
         with context.part("what it waits for"):
             rules = reasons(context.store, info)
+            limit = limit and stored_rules(context.store).current(limit)
     timed: list[tuple[Checkpoint, int | None]] = []
     events: list[Event] = []
     children: dict[str, TaskInfo] = {}
@@ -70,6 +72,7 @@ def task(context: PageContext, task_id: str) -> Page:
         {
             "task": info,
             "rules": rules,
+            "limit": limit,
             "remedies": remedies(context, info, rules),
             "alike": _alike(context, info) if info.state is TaskState.FAILED and not is_failed_root(info) else None,
             "holding": holding,
