@@ -67,3 +67,16 @@ def reset(partition: PartitionSettings) -> bool:
 def is_overridden(partition: PartitionSettings) -> bool:
     """Return whether an operator has set the partition's weight or ``max_running``."""
     return partition.declared_weight is not None or partition.declared_max_running is not None
+
+
+def declared_when_lent(
+    customer: PartitionSettings | None, weight: int | None, max_running: int | None
+) -> tuple[int | None, int | None]:
+    """Return the settings that a task declares when its order lends it. ``customer`` is None if it does not exist.
+
+    The task has declared them when it became due, unless the customer was empty then. Later tasks may have declared
+    others since, so it now supplies only what the customer lacks.
+    """
+    if customer is None:
+        return weight, max_running
+    return None, max_running if customer.max_running is None and customer.declared_max_running is None else None

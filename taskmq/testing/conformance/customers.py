@@ -143,3 +143,25 @@ def customer_s_tasks_are_found_and_purged_in_all_orders(kit: Kit) -> None:
     if supports(kit.store, SupportsPurge):
         assert kit.store.cancel_waiting("q", "shop") == 3
         assert kit.work_off() == ["other"]
+
+
+@needs("customers")
+def customer_keeps_the_settings_of_the_task_that_became_due_last(kit: Kit) -> None:
+    """Older tasks that reach the heads of their orders do not restore a former ``max_running`` (§6, §10)."""
+    for order in "wxyz":
+        kit.publish(*names(order, 2), partition=f"!{order}", customer=Partition("shop", max_running=1))
+    assert kit.claim(9) == ["w1"]
+    kit.publish("new", partition="!z", customer=Partition("shop", max_running=3))
+    assert kit.claim(9) == ["x1", "y1"]
+    kit.ack("w1", "x1", "y1")
+    assert len(kit.claim(9)) == 3
+
+
+@needs("customers")
+def lent_task_gives_its_maximum_to_a_customer_that_has_none(kit: Kit) -> None:
+    """A ``max_running`` applies although its task became due while the customer was empty (§6)."""
+    kit.store.pause_partition("q", "!x", True)
+    kit.publish("capped", partition="!x", customer=Partition("shop", max_running=1))
+    kit.publish("A", "B", partition="shop")
+    kit.store.pause_partition("q", "!x", False)
+    assert kit.claim(9) == ["capped"]

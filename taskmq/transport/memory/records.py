@@ -517,7 +517,9 @@ class QueueRecord:
             if order.eligible() and (customer := self.head(order).message.customer) is not None:
                 order.lent = self.head(order)
                 self.leave(order.lent)
-                self._enter(order.lent, self.partition_for(customer.code), customer)
+                existing = self.partitions.get(customer.code)
+                settings = partition_settings.declared_when_lent(existing, customer.weight, customer.max_running)
+                self._enter(order.lent, self.partition_for(customer.code), Partition(customer.code, *settings))
             self.update_eligibility(order)
         self._changed_orders.clear()
 
@@ -544,8 +546,11 @@ class QueueRecord:
     def enter(self, task: TaskRecord) -> None:
         """Make a task claimable by inserting it in its ready list, or park it if its limit is full."""
         partition = self.partition_for(task.code)
-        if task.message.customer is not None:
+        if (options := task.message.customer) is not None:
             partition.has_customers = True
+            customer = self.partitions.get(options.code)
+            if customer is not None and partition_settings.declare(customer, options.weight, options.max_running):
+                self.update_eligibility(customer)
         self._enter(task, partition, task.message.partition)
 
     def _enter(self, task: TaskRecord, partition: PartitionRecord, options: Partition | None) -> None:

@@ -142,7 +142,7 @@ def enter_again(
     if is_step(task_id):
         count_again(session, task_id)
     if dead.code is not None:
-        queue_state.load_codes([dead.code])
+        queue_state.load_codes([dead.code] if dead.customer is None else [dead.code, dead.customer])
     partition = queue_state.partition_for(dead.code or UNPARTITIONED, seq)
     limit = None if dead.limit_key is None else part(dead.limit_key, dead.limit_n)
     handler_id = queue_state.handler(dead.handler, dead.version, limit is not None)

@@ -271,12 +271,14 @@ class QueueState:
     ) -> int:
         """Make a task claimable. Return READY, or PARKED if its limit's key is full.
 
-        If the task has a ``customer``, the settings are those of the customer.
+        If the task has a ``customer``, the settings are those of the customer, whose code must have been loaded.
         """
         if customer is None:
             partition.dirty |= partition_settings.declare(partition, weight, max_running)
-        elif not partition.has_customers:
-            partition.has_customers, partition.dirty = 1, True
+        else:
+            self._declare_for_customer(customer, weight, max_running)
+            if not partition.has_customers:
+                partition.has_customers, partition.dirty = 1, True
         if partition.has_customers:
             self._heads[key[SEQ]] = _Head(customer, weight, max_running, limit)
         if limit is not None:
@@ -468,6 +470,17 @@ class QueueState:
 
     # ── orders within customers (transport/customers.py) ──
 
+    def _existing_customer(self, code: str) -> PartitionRow | None:
+        customer = self.by_code.get(code)
+        return None if customer is None or customer.is_deleted else customer
+
+    def _declare_for_customer(self, code: str, weight: int | None, max_running: int | None) -> None:
+        """Record the settings of a task that has become due, if its customer exists."""
+        customer = self._existing_customer(code)
+        if customer is not None and partition_settings.declare(customer, weight, max_running):
+            customer.dirty = True
+            self.update_eligibility(customer)
+
     def _lend_heads(self) -> None:
         """Lend and recall the heads of the orders that this transaction has changed."""
         self.load_ids(list(self._changed_orders))
@@ -503,8 +516,10 @@ class QueueState:
             return None
         self.load_codes([head.customer])
         order.lent_seq, order.n_run, order.dirty = key[SEQ], 1, True
+        existing = self._existing_customer(head.customer)
+        weight, max_running = partition_settings.declared_when_lent(existing, head.weight, head.max_running)
         customer = self.partition_for(head.customer, customer_id(key[SEQ]))
-        state = self.enter(customer, key, head.weight, head.max_running, head.limit)
+        state = self.enter(customer, key, weight, max_running, head.limit)
         return Loan(key, order.flow_id, customer.flow_id, state)
 
     def recall(self, order: PartitionRow, *, is_forced: bool = True) -> None:
@@ -616,7 +631,7 @@ class QueueState:
             ]
         self.has_backlog = len(tasks) >= limit and tasks[-1].due_at == IMMEDIATELY
         partitions = [self.keep(partition) for partition in blocked]
-        self.load_codes([task.code for task in tasks if task.code is not None])
+        self.load_codes([code for task in tasks for code in (task.code, task.customer) if code is not None])
         limits = {task.seq: part(task.limit_key, task.limit_n) for task in tasks if task.limit_key is not None}
         self.limits.load(limits.values())
         if limits:

@@ -61,13 +61,29 @@ local function must_recall(queue, order)
   return task and (stopped(order) or not task.numbers.keeps_partition)
 end
 
+-- Record the settings of a task that has become due, if its customer exists.
+function customers.declare(queue, task)
+  if not (task.numbers.weight or task.numbers.max_running) then return end
+  local customer = get_partition(queue, task.texts.customer)
+  if not customer.exists then return end
+  partition_settings.declare(queue, customer, task.numbers)
+  update_eligibility(queue, customer)
+end
+
+-- Port of declared_when_lent in policy/partition_settings.py.
+local function declared_when_lent(customer, numbers)
+  if not customer.exists then return numbers end
+  local has_maximum = customer.max_running or (customer.declared and customer.declared.max_running)
+  return has_maximum and NONE or {max_running = numbers.max_running}
+end
+
 local function lend(queue, order)
   local task = load_task(id_in(zfirst(order.line)))
   if not (task and task.texts.customer) then return end
   leave(queue, task, order)
   ordered.add_running(order, ready_score(queue, task), ready_member(task))
   set(task, 'lent', 1)
-  enter(queue, task)
+  enter(queue, task, declared_when_lent(get_partition(queue, task.texts.customer), task.numbers))
 end
 
 -- Lend and recall the heads of the orders that this call has changed.

@@ -88,13 +88,14 @@ local function unpark(queue, task, partition)
   limits.unpark(queue, task)
 end
 
--- Make a due task ready, or park it if its limit has no free slot.
-function enter(queue, task)
+-- Make a due task ready, or park it if its limit has no free slot. `settings` replaces those that the task declares.
+function enter(queue, task, settings)
   local partition = partition_or_new(queue, partition_code(task))
   if task.texts.customer and partition.ordered then
     partition.has_customers = true
+    customers.declare(queue, task)
   elseif not partition.plain then
-    partition_settings.declare(queue, partition, task.numbers)
+    partition_settings.declare(queue, partition, settings or task.numbers)
   end
   if task.texts.limit then
     if not queue.limited then queue.limited, queue.dirty = true, true end
