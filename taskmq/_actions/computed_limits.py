@@ -44,7 +44,7 @@ def with_limit_functions(handlers: Mapping[str, Any]) -> dict[str, Any]:
 
 def compute_limit(task: Any, stored: envelope.Envelope) -> Limit | None:
     """Call a handler's limit function with a task's stored arguments. Raise InvalidArgument if that fails."""
-    gaps = {place.path[0] for place in stored.places}
+    gaps = {placeholder.path[0] for placeholder in stored.places}
     fields = task._compute_options({"limit": task._handler_functions["limit"]}, stored.args, stored.kwargs, gaps)
     return fields.get("limit")  # type: ignore[no-any-return]
 

@@ -29,7 +29,7 @@ DEPLOYMENTS = ("constant", "function", "setting", "operator")
 """The ways in which a key gets new numbers: in a handler's ``Limit`` or function, ``App(limits=…)`` or a command."""
 
 
-def scaled(limit: Limit, factor: float) -> Limit:
+def scale_limit(limit: Limit, factor: float) -> Limit:
     """Return a limit whose number is multiplied."""
     if limit.budget:
         return replace(limit, budget=Budget(int(limit.budget.amount * factor), per=1))
@@ -201,7 +201,7 @@ class _Run:
         for name, source in {source.handler: source for source in self.workload.sources}.items():
             options = {}
             if self.workload.deployment:
-                limit = source.limit if factor == 1 else scaled(source.limit, factor)
+                limit = source.limit if factor == 1 else scale_limit(source.limit, factor)
                 options["limit"] = (lambda limit=limit: limit) if self.workload.deployment == "function" else limit
             app.task(name=name, **options)(lambda: self._work())
 

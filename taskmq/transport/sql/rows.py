@@ -190,11 +190,13 @@ class ReadyPrefix(NamedTuple):
 
 
 def stored_limit(key: str, n: int | None, batch: int | None) -> Limit:
-    """Return the limit that a task's columns ``limit_key``, ``limit_n`` and ``batch`` describe.
+    """Return the limit that a task's columns ``limit_key``, ``limit_n`` and ``batch`` describe."""
+    return part(key, n or parked_cost(batch))
 
-    A parked task with a budget has 0 in ``limit_n`` and its negated cost in ``batch`` (operations/budgets.py).
-    """
-    return part(key, n or max(0, -(batch or 0)))
+
+def parked_cost(batch: int | None) -> int:
+    """Return the cost of a parked task with a budget, which is negated in ``batch`` (operations/budgets.py)."""
+    return max(0, -(batch or 0))
 
 
 class TaskRow(msgspec.Struct, array_like=True):

@@ -33,7 +33,7 @@ from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.operations.budgets import AMONG_KEYS, Query, key_parameters
 from taskmq.transport.sql.operations.limit_rows import TIMER_TERMS
 from taskmq.transport.sql.operations.limit_state import LimitState
-from taskmq.transport.sql.rows import PAUSE_HANDLER, RateRow
+from taskmq.transport.sql.rows import PAUSE_HANDLER, RateRow, parked_cost
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import IS_ACTIVE_KEY
 from taskmq.transport.sql.statements.queries import Queries
@@ -204,8 +204,8 @@ def with_backlogs(query: Query, infos: Sequence[LimitInfo], now: int) -> list[Li
         stored_key, stored_n = join(limit)
         if tasks := query(_NEXT_TASKS, handler=handler_id, key=stored_key, n=stored_n):
             since, priority = min((row[0], row[1]) for row in tasks)
-            if limit.budget is not None:  # a parked task has its negated cost in ``batch`` (budgets.py)
-                limit = with_terms(key, terms[key, n][0], max(0, -(tasks[0][2] or 0)))
+            if limit.budget is not None:
+                limit = with_terms(key, terms[key, n][0], parked_cost(tasks[0][2]))
             is_due = owed > 0 or (opens_at is not None and opens_at <= now)
             is_open = is_due and has_room(info_of[key], rules.current(limit), now)
             backlogs[key].append(

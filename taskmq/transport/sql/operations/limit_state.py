@@ -29,6 +29,7 @@ from taskmq.transport.sql.rows import (
     QueueRow,
     RateRow,
     TaskRow,
+    parked_cost,
 )
 from taskmq.transport.sql.session import Session
 
@@ -324,7 +325,7 @@ class LimitState:
 
 
 def _first_task(lane: ParkedLane, row: FirstOfLane) -> WaitingTask:
-    """Return a lane's first task. Under a budget, ``batch`` is its negated cost (budgets.py)."""
+    """Return a lane's first task."""
     lane_id, _, limit = lane
-    cost = max(0, -(row.batch or 0)) if limit.budget is not None else 0
+    cost = parked_cost(row.batch) if limit.budget is not None else 0
     return WaitingTask(str(lane_id), row.seq, band_of((row.s1,)), cost, row.rtag or 0)

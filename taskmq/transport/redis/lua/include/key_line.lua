@@ -17,9 +17,13 @@ limits.line = {
 do
 local line, usage = limits.line, limits.usage
 local NOW, NEVER, UNKNOWN, MAX_PARKED = usage.NOW, usage.NEVER, line.UNKNOWN, line.MAX_PARKED
-local FIRST_HOLD, MAX_HOLD, REST_FACTOR, GRANT_LIFETIME = 1000000, 64000000, 3, 60000000
-local POSTPONEMENT = 30000000
-local MAX_GRANTS, FRONT_TAG, MAX_ROUNDS_AHEAD, ALL = 2 * MAX_PARKED, 0, 2 ^ 22, 1000000
+local FIRST_HOLD, MAX_HOLD = 1000000, 64000000 -- for how many microseconds room is left for another queue
+local REST_FACTOR = 3 -- after room was left for it, a busy queue rests this many times as long
+local GRANT_LIFETIME, MAX_GRANTS = 60000000, 2 * MAX_PARKED
+local POSTPONEMENT = 30000000 -- how long a task that costs more than its whole budget stays out of its list
+local FRONT_TAG = 0 -- the tag of a task that has had its turn and has lost the room to another task
+local MAX_ROUNDS_AHEAD = 2 ^ 22 -- keeps tags within the range of a score
+local ALL = 1000000 -- more tasks than any claim takes
 
 -- ── waiters ──
 
@@ -38,6 +42,7 @@ local function ranks_before(first, second)
   return first.seq < second.seq
 end
 
+-- Return for how many of a list's tasks the claims of other workers leave room.
 local function demand_now(waiter)
   if waiter.held_until > 0 and waiter.held_until <= now then return 0 end
   return waiter.demand == UNKNOWN and MAX_PARKED or waiter.demand
@@ -60,6 +65,7 @@ local function grant_position(waiter, task)
   end
 end
 
+-- Remove the oldest grant that a task may use. Returns whether there was one.
 local function take_grant(key, waiter, task)
   local position = grant_position(waiter, task)
   if not position then return false end
@@ -68,6 +74,7 @@ local function take_grant(key, waiter, task)
   return true
 end
 
+-- Record that no more room is being left for a list, and begin its rest.
 local function end_hold(waiter, next_hold)
   if waiter.held_until > 0 then
     local held_time = waiter.hold - max(0, waiter.held_until - now)
@@ -100,6 +107,7 @@ function line.opens_at(key, list)
   return time ~= NEVER and max(time, 1) or nil
 end
 
+-- Return how many tasks a list will probably return when it is served, but at least 1.
 function line.expected_turns(key, list)
   return max(1, usage.estimate_starts(key, list.terms, key.waiters[list.name].cost, min(list.parked, MAX_PARKED)))
 end
@@ -120,6 +128,7 @@ local function find_turns(key, queue_name, priority)
   end
 end
 
+-- Return the turns of a queue. One that begins to wait starts level with the queue that has had the most.
 local function turns_of(key, queue_name, priority)
   local turns = find_turns(key, queue_name, priority)
   if turns then return turns end
@@ -131,6 +140,7 @@ local function turns_of(key, queue_name, priority)
   return turns
 end
 
+-- Return the virtual time of a turn. A task that costs the key's largest budget takes a whole turn.
 local function turn_length(key, terms, cost, weight)
   if not terms.budget then return max(1, floor(Clocks.TURN_STEP / weight + 0.5)) end
   local largest_budget = terms.budget.amount
@@ -140,16 +150,19 @@ local function turn_length(key, terms, cost, weight)
   return max(1, floor(Clocks.TURN_STEP * min(cost, largest_budget) / largest_budget / weight + 0.5))
 end
 
+-- Return the tag of a task that has become the first of its lane.
 local function stamp(key, list, task, weight)
   local turns = turns_of(key, list.queue, task.priority)
   turns.clock = turns.clock + 1
   return turns.clock + turn_length(key, list.terms, task.cost, weight)
 end
 
+-- Return a tag that the clock reaches only after all tasks of the list have had their turns.
 local function distant_tag(key, list, priority)
   return turns_of(key, list.queue, priority).clock + min(list.parked + 2, MAX_ROUNDS_AHEAD) * Clocks.TURN_STEP
 end
 
+-- Return a queue's service, which is at most as many tasks behind the leader as fit into the key together.
 local function service(key, list, priority)
   local terms, top, turns = list.terms, top_service(key, priority), find_turns(key, list.queue, priority)
   local catch_up = terms.budget and turn_length(key, terms, terms.budget.amount, 1)
@@ -184,6 +197,7 @@ local function competitor_fits_at(key, other_terms, cost, terms)
   return max(tokens_at, budget_at)
 end
 
+-- Return how many turns another list has before the front of this one.
 local function turns_ahead(key, other_list, list)
   local other, waiter = key.waiters[other_list.name], key.waiters[list.name]
   if other.priority > waiter.priority then return ALL end
@@ -239,6 +253,7 @@ end
 
 -- ── events that may make lists due ──
 
+-- After a change, make the lists due whose fronts fit, or may be saving for a task that cannot start.
 local function refresh(key, except_queue)
   for name, list in pairs(key.lists) do
     local waiter = key.waiters[name]
@@ -264,6 +279,7 @@ function line.resume(key)
   refresh(key)
 end
 
+-- Make the lists of a queue due whose time has come.
 function line.open_lists(key, queue_name)
   for name, list in pairs(key.lists) do
     if list.queue == queue_name and (line.opens_at(key, list) or NEVER) <= now then
@@ -273,6 +289,7 @@ function line.open_lists(key, queue_name)
   end
 end
 
+-- Make all lists due, and let tokens of former rates count only until the current rates would have refilled a bucket.
 function line.follow_rules(key, refill_time)
   for name, list in pairs(key.lists) do
     local waiter, rate = key.waiters[name], list.terms.rate
@@ -282,6 +299,7 @@ function line.follow_rules(key, refill_time)
   if refill_time > 0 then key.booked = min(key.booked, now + refill_time) end
 end
 
+-- Make the lists of a queue due that save for a task, because a partition of the queue has stopped.
 function line.recheck_fronts(key, queue_name)
   for name, list in pairs(key.lists) do
     if list.queue == queue_name and list.terms.budget then list.is_due, key.waiters[name].is_stale = true, true end
@@ -298,10 +316,12 @@ end
 
 -- ── starting ──
 
+-- Return whether a task that has become due may enter its ready list.
 function line.admits(key, list, task)
   return has_room(key, list, task, function(queue_name) return queue_name == list.queue end)
 end
 
+-- Return whether a claim may start a ready task. The claim must end with finish_claim.
 function line.may_start(key, list, task, is_own)
   key.has_started[list.name] = key.has_started[list.name] or false
   local may_start
@@ -330,7 +350,7 @@ function line.start(key, list, task)
   refresh(key)
 end
 
--- Returns whether an empty claim must be repeated.
+-- Record how much room the claim's worker wants. Returns whether an empty claim must be repeated.
 function line.finish_claim(key, is_own, task_count, free)
   for name, has_started in pairs(key.has_started) do
     local waiter = key.waiters[name]
@@ -409,6 +429,7 @@ end
 
 -- ── serving ──
 
+-- Let the lists of a paused queue hold no room.
 function line.withdraw_queue(key, queue_name)
   local is_changed = false
   for _, waiter in pairs(key.waiters) do

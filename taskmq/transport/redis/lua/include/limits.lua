@@ -73,6 +73,7 @@ local function list_of(key, queue_name, spec, encoded_terms)
   return list
 end
 
+-- Add the waiters, grants and clocks in waiters:<key>.
 local function parse_waiters(key, text)
   local waiter
   for entry in gmatch(text, '[^\n]+') do
@@ -98,6 +99,7 @@ local function parse_waiters(key, text)
   end
 end
 
+-- Return the value of waiters:<key>.
 local function waiters_text(key)
   local entries = {}
   for name, waiter in pairs(key.waiters) do
@@ -207,6 +209,7 @@ local DUE_INDEXES, TIMER_INDEXES = {'owing', 'returning'}, {'resuming', 'opening
 
 local function index_of(list, kinds) return zset(queue_key(kinds[list.is_rated and 2 or 1], list.queue)) end
 
+-- Return the member that stands for a list in its queue's indexes.
 local function index_member(list)
   list.member = list.member
     or (list.is_rated and list.terms.label .. '\0' .. list.key or list.key .. '\0' .. format('%07.0f', list.copy.n))
