@@ -30,6 +30,8 @@ def test_every_check_is_on_the_page() -> None:
     }
     assert {(fault.check, fault.level) for fault in FAULTS} <= documented
     assert {name for name, _ in documented} == {fault.check for fault in FAULTS} | {
+        "bookmarks",
+        "queue-lock",
         "journal",
         "waits",
         "worker",
