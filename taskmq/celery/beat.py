@@ -85,12 +85,15 @@ class Declarations:
         priority_of(entry["task"], route.get("priority"), self._celery.conf.get("taskmq_priorities"))
         # The queue of a task that this app lacks may be served by another project, which does not know the entry.
         own_queue = queue if entry["task"] in self._celery.tasks else None
+        lifetime = _as_timedelta(route.get("expires")) or None
         tick = self._app.handlers[TICK_HANDLER].using(
             queue=self._celery.conf.task_default_queue if own_queue is None else own_queue.name,
             priority=MAX_PRIORITY,
-            expires=_as_timedelta(route.get("expires")) or None,
+            expires=lifetime,
         )
-        self._app.declare(valid_name(name), tick.message(name), overlap="allow", **trigger)
+        # Only ``request.expires`` tells a task its scheduled time, so the missed runs of other entries are identical.
+        misfire = "once" if lifetime is None else "all"
+        self._app.declare(valid_name(name), tick.message(name), overlap="allow", misfire=misfire, **trigger)
 
     def send(self, name: str) -> None:
         """Send the task of an entry through Celery, unless the tick is on another weekday."""

@@ -144,6 +144,9 @@ def _worker(celery_app: Any) -> Iterator[Finding]:
     if any(name in str(conf.worker_pool) for name in ("gevent", "eventlet")):
         fix = "remove the setting and any monkey patching, and use --pool threads with a high --concurrency"
         yield error("pool", f"worker_pool is {conf.worker_pool}", fix)
+    elif conf.worker_pool not in ("prefork", "processes", "threads", "solo"):
+        text = f"worker_pool {conf.worker_pool} has no effect: tasks run in child processes"
+        yield _make_warning("pool", text, 'set worker_pool to "prefork", "threads" or "solo"')
     if steps := _names(getattr(step, "__name__", str(step)) for step in unsupported_steps(celery_app)):
         fix = "move their code to the signal worker_init, or to a worker step that requires at most the timer"
         yield error("bootsteps", f"bootsteps that need Celery's consumer or pool do not run: {steps}", fix)

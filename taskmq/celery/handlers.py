@@ -55,6 +55,7 @@ from taskmq.queue import Limit
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.external_ids import slot_id
 from taskmq.worker.core.failure import Interrupted
+from taskmq.worker.execution.abandoned_threads import Abandoned
 from taskmq.worker.pools.processes.child_state import ProcessDied
 
 REQUEUE_DELAY = 0.01
@@ -307,7 +308,7 @@ class Handlers:
         if isinstance(error, TimeoutError):
             time_limit = (request.get("timelimit") or [None])[0] or task.time_limit or self._celery.conf.task_time_limit
             error = exceptions.TimeLimitExceeded(time_limit)
-        elif not isinstance(error, Exception) or isinstance(error, ProcessDied | Interrupted):
+        elif error is None or isinstance(error, ProcessDied | Interrupted | Abandoned | SystemExit | KeyboardInterrupt):
             error = exceptions.WorkerLostError(outcome.error)
         try:
             self._announce_failure(task, request, error)

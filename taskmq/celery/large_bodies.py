@@ -23,13 +23,19 @@ MIB = 1 << 20
 MAX_SIZE = 64 * MIB
 _MAX_SIZES_IN_STORE = {"mysql": 4 * MIB, "mariadb": 4 * MIB, "amqp": 4 * MIB, "http": 0}
 """The stores that cannot hold ``MAX_SIZE``, by the start of their URL. Base64 and their protocols enlarge a body."""
+_PREFERRED_SIZES_IN_STORE = dict.fromkeys(("redis", "valkey", "unix"), 4 * MIB)
+"""The stores that hold a larger body only if there is no result backend.
+
+Redis reads a whole task for each heartbeat, and serves no other client meanwhile.
+"""
 
 
 def pack(celery_app: Any, app: App, name: str, body: bytes) -> dict[str, str]:
     """Return the fields of an attachment that has, or refers to, this body. Raise PayloadTooLarge if it cannot."""
     scheme = scheme_of(app.config.url)
-    store_limit = next((size for prefix, size in _MAX_SIZES_IN_STORE.items() if scheme.startswith(prefix)), inf)
     has_backend = not isinstance(celery_app.backend, DisabledBackend)
+    sizes = _MAX_SIZES_IN_STORE | (_PREFERRED_SIZES_IN_STORE if has_backend else {})
+    store_limit = next((size for prefix, size in sizes.items() if scheme.startswith(prefix)), inf)
     limit = int(MAX_SIZE if has_backend else min(MAX_SIZE, max(store_limit, app.config.max_payload)))
     if len(body) > limit:
         raise PayloadTooLarge(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import multiprocessing
 import os
+import signal
 import sys
 import threading
 from collections.abc import Sequence
@@ -18,6 +19,7 @@ from celery._state import _set_task_join_will_block
 from celery.app import trace
 from kombu.utils.imports import symbol_by_name
 
+from taskmq._utils import system
 from taskmq.celery.logs import set_up_logging
 
 HEARTBEAT_INTERVAL = 2.0
@@ -57,6 +59,12 @@ def _needs_celery_worker(step: Any) -> bool:
     return any(map(_needs_celery_worker, step.requires))
 
 
+def _stop_without_grace(*_: object) -> None:
+    """Handle SIGQUIT, which is Celery's cold shutdown. A second SIGTERM ends the worker's grace period."""
+    signal.raise_signal(signal.SIGTERM)
+    signal.raise_signal(signal.SIGTERM)
+
+
 class Lifecycle:
     """The signals and bootsteps of one worker."""
 
@@ -69,6 +77,9 @@ class Lifecycle:
     def initialize(self, queues: Sequence[str], *, owns_process: bool) -> list[str]:
         """Send the signals that come before the pool starts. Return the queues, which their receivers may change."""
         celery_app, sender = self._celery, self._sender
+        if owns_process and threading.current_thread() is threading.main_thread():
+            for number in system.QUIT_SIGNALS:
+                signal.signal(number, _stop_without_grace)
         selection = celery_app.amqp.queues
         selection.select(
             [name for name in queues if "*" not in name and (name in selection or selection.create_missing)]

@@ -78,6 +78,13 @@ def test_worker_takes_its_defaults_from_celerys_settings(app: Any, pool: str, ex
     assert options.queues == ("celery",)
 
 
+@pytest.mark.parametrize(("pool", "is_reported"), [("prefork", False), ("threads", False), ("aio:Pool", True)])
+def test_doctor_reports_a_custom_pool(app, pool, is_reported):
+    app.conf.worker_pool = pool
+    (extension,) = load(app)._extensions
+    assert any(pool in finding.text for finding in extension.findings()) == is_reported
+
+
 def test_soft_time_limit_is_rejected_in_a_thread_pool(app: Any) -> None:
     task(soft_time_limit=5)(app)
     with pytest.raises(ConfigError, match=r"job, but pool threads .* use pool processes"):
@@ -150,6 +157,19 @@ def test_expiry_of_an_entry_counts_from_its_tick(app):
         sandbox.run("3m")
     first, second, *_ = (datetime.fromisoformat(request.expires) for request in requests)
     assert (first.second, first.microsecond, second - first) == (0, 0, timedelta(minutes=1))
+
+
+@pytest.mark.parametrize(("options", "expected_runs"), [({"expires": 3600}, 5), ({"expires": 120}, 2), ({}, 1)])
+def test_missed_times_run_until_they_expire(app, options, expected_runs):
+    expiries = []
+    define(app, "report", lambda self: expiries.append(self.request.expires), bind=True)
+    app.conf.beat_schedule = {"reports": {"task": "report", "schedule": 60, "options": options}}
+    with Sandbox(load(app)) as sandbox:
+        sandbox.run("1s")
+        expiries.clear()
+        sandbox.advance("5m")
+        sandbox.run()
+    assert len(expiries) == len(set(expiries)) == expected_runs
 
 
 def test_tick_that_runs_twice_sends_its_task_once(app):

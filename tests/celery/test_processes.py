@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import signal
 from pathlib import Path
 
+import pytest
+
 from taskmq import App, TaskState
+from taskmq._utils import system
 from tests.celery.project import Project
 from tests.support.waiting import until
 
@@ -190,6 +194,21 @@ def test_task_that_outlasts_the_grace_period_fails_in_the_result_backend(tmp_pat
         until(lambda: "long" in project.lines(), timeout=60)
     assert project.script(f"from proj import *; print(outcome(app.AsyncResult({task_id!r})))") == "WorkerLostError"
     assert "long: WorkerLostError" in project.lines()
+
+
+@pytest.mark.skipif(not system.QUIT_SIGNALS, reason="this platform has no SIGQUIT")
+def test_sigquit_ends_the_running_tasks_and_stores_their_outcomes(tmp_path):
+    project = plain(tmp_path)
+    project.script(
+        "from proj import *; sleep.apply_async(['early'], link_error=on_error.s()); sleep_again.delay('late')"
+    )
+    with project.process(*WORKER, "--concurrency", "2") as worker:
+        until(lambda: {"early", "late"} <= set(project.lines()), timeout=60)
+        worker.send_signal(signal.SIGQUIT)
+        assert worker.wait(60) == 0
+    assert {"early: WorkerLostError", "shutdown"} <= set(project.lines())
+    with App(store_url(tmp_path)) as app:
+        assert [task.state for task in app.tasks(handler="proj.sleep_again")] == [TaskState.QUEUED]
 
 
 def test_default_grace_period_interrupts_only_the_tasks_that_can_run_again(tmp_path):

@@ -583,6 +583,14 @@ def test_messages_that_celery_builds_from_results_may_exceed_max_payload(app, mo
         assert get((page.s(1) | measure.si(["x" * 300_000])).delay()) == 300_000
 
 
+@pytest.mark.parametrize("url", ["redis://store/0", "valkey://store/0", "unix:///store.sock"])
+@pytest.mark.parametrize("backend", ["cache+memory://", None])
+def test_redis_holds_a_very_large_message_only_without_a_result_backend(app, url, backend):
+    app.conf.result_backend = backend or "disabled"
+    fields = large_bodies.pack(app, App(url), "measure", b"x" * 5 * large_bodies.MIB)
+    assert list(fields) == ["body_result_id" if backend else "body"]
+
+
 def test_declaring_a_queue_returns_its_tasks_and_workers(app, add):
     add.apply_async((1,), queue="slow")
     with load(app).worker(), app.connection() as connection:

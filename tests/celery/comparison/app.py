@@ -1,5 +1,6 @@
 """The Celery project that the comparison runs on both workers. It records every signal and call in a file."""
 
+import asyncio
 import json
 import os
 import sys
@@ -111,6 +112,22 @@ def routed():
 @task
 def fail():
     raise KeyError("missing")
+
+
+@task
+def cancel_coroutine():
+    raise asyncio.CancelledError
+
+
+@task
+def terminate_own_process():
+    has_started = billiard.Event()
+    process = billiard.Process(target=lambda: (has_started.set(), time.sleep(60)))
+    process.start()
+    has_started.wait()
+    process.terminate()
+    process.join(30)
+    return process.is_alive()
 
 
 @task

@@ -58,6 +58,20 @@ def failure():
 
 
 @scenario
+def base_exception():
+    result = project.cancel_coroutine.delay()
+    yield
+    return outcome(result)
+
+
+@scenario
+def process_of_a_task():
+    result = project.terminate_own_process.delay()
+    yield
+    return outcome(result)
+
+
+@scenario
 def ignored():
     result = project.ignore.delay()
     yield
