@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import logging
+import re
 import sqlite3
 from contextlib import closing, nullcontext, suppress
 from dataclasses import make_dataclass
 from random import Random
 from typing import Annotated, NamedTuple, TypedDict
+from uuid import uuid4
 
 import msgspec
 import pydantic
 import pytest
+import redis
 import sentry_sdk
 from click.testing import CliRunner
 from opentelemetry.sdk.trace import TracerProvider
@@ -22,6 +25,8 @@ from sentry_sdk.transport import Transport
 from taskmq import App, Encrypted, EncryptionError, Limit, Retry, current, sentry, trace
 from taskmq.cli.task import command
 from taskmq.testing.signals import TIMEOUT
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 from tests.web.shop import opened
 
@@ -144,14 +149,47 @@ def define_routes(app, annotation, value):
     ]
 
 
-def dump(path):
-    with closing(sqlite3.connect(path)) as connection:
-        return repr(
-            [
-                connection.execute(f"SELECT * FROM {name}").fetchall()
-                for (name,) in connection.execute("SELECT name FROM sqlite_master WHERE type='table'").fetchall()
-            ]
-        )
+def sqlite_store(folder):
+    """Return a store's URL, and a function that returns all its data as text."""
+    path = folder / "tasks.db"
+
+    def dump():
+        with closing(sqlite3.connect(path)) as connection:
+            names = connection.execute("SELECT name FROM sqlite_master WHERE type='table'").fetchall()
+            return repr([connection.execute(f"SELECT * FROM {name}").fetchall() for (name,) in names])
+
+    return f"sqlite:///{path}?synchronous=off", dump
+
+
+def postgresql_store(folder):
+    server = postgres_server()
+    schema = server.place(str(folder))
+
+    def dump():
+        names = server.execute(f"SELECT tablename FROM pg_tables WHERE schemaname='{schema}'")
+        return repr([server.execute(f"SELECT * FROM {schema}.{name}") for (name,) in names])
+
+    return server.url(schema), dump
+
+
+def redis_store(folder):
+    server, prefix = redis_server(), f"{uuid4().hex}:"
+    commands = {
+        b"string": ["GET"],
+        b"hash": ["HGETALL"],
+        b"list": ["LRANGE", 0, -1],
+        b"set": ["SMEMBERS"],
+        b"zset": ["ZRANGE", 0, -1],
+        b"stream": ["XRANGE", "-", "+"],
+        b"none": ["GET"],
+    }
+
+    def dump():
+        with redis.Redis(unix_socket_path=server.socket) as client:
+            readers = {key: commands[client.type(key)] for key in client.keys(f"{prefix}*")}
+            return repr({key: client.execute_command(name, key, *args) for key, (name, *args) in readers.items()})
+
+    return server.url(prefix), dump
 
 
 @pytest.fixture
@@ -169,13 +207,15 @@ def reports():
 
 
 @pytest.mark.parametrize("keys", [[KEY], []], ids=["with a key", "without keys"])
-@pytest.mark.parametrize("seed", range(4))
-def test_no_route_leaks_plaintext_and_erasing_leaves_nothing(seed, keys, tmp_path, caplog, reports):
+@pytest.mark.parametrize(
+    ("create_store", "seed"), [*((sqlite_store, seed) for seed in range(4)), (redis_store, 4), (postgresql_store, 5)]
+)
+def test_no_route_leaks_plaintext_and_erasing_leaves_nothing(create_store, seed, keys, tmp_path, caplog, reports):
     caplog.set_level(logging.DEBUG, "taskmq")
     annotation, value = generate(Random(seed))
-    path, spans, provider = tmp_path / "tasks.db", InMemorySpanExporter(), TracerProvider()
+    spans, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(spans))
-    url = f"sqlite:///{path}?synchronous=off"
+    url, dump = create_store(tmp_path)
     app = App(url, encryption_keys=keys, task_log=True)
     sentry.instrument(app)
     trace.instrument(app, tracer_provider=provider)
@@ -190,7 +230,8 @@ def test_no_route_leaks_plaintext_and_erasing_leaves_nothing(seed, keys, tmp_pat
         with opened(app) as visitor:
             pages = [visitor.get(page).body for page in ("/tasks", *(f"/tasks/{task.id}" for task in app.tasks()))]
         outputs = {
-            "store": repr([file.read_bytes() for file in tmp_path.iterdir()]),
+            "store": dump(),
+            "files": repr([file.read_bytes() for file in tmp_path.iterdir()]),
             "logs": caplog.text,
             "pages": repr(pages),
             "traces": repr([span.to_json() for span in spans.get_finished_spans()]),
@@ -198,9 +239,9 @@ def test_no_route_leaks_plaintext_and_erasing_leaves_nothing(seed, keys, tmp_pat
         }
         assert [name for name, output in outputs.items() if SECRET in output] == []
 
-        assert CUSTOMER in dump(path)
+        assert CUSTOMER in dump()
         if keys:
             app.schedule("nightly").delete()
         arguments = ["delete", "--url", url, "--partition", CUSTOMER, "--cancel", "--yes"]
         assert CliRunner().invoke(command, arguments).exit_code == 0
-        assert CUSTOMER not in dump(path)
+        assert re.findall(f".{{0,80}}{CUSTOMER}.{{0,40}}", dump()) == []
