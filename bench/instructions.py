@@ -52,9 +52,11 @@ Figures = dict[tuple[str, str], list[float]]
 class Client:
     """Runs ``bench/plain_task.py`` with the taskmq of a checkout."""
 
+    program = "bench/plain_task.py"
+
     def __init__(self, checkout: Path, url: str, *command: str) -> None:
         self._process = subprocess.Popen(
-            [*command, sys.executable, "-P", str(HERE / "bench/plain_task.py"), url],
+            [*command, sys.executable, "-P", str(HERE / self.program), url],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -70,7 +72,7 @@ class Client:
         assert self._process.stdout
         print(line, file=self._process.stdin, flush=True)
         if not self._process.stdout.readline():
-            raise RuntimeError(f"bench/plain_task.py ended at: {line}")
+            raise RuntimeError(f"{self.program} ended at: {line}")
 
     def round(self) -> None:
         """Measure both phases once."""

@@ -159,6 +159,7 @@ OTHER_BENCHMARKS = {
     "documents": "the use of a budget, a small customer's wait and the calls after a 429, in `examples/documents`",
     "schedules": "thousands of schedules that are due at the same time",
     "long_tasks": "checkpoints, messages and sleeping tasks; with `dbos`, a comparison with DBOS",
+    "feature_costs": "the instructions of a step and of an encrypted task; with `--against`, relative to a commit",
     "children": "children relative to a workflow, and the delay of events",
     "celery_bridge": "a Celery project on taskmq, relative to Celery's own worker",
     "dashboard": "each dashboard page among two million tasks",

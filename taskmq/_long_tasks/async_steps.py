@@ -84,9 +84,11 @@ class AsyncStep:
             failures_before, scope = coordinator.failure_count, Scope(coordinator.replay, step.key)
             journal.running.add(scope)
             task = coordinator.step_tasks[step.key] = coordinator.loop.create_task(self._call_and_record(scope))
-            task.add_done_callback(partial(self._forget, scope))
+            finished = coordinator.loop.create_future()  # the caller's cancellation cancels this, and not the task
+            task.add_done_callback(partial(self._forget, scope, finished))
             try:
-                error = await asyncio.shield(task)
+                await finished
+                error = task.result()
             except asyncio.CancelledError:
                 await self._leave(task, scope, sibling_failed=coordinator.failure_count > failures_before)
                 raise
@@ -108,8 +110,10 @@ class AsyncStep:
         elif self._connection is not None:
             await asyncio.wait([task])
 
-    def _forget(self, scope: Scope, task: asyncio.Task[Any]) -> None:
-        """Remove a finished try from the records of running steps."""
+    def _forget(self, scope: Scope, finished: asyncio.Future[None], task: asyncio.Task[Any]) -> None:
+        """Remove a finished try from the records of running steps, and wake its caller."""
+        if not finished.done():
+            finished.set_result(None)
         self._journal.running.discard(scope)
         self._coordinator.abandoned.discard(scope)
         self._coordinator.step_tasks.pop(self._step.key, None)

@@ -109,6 +109,10 @@ class Coordinator:
         """Whether a step is running, or a call is parked."""
         return bool(self._journal.running) or not (self._supervisor is None or self._supervisor.done())
 
+    def is_on_running_loop(self) -> bool:
+        """Return whether the caller runs on the coordinator's event loop."""
+        return self.loop is asyncio.get_running_loop()
+
     # ── the store ──
 
     async def call_store(self, call: Callable[[], T]) -> T:

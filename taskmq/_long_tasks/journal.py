@@ -53,6 +53,7 @@ from taskmq.transport.traits import traits_of
 
 T = TypeVar("T")
 log = logging.getLogger("taskmq.worker")
+_clock = SystemClock()
 
 FLUSH_INTERVAL = 1.0
 """Seconds between two writes of a task's cursors and other deferred values."""
@@ -140,6 +141,7 @@ class Journal:
         self._must_stop = self._must_stop_waiting = must_stop
         self._is_last_attempt = is_last_attempt
         self._is_aborted = False
+        self._checkpoints: Checkpoints | None = None
         self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
         self._entry_count = self._entry_bytes = self._last_position = self._forgiven_attempts = 0
         self._used_keys: set[str] = set()
@@ -284,11 +286,12 @@ class Journal:
 
     def checkpoints(self) -> Checkpoints:
         """Return the store, or raise a permanent ConfigError if it keeps no checkpoints."""
-        try:
-            store = self.runtime.store() if self._entry_count else self.open_store()
-            return checkpoints_of(store, "a checkpoint, cursor, wait, child or event")
-        except ConfigError as error:
-            raise permanent(error) from None
+        if self._checkpoints is None:
+            try:
+                self._checkpoints = checkpoints_of(self.open_store(), "a checkpoint, cursor, wait, child or event")
+            except ConfigError as error:
+                raise permanent(error) from None
+        return self._checkpoints
 
     def read(self, key: str | None) -> dict[str, str]:
         """Read one value or all values from the store."""
@@ -328,8 +331,7 @@ class Journal:
 
     def check_room(self, key: str) -> None:
         """Raise unless the store keeps checkpoints and the task may have one more."""
-        if not self._entry_count:
-            self.checkpoints()
+        self.checkpoints()
         if self._entry_count >= MAX_CHECKPOINTS:
             message = (
                 f"{name_of(key)!r} cannot be stored, because the task has the maximum of "
@@ -340,22 +342,24 @@ class Journal:
     def _set_in_memory(self, key: str, entry: Entry) -> str:
         """Check the limits, add the entry to the loaded values, and return its stored form."""
         values = self.load()
-        old_text = values.get(key)
-        is_added = old_text is None and not key.startswith(FAILURE)  # a failure belongs to a call that is counted
-        if is_added:
-            self.check_room(key)
-        old_entry = None if old_text is None else parse_entry(old_text)
-        position = (entry.position or self.next_position()) if old_entry is None else old_entry.position
-        text = replace(entry, position=position, at=SystemClock().now() if old_entry is None else old_entry.at).text()
-        size = self._entry_bytes + len(text.encode()) - len((old_text or "").encode())
-        if size > max(MAX_TOTAL_BYTES, self._entry_bytes):
+        size, is_added = self._entry_bytes, False
+        if (old_text := values.get(key)) is None:
+            if is_added := not key.startswith(FAILURE):  # a failure belongs to a call that is counted
+                self.check_room(key)
+            entry = replace(entry, position=entry.position or self.next_position(), at=_clock.now())
+        else:
+            old_entry, size = parse_entry(old_text), size - len(old_text.encode())
+            entry = replace(entry, position=old_entry.position, at=old_entry.at)
+        data = msgspec.json.encode(entry)
+        size += len(data)
+        if size > MAX_TOTAL_BYTES and size > self._entry_bytes:
             message = (
                 f"{name_of(key)!r} cannot be stored, because the task's checkpoints would have {size:,} bytes "
                 f"and the limit is {MAX_TOTAL_BYTES:,}: store the data elsewhere and return a reference to it"
             )
             raise permanent(InvalidArgument(message))
         self._entry_count, self._entry_bytes = self._entry_count + is_added, size
-        values[key] = text
+        text = values[key] = data.decode()
         return text
 
     def _remove_from_memory(self, key: str) -> None:

@@ -120,12 +120,10 @@ class LongTaskMethods:
 
     def _open_coordinator(self) -> Coordinator:
         """Return the coordinator for the running event loop."""
-        import asyncio  # imported lazily: it would add 35 ms to every import of taskmq
-
-        from taskmq._long_tasks.concurrency import Coordinator
-
         replay = self._open_replay()
-        if self._coordinator is None or self._coordinator.loop is not asyncio.get_running_loop():
+        if self._coordinator is None or not self._coordinator.is_on_running_loop():
+            from taskmq._long_tasks.concurrency import Coordinator  # asyncio would add 35 ms to every import of taskmq
+
             self._coordinator = Coordinator(replay, self, lambda: self._handler_task)
         return self._coordinator
 

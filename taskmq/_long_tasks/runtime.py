@@ -142,10 +142,11 @@ class _Threads:
 
     def _reset(self) -> None:
         self._calls: SimpleQueue[Callable[[], None]] = SimpleQueue()
-        self._idle = threading.Semaphore(0)
+        self._idle: list[None] = []
+        """One item for each idle thread. A list is as safe as a semaphore here, and much faster."""
 
     def submit(self, call: Callable[[], None]) -> None:
-        if not self._idle.acquire(blocking=False):
+        if not self._take_idle_thread():
             threading.Thread(target=self._serve, name="taskmq-step", daemon=True).start()
         self._calls.put(call)
 
@@ -154,10 +155,17 @@ class _Threads:
             try:
                 self._calls.get(timeout=IDLE_THREAD_TIMEOUT)()
             except Empty:
-                if self._idle.acquire(blocking=False):
+                if self._take_idle_thread():
                     return
             else:
-                self._idle.release()
+                self._idle.append(None)
+
+    def _take_idle_thread(self) -> bool:
+        try:
+            self._idle.pop()
+        except IndexError:
+            return False
+        return True
 
 
 _threads = _Threads()

@@ -64,7 +64,8 @@ def resolved_annotations(function: Callable[..., Any], scope: dict[str, Any] | N
 
 def innermost(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return the annotated function behind decorators, partials and callable objects."""
-    function = inspect.unwrap(function)
+    if hasattr(function, "__wrapped__"):
+        function = inspect.unwrap(function)
     if isinstance(function, partial):
         return innermost(function.func)
     return function if hasattr(function, "__code__") or isinstance(function, type) else type(function).__call__
