@@ -35,6 +35,8 @@ MAX_FIELD_BYTES = 4000
 MAX_BYTES = 48_000
 """The maximum size of all arguments and attributes of an exception."""
 MAX_DEPTH = 12
+MAX_DEFINITIONS = 64
+"""The number of definitions of one class from which a copy derives, if a function has defined it several times."""
 MAX_PROBLEMS = 50
 """The number of errors that are stored with a ValidationError of pydantic."""
 
@@ -356,9 +358,9 @@ def _is_pydantic_error(kind: type) -> bool:
 
 
 def is_other_definition(copy: BaseException, original: BaseException) -> bool:
-    """Return whether a copy has another definition of the original's class, which a function has defined twice."""
+    """Return whether a copy derives only from other definitions of the original's class."""
     kind = type(original)
-    return any(base is not kind and _path_of(base) == _path_of(kind) for base in type(copy).__mro__)
+    return not isinstance(copy, kind) and _path_of(kind) in map(_path_of, type(copy).__mro__)
 
 
 def _has_path(kind: type) -> bool:
@@ -389,8 +391,13 @@ def _find_exception_class(path: str) -> type | None:
     target = _find_by_path(path)
     if isinstance(target, type) and issubclass(target, Exception):
         return target
-    # A class that is defined in a function has no path. Its latest definition is the last subclass of its base.
-    matches = [kind for kind in _subclasses(Exception) if _path_of(kind) == path]
+    # A function may define a class several times, as an SDK does for each client, and the handler may catch any.
+    matches = [kind for kind in _subclasses(Exception) if _path_of(kind) == path and "_is_union" not in vars(kind)]
+    if len(matches) > 1:
+        latest, bases = matches[-1], tuple(dict.fromkeys(reversed(matches[-MAX_DEFINITIONS:])))
+        members = {"__module__": latest.__module__, "__qualname__": latest.__qualname__, "_is_union": True}
+        with suppress(Exception):  # some classes cannot be combined
+            return type(latest.__name__, bases, members)
     return matches[-1] if matches else None
 
 

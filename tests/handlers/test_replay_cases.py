@@ -181,6 +181,21 @@ def test_exception_that_is_not_json_data_is_caught_in_every_run(error, read, def
     assert seen == [(read(error), is_step_failed)] * 2
 
 
+@pytest.mark.parametrize("defaults", ["1.1", "1.2"])
+def test_exception_is_caught_although_a_factory_has_defined_its_class_again(defaults):
+    own_class, _other_class = (type("NoSuchKey", (Exception,), {"__module__": "sdk.factory"}) for _ in range(2))
+    caught, step = [], failing([own_class("key")], [])
+
+    def handler():
+        try:
+            current().checkpoint("fetch", step)
+        except own_class as error:
+            caught.append(error.args)
+        current().sleep("later", 1)
+
+    assert (run(App("memory://", defaults=defaults), handler).state, caught) == (TaskState.SUCCEEDED, [("key",)] * 2)
+
+
 class Card(TypedDict):
     primary_number: Annotated[str, Encrypted]
 
