@@ -13,9 +13,10 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from typing import Any, TypeVar
 
@@ -56,6 +57,21 @@ class _Parked:
     pending: Pending | None = None
     task: Task | None = field(default_factory=asyncio.current_task)
     future: asyncio.Future[None] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
+
+
+class _Making:
+    """Passes the exception of its block, or None, to a function. It is cheaper than a generator."""
+
+    __slots__ = ("_on_exit",)
+
+    def __init__(self, on_exit: Callable[[BaseException | None], None]) -> None:
+        self._on_exit = on_exit
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._on_exit(error)
 
 
 _Heap = list[tuple[Any, int, _Parked]]
@@ -140,11 +156,13 @@ class Coordinator:
     async def reach_stopping_point(self, check: Callable[[], None]) -> None:
         """Run a check that raises Stopped. If a write has found a request to cancel, cancel the handler first."""
         journal = self._journal
-        if journal.has_cancel_request and not journal.may_block:
+        if journal.may_block:
+            return await self.call_store(check)
+        if journal.has_cancel_request:
             journal.runtime.cancel(journal.delivery)
             for _ in range(LOOP_TURNS):
                 await asyncio.sleep(0)
-        await self.call_journal(check)
+        return check()
 
     async def load(self, *, stores_children: bool = True) -> None:
         """Read the values of earlier runs, and store a batch of children. Concurrent callers keep their order."""
@@ -161,24 +179,24 @@ class Coordinator:
     async def begin(self, key: str, kind: str, *, is_ordered: bool = True) -> Call:
         """Begin a call. Make it inside ``making``."""
         await self.load(stores_children=not key.startswith(CHILD))
-        await self.reach_stopping_point(lambda: self._journal.check_call(key))
+        await self.reach_stopping_point(partial(self._journal.check_call, key))
         call = self.replay.begin(key, kind, is_ordered=is_ordered)
         self.note_activity()
         return call
 
-    @contextmanager
-    def making(self, call: Call) -> Iterator[None]:
-        """Track a call until it returns or raises, and record its cancellation."""
-        task, began_at = asyncio.current_task(), self.loop.time()
+    def making(self, call: Call) -> _Making:
+        """Return a context manager that tracks a call until it returns or raises, and records its cancellation."""
+        task = asyncio.current_task(self.loop)
         self._callers[task] = self._callers.get(task, 0) + 1
+        return _Making(partial(self._end_call, call, task, self.loop.time()))
+
+    def _end_call(self, call: Call, task: Task | None, began_at: float, error: BaseException | None) -> None:
         try:
-            yield
-        except BaseException as error:
-            if isinstance(error, asyncio.CancelledError) and self._journal.is_active and not call.scope.is_over:
-                self._record_cancellation(call, self.loop.time() - began_at)
-            self._journal.release(call.key)
-            self.failure_count += isinstance(error, Exception)
-            raise
+            if error is not None:
+                if isinstance(error, asyncio.CancelledError) and self._journal.is_active and not call.scope.is_over:
+                    self._record_cancellation(call, self.loop.time() - began_at)
+                self._journal.release(call.key)
+                self.failure_count += isinstance(error, Exception)
         finally:
             if remaining_count := self._callers.pop(task) - 1:
                 self._callers[task] = remaining_count
@@ -260,13 +278,13 @@ class Coordinator:
 
     def _may_deliver(self) -> bool:
         """Return whether the caller can get an outcome before the handler has had time to react to the last one."""
-        return self._receiver in (None, asyncio.current_task()) and _first_of(self._unmarked) is None
+        return self._receiver in (None, asyncio.current_task(self.loop)) and _first_of(self._unmarked) is None
 
     def _is_unrivalled(self, call: Call) -> bool:
         return self._may_deliver() and len(call.scope.pending) == 1 and call.scope.order.next_mark is None
 
     def _note_delivery(self) -> None:
-        self._receiver, self._delivered_at = asyncio.current_task(), self.loop.time()
+        self._receiver, self._delivered_at = asyncio.current_task(self.loop), self.loop.time()
 
     def note_activity(self) -> None:
         """Have the supervisor look at the parked calls again."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
 
 from taskmq._app.async_variants import run_in_thread
@@ -40,6 +40,7 @@ from taskmq.state import Progress
 if TYPE_CHECKING:
     import asyncio
 
+    from taskmq._long_tasks.async_steps import AsyncStep
     from taskmq._long_tasks.concurrency import Coordinator
 
 P = ParamSpec("P")
@@ -507,10 +508,15 @@ class StepOptions:
     async def acheckpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def acheckpoint(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Call ``Context.acheckpoint`` with these options. The connection may be an async one."""
-        from taskmq._long_tasks.async_steps import AsyncStep  # imported lazily, because it imports asyncio
-
         step = Step(self._context._open_replay(), name, function, self._retry)
         if step.replay.child_batch and self._connection is not None:
             await run_in_thread(self._context._store_children_before, self._connection)
         call = partial(function, *args, **kwargs)
-        return await AsyncStep(step, self._context._open_coordinator(), call, self._connection).run()
+        return await _async_step_class()(step, self._context._open_coordinator(), call, self._connection).run()
+
+
+@cache
+def _async_step_class() -> type[AsyncStep]:
+    from taskmq._long_tasks.async_steps import AsyncStep  # imported lazily, because it imports asyncio
+
+    return AsyncStep
