@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn, TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -141,7 +141,7 @@ class Journal:
         self._must_stop = self._must_stop_waiting = must_stop
         self._is_last_attempt = is_last_attempt
         self._is_aborted = False
-        self._checkpoints: Checkpoints | None = None
+        self._checked_store: Checkpoints | None = None
         self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
         self._entry_count = self._entry_bytes = self._last_position = self._forgiven_attempts = 0
         self._used_keys: set[str] = set()
@@ -286,12 +286,13 @@ class Journal:
 
     def checkpoints(self) -> Checkpoints:
         """Return the store, or raise a permanent ConfigError if it keeps no checkpoints."""
-        if self._checkpoints is None:
-            try:
-                self._checkpoints = checkpoints_of(self.open_store(), "a checkpoint, cursor, wait, child or event")
-            except ConfigError as error:
-                raise permanent(error) from None
-        return self._checkpoints
+        try:
+            store: object = self.runtime.store() if self._entry_count else self.open_store()
+            if store is not self._checked_store:  # in Django, it depends on the caller's transaction
+                self._checked_store = checkpoints_of(store, "a checkpoint, cursor, wait, child or event")
+        except ConfigError as error:
+            raise permanent(error) from None
+        return cast(Checkpoints, store)
 
     def read(self, key: str | None) -> dict[str, str]:
         """Read one value or all values from the store."""
@@ -331,7 +332,8 @@ class Journal:
 
     def check_room(self, key: str) -> None:
         """Raise unless the store keeps checkpoints and the task may have one more."""
-        self.checkpoints()
+        if not self._entry_count:
+            self.checkpoints()
         if self._entry_count >= MAX_CHECKPOINTS:
             message = (
                 f"{name_of(key)!r} cannot be stored, because the task has the maximum of "
