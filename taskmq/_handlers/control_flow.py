@@ -157,5 +157,5 @@ class permanent_errors:  # noqa: N801  # named like contextlib's context manager
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if isinstance(error, InvalidArgument | ConfigError):
+        if error is not None and isinstance(error, InvalidArgument | ConfigError):
             permanent(error)

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, NamedTuple, NoReturn, TypeVar, cast
+from typing import Any, NamedTuple, NoReturn, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -287,12 +287,13 @@ class Journal:
     def checkpoints(self) -> Checkpoints:
         """Return the store, or raise a permanent ConfigError if it keeps no checkpoints."""
         try:
-            store: object = self.runtime.store() if self._entry_count else self.open_store()
+            store: Any = self.runtime.store() if self._entry_count else self.open_store()
             if store is not self._checked_store:  # in Django, it depends on the caller's transaction
                 self._checked_store = checkpoints_of(store, "a checkpoint, cursor, wait, child or event")
         except ConfigError as error:
             raise permanent(error) from None
-        return cast(Checkpoints, store)
+        checkpoints: Checkpoints = store
+        return checkpoints
 
     def read(self, key: str | None) -> dict[str, str]:
         """Read one value or all values from the store."""

@@ -173,9 +173,9 @@ class Replay:
             journal.reserve(key, kind)
             scope, entry = self.scope(), journal.get(key)
             scope.keys.add(key)
-            failure = self.failures.find(key, scope.name, scope.failure_counts.get(key, 0)) if self.failures else None
-            call = Call(key, scope, 0 if entry is None else entry.position, entry, failure)
+            call = Call(key, scope, 0 if entry is None else entry.position, entry, None)
             if self.failures:
+                failure = call.failure = self.failures.find(key, scope.name, scope.failure_counts.get(key, 0))
                 self.note_continuation(is_work=key.startswith(WORK), is_new=entry is None and failure is None, key=key)
             if is_ordered:
                 self._order(call)
