@@ -45,6 +45,7 @@ _SERVED = (
 )
 _POSTGRESQL = (
     *("tests/conformance/test_postgresql.py", "tests/transport/sql/test_postgresql_plans.py"),
+    *("tests/transport/sql/test_bookmarks.py", "tests/transport/sql/test_old_snapshots.py"),
     *("tests/transport/sql/test_postgresql_keys.py", *_SERVED),
 )
 _MYSQL = ("tests/conformance/test_mariadb.py", *_SERVED)
