@@ -170,6 +170,9 @@ class BaseSession:
 
     # ── limits, rates and parked tasks, which PostgreSQL reads ahead (policy/key_line.py) ──
 
+    def delete_idle_limits(self) -> None:
+        """Do nothing, because ``write_limits`` keeps no row for an idle key."""
+
     def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
         for key in limits:
             for statement in DELETE_LIMITS:

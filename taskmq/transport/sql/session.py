@@ -330,6 +330,10 @@ class Session(Protocol):
         """Take the lock of ``load_limits``, and return the namespace's limit rules."""
         ...
 
+    def delete_idle_limits(self) -> None:
+        """Delete the rows that ``write_limits`` has kept for keys that are not in use."""
+        ...
+
     def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
         """Replace the state of these keys. Delete a key that has no running tasks, no line and no ``rows``."""
         ...

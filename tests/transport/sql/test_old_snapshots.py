@@ -101,6 +101,17 @@ def test_bookmarks_and_rows_of_idle_keys_are_kept_only_while_a_snapshot_is_old(s
     assert pooler.server.execute("SELECT 1 FROM taskmq_bookmarks UNION SELECT 1 FROM taskmq_limits", schema) == []
 
 
+def test_deleting_tasks_leaves_no_row_of_their_idle_limit_key(stack, tmp_path):
+    server = postgres_server()
+    schema = server.place(str(tmp_path))
+    store, task = use_mode(connect(stack, server.url(schema)), Mode.VARIANTS), message(limit=Limit("customer-7", 1))
+    publish_all(store, task)
+    acknowledge(store, claim(store, 1))
+    assert server.execute("SELECT limit_key FROM taskmq_limits", schema) == [("customer-7",)]
+    assert connect(stack, server.url(schema)).purge([task.id]) == 1
+    assert server.execute("SELECT limit_key FROM taskmq_limits", schema) == []
+
+
 def test_snapshot_of_a_replica_is_noticed_and_a_failover_hides_no_task(stack):
     primary = start_server(stack)
     open_schema(primary.url()).up()

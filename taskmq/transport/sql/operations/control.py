@@ -185,7 +185,9 @@ def purge(session: Session, task_ids: Sequence[str]) -> int:
         with locked_queues(session, {queue for queue, _ in held_partitions.values()}) as queue_states:
             for task_id, (queue, code) in held_partitions.items():
                 lift_hold(queue_states[queue], code, task_id)
-    return delete_records(session, task_ids)
+    deleted_count = delete_records(session, task_ids)
+    session.delete_idle_limits()  # a key may name the customer who is being erased
+    return deleted_count
 
 
 def pause_partition(session: Session, queue: str, code: str, paused: bool) -> None:

@@ -513,6 +513,10 @@ class PgSession(PlainStatements, NetworkedSession):
         self.send()
         return {row[0]: LimitRow(*row[1:]) for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
 
+    def delete_idle_limits(self) -> None:
+        self._lock_limits()
+        self._defer(statements.DELETE_IDLE_LIMITS, (self.namespace,))
+
     def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
         for key in limits:
             self._limit_rows.pop(key, None)

@@ -61,6 +61,7 @@ STATEMENTS = (
     highs BIGINT[] NOT NULL,
     stragglers BIGINT[] NOT NULL
 )""",
+    f"COMMENT ON TABLE {TABLE} IS 'where the lists of tasks begin, while an old snapshot keeps dead rows'",
     f"CREATE INDEX IF NOT EXISTS ix_taskmq_bookmarks_last ON {TABLE} (server, kind, owner, since)",
     (
         "CREATE OR REPLACE FUNCTION taskmq_stamp() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN "
