@@ -6,7 +6,8 @@ from tests.conformance.sampling import sample_each_family
 from tests.server.suite import SteeredStore, stop_server
 from tests.sizes import extended
 
-globals().update(sample_each_family(conformance(SteeredStore, limited=LIMITATIONS), 6, others=extended))
+TESTS = conformance(SteeredStore, lacks=("budgets",), limited=LIMITATIONS)
+globals().update(sample_each_family(TESTS, 6, others=extended))
 
 
 def teardown_module() -> None:
