@@ -41,12 +41,12 @@ def purge_waiting(store: Inspect, queue: str, partition: str | None, pages: Page
     else:
         for task_ids in batches_to_cancel(filter(selects, page) for page in pages()):
             cancelled += cancel_tasks(store, task_ids, withdraws=only is not None).count(TaskState.CANCELLED)
-    for code in () if partition is None else _held_partitions(store, queue, partition):
+    for code in () if partition is None else held_partitions(store, queue, partition):
         skip_head(store, queue, code)
     return cancelled
 
 
-def _held_partitions(store: Inspect, queue: str, code: str) -> list[str]:
+def held_partitions(store: Inspect, queue: str, code: str) -> list[str]:
     """Return the code of an ordered partition if it is held, or those of a customer's held orders."""
     if code.startswith("!"):
         return [info.code for info in store.partitions(queue, [code]) if info.held_by is not None]
@@ -61,13 +61,13 @@ def _held_partitions(store: Inspect, queue: str, code: str) -> list[str]:
 
 def batches_to_cancel(pages: Iterable[Iterable[TaskInfo]]) -> Iterator[list[str]]:
     """Yield the ids of each page. The tasks of workflows come last and together, so that none starts another."""
-    of_workflows: list[str] = []
+    workflow_task_ids: list[str] = []
     for page in pages:
         plain_ids: list[str] = []
         for task in page:
-            (of_workflows if is_step(task.id) or task.returned is not None else plain_ids).append(task.id)
+            (workflow_task_ids if is_step(task.id) or task.returned is not None else plain_ids).append(task.id)
         yield from (plain_ids[start : start + BATCH_SIZE] for start in range(0, len(plain_ids), BATCH_SIZE))
-    yield of_workflows
+    yield workflow_task_ids
 
 
 def purge_tasks(store: Inspect, task_ids: Sequence[str]) -> list[TaskState | None]:

@@ -103,13 +103,14 @@ class RetryStore:
         return None
 
     def _as_successor(self, retry: Message) -> Message:
-        """Give a retry the running task's partition and limit. Remove any key, which the running task may hold."""
-        partition, limit = retry.partition, retry.limit
-        if partition is None and self._context.partition is not None:
-            partition = Partition(self._context.partition)
-        if limit is None and (task := self._read_task()) is not None:
-            limit = task.limit
-        return broker.without_key(replace(retry, partition=partition, limit=limit))
+        """Give a retry the running task's partitions and limit. Remove any key, which the running task may hold."""
+        task = self._read_task()
+        if retry.partition is None and self._context.partition is not None:
+            customer = Partition(task.customer) if task and task.customer else None
+            retry = replace(retry, partition=Partition(self._context.partition), customer=customer)
+        if retry.limit is None and task is not None:
+            retry = replace(retry, limit=task.limit)
+        return broker.without_key(retry)
 
     def _with_predecessor(self, successor: Message) -> Message:
         envelope = decode_envelope(successor.body)

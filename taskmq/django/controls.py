@@ -15,7 +15,7 @@ from types import EllipsisType
 from typing import Any, Protocol
 
 from taskmq._actions.limit_definitions import list_settings
-from taskmq._actions.purges import WAITING
+from taskmq._actions.purges import WAITING, held_partitions
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_id
 from taskmq._workflows import purge as purging
@@ -162,6 +162,13 @@ class DjangoPartitionControl(PartitionControl):
         self._app._after_commit(configure)
         return self.info() is not None
 
+    def reset(self) -> bool:
+        """Remove the settings of ``configure``. If that follows the commit, return whether the partition exists."""
+        if not self._app._defers_changes():
+            return super().reset()
+        self._app._after_commit(super().reset)
+        return self.info() is not None
+
     def release(self) -> bool:
         if not self._app._defers_changes():
             return super().release()
@@ -179,7 +186,9 @@ class DjangoPartitionControl(PartitionControl):
         if not self._app._defers_changes():
             return super().purge() + self._app._purge_uncommitted(self.queue, self.code)
         count = _purge_after_commit(self._app, self.queue, self.code)
-        self._if_held(super().skip_head)
+        for code in held_partitions(self._store, self.queue, self.code):
+            order = PartitionControl(self._source, self.queue, code)
+            DjangoPartitionControl(self._app, order)._if_held(order.skip_head)
         return count + self._app._purge_uncommitted(self.queue, self.code)
 
     def _has_waiting(self) -> bool:

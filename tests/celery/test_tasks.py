@@ -360,6 +360,19 @@ def test_retry_can_change_the_priority(app):
     assert stored(app, result).priority == 7
 
 
+def test_retry_that_becomes_a_new_task_keeps_its_order_and_its_customer(app):
+    @app.task(bind=True, name="job")
+    def job(self):
+        if not self.request.retries:
+            raise self.retry(queue="slow", countdown=0)
+
+    result = job.apply_async(partition="shop", ordered_by="order")
+    with load(app).worker(queues="celery,slow"):
+        get(result)
+    first, successor = app_for(app).by_external_id(result.id)
+    assert (successor.partition, successor.customer) == (first.partition, "shop")
+
+
 def test_retry_that_becomes_a_new_task_keeps_its_limit_and_ignores_its_key(app):
     app.conf.task_routes = {"job": {"key": "routed"}}
 

@@ -188,6 +188,30 @@ def test_controls_follow_the_transaction(shop):
     assert observe() == ["QUEUED", "CANCELLED", "QUEUED", "CANCELLED", "CANCELLED", True, 3, True]
 
 
+def test_reset_of_a_partition_follows_the_transaction(shop):
+    shop.send.using(partition="p").enqueue()
+    partition = shop.app.partition("q", "p")
+    partition.configure(weight=5)
+    with shop.rolled_back():
+        partition.reset()
+    assert partition.info().weight == 5
+    with shop.atomic():
+        partition.configure(weight=7)
+        assert partition.reset()
+    assert partition.info().weight == 1
+
+
+def test_purge_of_a_customer_in_a_transaction_clears_the_holds_of_its_orders(shop):
+    app = shop.app
+    app.queue("q").configure(on_dead="hold")
+    shop.send.using(partition="p", ordered_by="order").enqueue()
+    app.store.settle(Settle(items=[Settlement(delivery, Dead("no")) for delivery in claim(app.store)]))
+    assert app.store.partitions("q", stopped=True)
+    with shop.atomic():
+        app.partition("q", "p").purge()
+    assert app.store.partitions("q", stopped=True) == []
+
+
 def assert_purge_covers_the_transactions_tasks(app, atomic, rolled_back):
     send = app.ref("h", queue="q", partition="p")
     send.enqueue()
