@@ -32,7 +32,7 @@ Copy = tuple[str, str]
 """The key and the label of a limit."""
 
 
-def with_limit_functions(handlers: Mapping[str, Any]) -> dict[str, Any]:
+def handlers_with_limit_functions(handlers: Mapping[str, Any]) -> dict[str, Any]:
     """Return the handlers whose limits are functions, by name and by alias."""
     return {
         name: task
@@ -44,8 +44,10 @@ def with_limit_functions(handlers: Mapping[str, Any]) -> dict[str, Any]:
 
 def compute_limit(task: Any, stored: envelope.Envelope) -> Limit | None:
     """Call a handler's limit function with a task's stored arguments. Raise InvalidArgument if that fails."""
-    gaps = {placeholder.path[0] for placeholder in stored.places}
-    fields = task._compute_options({"limit": task._handler_functions["limit"]}, stored.args, stored.kwargs, gaps)
+    placeholder_arguments = {placeholder.path[0] for placeholder in stored.places}
+    fields = task._compute_options(
+        {"limit": task._handler_functions["limit"]}, stored.args, stored.kwargs, placeholder_arguments
+    )
     return fields.get("limit")  # type: ignore[no-any-return]
 
 

@@ -36,7 +36,7 @@ def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
 
 
 def run_deferred(store: Store, limit_key: str, until: int) -> None:
-    """Make the tasks of a limit key due that their handlers have deferred until this time or an earlier one."""
+    """Run a limit key's deferred tasks now, if they are due no later than ``until``."""
     for queue in store.stats():
         task_ids, cursor = [], None
         while queue.counts["retrying"]:

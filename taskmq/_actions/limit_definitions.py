@@ -22,7 +22,7 @@ from zlib import crc32
 
 import msgspec
 
-from taskmq._actions.computed_limits import Copy, changed_copies, with_limit_functions
+from taskmq._actions.computed_limits import Copy, changed_copies, handlers_with_limit_functions
 from taskmq.errors import ConfigError, InvalidArgument, TaskMQError
 from taskmq.policy import key_rate
 from taskmq.queue import Limit
@@ -174,7 +174,7 @@ def _limit_store(store: Store) -> DefinesLimits:
 
 
 def _change(store: Store, change: Callable[[Sources], object]) -> Sources:
-    """Apply a change to the stored sources, which may be called again after a conflict, and return the result."""
+    """Apply ``change`` to the stored sources and return them. After a conflict, ``change`` is called again."""
     while True:
         stored = _limit_store(store).limit_definitions()
         before, sources = _decode(stored), _decode(stored)
@@ -232,7 +232,7 @@ class DeclaredLimits:
         self._app_limits = AppLimits.of(handlers, bounds)
         self._handler_hashes = _hashes(handlers)
         self.are_stored = not supports(store, DefinesLimits)
-        self._computing_handlers = {} if self.are_stored else with_limit_functions(handlers)
+        self._computing_handlers = {} if self.are_stored else handlers_with_limit_functions(handlers)
         self._recompute_at: float | None = None
 
     def store(self) -> None:
@@ -311,7 +311,10 @@ def configure(store: Store, bounds: Limit) -> list[str]:
     def change(sources: Sources) -> None:
         earlier_label = sources.settings.get(pattern)
         if earlier_label is None and len(sources.settings) >= MAX_PATTERNS:
-            raise InvalidArgument(f"{MAX_PATTERNS:,} limit keys have settings already: reset some, or use a prefix*")
+            raise InvalidArgument(
+                f"cannot configure {pattern!r}, because {MAX_PATTERNS:,} patterns already have settings: "
+                "reset some, or use a prefix that ends with *"
+            )
         sources.settings[pattern] = label_of(overlay(numbers_of(earlier_label), bounds) if earlier_label else bounds)
 
     warnings = list(_warnings(store, bounds))

@@ -70,7 +70,9 @@ def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None, 
             if from_checkpoint is not None and not try_again:
                 kept_values = _rewind(values_by_task, from_checkpoint)
             else:
-                kept_values = _reopen(values_by_task, try_again) if try_again else {key: {} for key in failed_ids}
+                kept_values = (
+                    _discard_failures(values_by_task, try_again) if try_again else {key: {} for key in failed_ids}
+                )
             for task_id, kept in kept_values.items():
                 _reject_unfinished_children(store, task_id, values_by_task[task_id], kept)
             kept_by_task |= kept_values
@@ -95,7 +97,7 @@ def _rewind(values_by_task: _Values, name: str) -> _Values:
     return kept_by_task
 
 
-def _reopen(values_by_task: _Values, names: Sequence[str]) -> _Values:
+def _discard_failures(values_by_task: _Values, names: Sequence[str]) -> _Values:
     """Return the values of these tasks without the named failures. Raise if no task has one of them."""
     if unknown_names := set(names).difference(*map(failed_names, values_by_task.values())):
         task_id = next(iter(values_by_task))

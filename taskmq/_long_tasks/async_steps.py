@@ -47,7 +47,7 @@ class AsyncStep:
             await coordinator.repeat_cancellation(call)
             if (earlier_try := coordinator.step_tasks.get(step.key)) is not None:  # its caller was cancelled
                 await asyncio.wait([earlier_try])
-                coordinator.replay.look_again(call)
+                coordinator.replay.reload_outcome(call)
             if not step.recall():
                 await self._call_until_outcome()
             await coordinator.take_turn(call)

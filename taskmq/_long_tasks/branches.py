@@ -1,4 +1,4 @@
-"""Find out whether the asyncio tasks of a handler can still move without an outcome from taskmq.
+"""Find out whether the asyncio tasks of a handler can still make progress without an outcome from taskmq.
 
 A *branch* is an asyncio task that the handler or a step's function has started. It inherits their context variables,
 by which it is found among the tasks of the event loop. So the loop needs no task factory, and may be shared.

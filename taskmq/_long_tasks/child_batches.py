@@ -21,7 +21,7 @@ MAX_SIZE = 250
 
 
 class Spawned(NamedTuple):
-    """A child that is not enqueued yet, with the key of its entry and the entry for when it is."""
+    """A child that is not enqueued yet, with the key and the entry to store after it is enqueued."""
 
     key: str
     entry: Entry

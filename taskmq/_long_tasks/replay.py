@@ -7,8 +7,8 @@ one run of the handler, or one try of a step's function, and the rule applies to
 * When a scope ends with an exception, its other failures are *reopened*, so that the retry makes those calls again.
 * A failure is *spent* if the step's own policy is used up. Only an operator's retry reopens it.
 
-The setting ``defaults`` changes the first sentence (``_config/defaults.py``). The calls of coroutines also get marks
-(order.py), by which ``concurrency.py`` delivers their outcomes in the same order in every run.
+The setting ``defaults`` changes when a failure becomes final (``_config/defaults.py``). The calls of coroutines also
+get marks (order.py), by which ``concurrency.py`` delivers their outcomes in the same order in every run.
 """
 
 from __future__ import annotations
@@ -195,7 +195,7 @@ class Replay:
             self.forget_cancellation(call)
         return call
 
-    def look_again(self, call: Call) -> None:
+    def reload_outcome(self, call: Call) -> None:
         """Give a call the outcome that has been recorded for its name since it began."""
         scope = call.scope
         with self.journal.lock:
@@ -203,7 +203,7 @@ class Replay:
             call.failure = self.failures.find(call.key, scope.name, scope.failure_counts.get(call.key, 0))
 
     def forget_cancellation(self, call: Call) -> None:
-        """Make a call after all that an earlier run has cancelled."""
+        """Discard the cancellation that an earlier run has stored, so that the call is made again."""
         cancellation = call.failure
         assert cancellation is not None
         with self.journal.lock:
@@ -211,7 +211,7 @@ class Replay:
             self.failures.reopen(lambda _, failure: failure is cancellation)
             if call.seen is not None:
                 call.scope.order.pass_mark(call.seen)
-            self.look_again(call)
+            self.reload_outcome(call)
             outcome = call.failure or call.entry
             call.seen = None if outcome is None or call.began is None else outcome.seen
 

@@ -21,7 +21,7 @@ from taskmq.transport.base import Store
 log = logging.getLogger("taskmq.worker")
 
 RETRY_DELAY = 0.5
-"""Seconds between two questions to a store that is unreachable."""
+"""Seconds between two requests to a store that is unreachable."""
 
 
 class Fence:

@@ -43,7 +43,7 @@ from taskmq.django.framework import Task
 from taskmq.django.joined import join, withdraw_uncommitted
 from taskmq.django.mapping import NORMAL, describe_priority, to_priority
 from taskmq.django.registry import tasks_for
-from taskmq.django.sharing import ask_server, has_same_vendor, is_same_file
+from taskmq.django.sharing import has_same_vendor, is_same_file, reason_not_to_join
 from taskmq.django.task import options_of
 from taskmq.django.testing import running_tests
 from taskmq.django.transactions import AtomicTransaction
@@ -421,7 +421,7 @@ class DjangoApp(App):
         if not self._may_share():
             return None
         if self._shared is None:
-            self._shared = ask_server(store, connection) is None
+            self._shared = reason_not_to_join(store, connection) is None
         return store if self._shared else None
 
     def _imitates_shared_store(self) -> bool:

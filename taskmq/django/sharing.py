@@ -39,7 +39,7 @@ def is_same_file(url: str, connection: Any) -> bool:
     return False
 
 
-def ask_server(store: SqlTransport, connection: Any) -> str | None:
+def reason_not_to_join(store: SqlTransport, connection: Any) -> str | None:
     """Return why the open transaction of Django's connection cannot hold the store's tasks, or None if it can."""
     try:
         store._engine.within(connection.connection, (), lambda session: session.query(_CHECK_PRIVILEGE))
@@ -57,7 +57,7 @@ def reason_to_defer(url: str, connection: Any) -> str | None:
     was_closed = connection.connection is None
     try:
         with closing(open_store(url)) as store, transaction.atomic(using=connection.alias):
-            return ask_server(cast(SqlTransport, store), connection)
+            return reason_not_to_join(cast(SqlTransport, store), connection)
     except (TaskMQError, DatabaseError) as error:
         return f"this applies if the store is in another database, which cannot be checked now ({error})"
     finally:

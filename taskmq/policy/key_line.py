@@ -44,6 +44,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from taskmq.policy import key_rate
+from taskmq.policy.budget import IN_THE_PAST
 from taskmq.policy.key_usage import NEVER, NOW, KeyUsage
 from taskmq.policy.limits import MAX_PARKED, UNTIL_RESUMED
 from taskmq.policy.partition_fairness import TURN_LENGTH
@@ -66,7 +67,6 @@ UNKNOWN = -1
 """The priority of a front that has not been read, and the demand of a queue that has not claimed yet."""
 ALL = 1_000_000
 """More tasks than any claim takes."""
-IN_THE_PAST = 1
 
 
 class ListId(NamedTuple):

@@ -18,16 +18,16 @@ class StoredRates:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._read_at = float("-inf")
+        self._next_read_at = float("-inf")
         self.queues: set[str] = set()
 
     def refresh_if_due(self, queues: Sequence[str]) -> None:
         """Read the settings of these queues every few seconds. After an error, keep the previous answer."""
         began = monotonic()
-        if not queues or began < self._read_at:
+        if not queues or began < self._next_read_at:
             return
         try:
             self.queues = {stats.name for stats in self._store.stats(queues) if stats.config.rate is not None}
         except TaskMQError as error:
             log.debug("cannot read the rates of the queues: %s", error)
-        self._read_at = next_restore_time(began)
+        self._next_read_at = next_restore_time(began)

@@ -48,7 +48,7 @@ class MissingLimits:
             return None
 
     def split(self, jobs: list[Job]) -> tuple[list[Job], list[Job]]:
-        """Return the jobs that may run, and with their outcomes those that go back, last first."""
+        """Return the runnable jobs, and the jobs to hand back in reverse order. Set the outcomes of the latter."""
         runnable_jobs, returned_jobs = [], []
         stopped_orders: set[tuple[str, str | None]] = set()
         for job in jobs:

@@ -1,4 +1,4 @@
-"""Stop the threads of handlers that have outlasted the grace period, so that none runs beside its next attempt.
+"""Stop the threads of handlers that have outlasted the grace period, so that none overlaps its next attempt.
 
 Python cannot kill a thread, but it can raise an exception at the thread's next instruction. That may leave a library
 in an inconsistent state, so only a worker whose process is about to exit does it.

@@ -32,4 +32,4 @@ def unreported_ids(queries: Queries, queues: Sequence[str], limit: int) -> list[
 def mark_reported(session: Session, task_ids: Sequence[str]) -> None:
     """Give unreported tasks their normal deletion time, unless they have pending endings."""
     session.execute(MARK_REPORTED, ids=task_ids)
-    restore_deletion_times(session, task_ids, has_entries=has_table(session, TABLE))
+    restore_deletion_times(session, task_ids, has_endings_table=has_table(session, TABLE))

@@ -29,7 +29,7 @@ TABLE = "taskmq_endings"
 
 _WITH_PARENT, _WITH_STEPS = '%"parent":"' + "_" * 32 + '"}', '%"returned":{"workflow":"%'
 """The LIKE patterns for ``has_parent`` and ``may_have_steps`` in ``_utils/envelope.py``."""
-FACTS = "SELECT seq, tags, body LIKE :with_parent, body LIKE :with_steps FROM taskmq_tasks WHERE seq IN #seqs"
+TAGS_AND_LINKS = "SELECT seq, tags, body LIKE :with_parent, body LIKE :with_steps FROM taskmq_tasks WHERE seq IN #seqs"
 PARENTS = f"SELECT task_id FROM taskmq_checkpoints WHERE task_id IN @ids AND name='{HAS_CHILDREN}'"
 _INSERT = """INTO taskmq_endings(namespace, kind, task_id, serial, queue, due_at)
 SELECT :namespace, :kind, id, {}, :queue, :due_at FROM taskmq_tasks WHERE seq IN #seqs"""
@@ -56,12 +56,14 @@ def record_endings(session: Session, tasks: Sequence[EndedTask], now: int) -> tu
 
     Return the seqs of the successes that must be kept, and until when.
     """
-    rows = session.query(FACTS, seqs=[task.row.seq for task in tasks], with_parent=_WITH_PARENT, with_steps=_WITH_STEPS)
-    facts = {seq: other_columns for seq, *other_columns in rows}
+    rows = session.query(
+        TAGS_AND_LINKS, seqs=[task.row.seq for task in tasks], with_parent=_WITH_PARENT, with_steps=_WITH_STEPS
+    )
+    columns_by_seq = {seq: other_columns for seq, *other_columns in rows}
     parent_ids = _cancelled_parents(session, tasks)
     entries: dict[tuple[Kind, str], list[EndedTask]] = {}
     for task in tasks:
-        tags, has_parent, has_steps = facts[task.row.seq]
+        tags, has_parent, has_steps = columns_by_seq[task.row.seq]
         ending = task.ending
         if has_links(
             task.state,

@@ -89,11 +89,15 @@ class SqlEndings(SqlCheckpoints):
 
     def finish_endings(self, endings: Sequence[PendingEnding], posts: Sequence[Post] = ()) -> list[Sent]:
         """Store the posts and remove the entries, in one transaction."""
-        has_entries = self.records_endings()
+        has_endings_table = self.records_endings()
 
         def finish(session: Session) -> tuple[list[Sent], set[str], list[str]]:
             results, woken_queues = store_posts(session, posts) if posts else ([], set())
-            return results, woken_queues, _finish(session, endings, has_entries=has_entries) if endings else []
+            return (
+                results,
+                woken_queues,
+                _finish(session, endings, has_endings_table=has_endings_table) if endings else [],
+            )
 
         results, woken_queues, deleted_ids = self._engine.write(finish)
         if woken_queues:
@@ -102,18 +106,18 @@ class SqlEndings(SqlCheckpoints):
         return results
 
 
-def restore_deletion_times(session: Session, task_ids: Sequence[str], *, has_entries: bool) -> None:
+def restore_deletion_times(session: Session, task_ids: Sequence[str], *, has_endings_table: bool) -> None:
     """Give locked records their normal deletion time, unless they are unreported or have pending endings."""
-    session.execute(RESTORE + (_WITHOUT_ENTRIES if has_entries else ""), ids=task_ids)
+    session.execute(RESTORE + (_WITHOUT_ENTRIES if has_endings_table else ""), ids=task_ids)
 
 
-def _finish(session: Session, endings: Sequence[PendingEnding], *, has_entries: bool) -> list[str]:
+def _finish(session: Session, endings: Sequence[PendingEnding], *, has_endings_table: bool) -> list[str]:
     """Remove entries, and return the ids of the records that were deleted because their retention is 0."""
     # Without the lock, two transactions could each see the other's entry, and neither would restore the time.
     records = session.query(LOCK_RECORDS + session.dialect.lock, ids=[ending.task_id for ending in endings])
-    for group in _groups(endings) if has_entries else ():
+    for group in _groups(endings) if has_endings_table else ():
         session.execute(DELETE, **group)
-    restore_deletion_times(session, [task_id for task_id, _ in records], has_entries=has_entries)
+    restore_deletion_times(session, [task_id for task_id, _ in records], has_endings_table=has_endings_table)
     unretained_ids = [task_id for task_id, retention in records if retention == 0]
     if not unretained_ids:
         return []
