@@ -228,4 +228,5 @@ def task_info(row: dict[str, Any], now: int, *, brief: bool = False) -> TaskInfo
 def _visible_state(row: dict[str, Any], now: int) -> TaskState:
     if row["state"] in ENDED:
         return ENDED[row["state"]]
+    now = max(now, row["created_at"])  # an estimate of the server's time may be slightly behind
     return TaskState.RUNNING if row["state"] == RUNNING else state_in_wait(row["available_at"], row["retry_at"], now)
