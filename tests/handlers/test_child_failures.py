@@ -9,13 +9,16 @@ from taskmq.transport.base import Reserve, Settle, Settlement
 pytestmark = pytest.mark.simulated
 
 
-def fail_child(app, reason):
+def fail_child(app, reason, records_ending):
     (delivery,) = app.store.reserve(Reserve(queues=["remote"], limit=1, worker="remote")).deliveries
     app.store.settle(Settle(items=[Settlement(delivery, Dead(reason))]))
+    if not records_ending:  # as with a process of version 1.1
+        app.store.finish_endings(app.store.pending_links(10))
     return app.handle(delivery.id)
 
 
-def test_parent_sees_the_second_failure_of_a_retried_child():
+@pytest.mark.parametrize(("records_ending", "timeout"), [(True, 10), (False, 660)])
+def test_parent_sees_the_second_failure_of_a_retried_child(records_ending, timeout):
     with App("memory://") as app:
 
         @app.task(retry=Retry(max_attempts=1))
@@ -25,11 +28,11 @@ def test_parent_sees_the_second_failure_of_a_retried_child():
         handle = parent.enqueue()
         with app.worker() as worker:
             worker.drain()
-            fail_child(app, "declined")
+            fail_child(app, "declined", records_ending)
             with pytest.raises(TaskFailed, match="declined"):
-                handle.result(10)
+                handle.result(timeout)
             handle.retry()
             worker.drain()
-            fail_child(app, "expired card")
+            fail_child(app, "expired card", records_ending)
             with pytest.raises(TaskFailed, match="expired card"):
-                handle.result(10)
+                handle.result(timeout)
