@@ -1,4 +1,4 @@
-"""Measure the ceiling of one queue on PostgreSQL: the rate of so many claimers that its lock is always held.
+"""Measure the ceiling of one queue on PostgreSQL: the rate of six claimers, which keep its lock busy.
 
 python -m bench.queue_lock [BACKLOG]
 """

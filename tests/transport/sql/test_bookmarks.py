@@ -1,4 +1,4 @@
-"""A list has the same entries when it is read through its bookmarks, whoever writes and however late."""
+"""A list has the same entries when it is read through its bookmarks, for any writer and any late commit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A PostgreSQL store notices an old snapshot, keeps the cost of a task low beside it, and hides no task afterwards."""
+"""A PostgreSQL store notices an old snapshot, keeps the cost of a task low meanwhile, and hides no task afterwards."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def run_tasks(store, count, shape="plain"):
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_cost_of_a_task_stays_low_beside_an_old_snapshot(stack, shape):
+def test_cost_of_a_task_stays_low_while_a_snapshot_is_old(stack, shape):
     server = start_server(stack)
     open_schema(server.url()).up()
 

@@ -6,7 +6,7 @@ task or partition has the id of the transaction that put it in its place (``tx``
 A *bookmark* is a fact about one list in one snapshot: every entry was in one of these key ranges, or was one of these
 few *stragglers* before a range. A reader scans the ranges, looks up the stragglers, and adds the versions that the
 snapshot did not show, which it finds by ``tx``. A version that the reader sees was either committed in that snapshot,
-and then the fact covers it, or it was not, and then its ``tx`` finds it. No task is skipped, whoever wrote it and
+and then the fact covers it, or it was not, and then its ``tx`` finds it. No task is skipped, from any writer and
 however late it commits. A fact never becomes false, so any process may append a bookmark without a lock.
 
 There is one range for each *band*: each priority of a strict queue, and all sort keys that are times.

@@ -65,8 +65,8 @@ def namespace_of(queue_id: str) -> str:
 
 def is_locked_queue(queue_id: str) -> str:
     """Return the condition with which an UPDATE selects a queue that this transaction has locked."""
-    place = newest("taskmq_queues", "ctid", {"queue_id": "wanted.id"})
-    variant = f"ctid=(SELECT {place} FROM (SELECT {queue_id} AS id OFFSET 0) wanted)"
+    ctid_query = newest("taskmq_queues", "ctid", {"queue_id": "wanted.id"})
+    variant = f"ctid=(SELECT {ctid_query} FROM (SELECT {queue_id} AS id OFFSET 0) wanted)"
     return with_variant(f"/* locked */ queue_id={queue_id}", variant)
 
 
@@ -82,10 +82,10 @@ def add_to_counts(table: str, key: tuple[str, ...], rows: str) -> str:
         return f"""counted AS (INSERT INTO {table} AS c({columns}, n) {source}
     ON CONFLICT ({columns}) DO UPDATE SET n=c.n+excluded.n)"""
 
-    place = newest(table, "ctid", {name: f"added.{name}" for name in key})
+    ctid_query = newest(table, "ctid", {name: f"added.{name}" for name in key})
     is_same_key = " AND ".join(f"updated.{name}=added.{name}" for name in key)
     variant = f"""added({columns}, n) AS MATERIALIZED ({rows}),
-  updated AS (UPDATE {table} c SET n=c.n+located.n FROM (SELECT *, {place} AS place FROM added OFFSET 0) located
+  updated AS (UPDATE {table} c SET n=c.n+located.n FROM (SELECT *, {ctid_query} AS place FROM added OFFSET 0) located
     WHERE c.ctid=located.place RETURNING located.*),
   {upsert(f"SELECT * FROM added WHERE (SELECT 1 FROM updated WHERE {is_same_key} LIMIT 1) IS NULL")}"""
     return with_variant(upsert(rows), variant)

@@ -348,7 +348,7 @@ DELETE FROM taskmq_{0} WHERE ctid = ANY(ARRAY(SELECT k.ctid FROM unnest(%s::text
   CROSS JOIN LATERAL (SELECT ctid FROM taskmq_{0} WHERE namespace=%s AND limit_key=r.key OFFSET 0) k))
 """
 DELETE_PARKED, DELETE_RATES = map(_DELETE_OF_KEYS.format, ("parked", "rates"))
-# Beside an old snapshot an idle key keeps its row, because a lookup or an insert would visit all deleted versions.
+# While a snapshot is old, an idle key keeps its row, because a lookup or an insert would visit all deleted versions.
 _KEEPS_ROW = with_variant("/* keeps its row */ r.is_active", "true")
 WRITE_LIMITS = f"""
 WITH r AS MATERIALIZED (SELECT r.*, {row_of("taskmq_limits", "ctid", _LIMIT_KEY)} AS place
