@@ -60,6 +60,56 @@ def test_refund_does_not_block_the_retry_in_their_ordered_partition(shop):
     assert workflow.state() is TaskState.SUCCEEDED
 
 
+@pytest.mark.parametrize("fails_again", [False, True])
+@pytest.mark.parametrize("payment_order", [None, "other"])
+def test_ordered_refund_waits_for_the_retry(shop, payment_order, fails_again):
+    payment = shop.pay.using(queue="q", ordered_by=payment_order).step(ORDER)
+    workflow = shop.app.start(payment, shop.note.using(after=failed(payment), ordered_by="order-7").step("refund"))
+    assert shop.work(1) == ["pay"]
+    shop.closed = fails_again
+
+    retry_first_step(shop, workflow)
+    work_for(shop, 2, rounds=2)
+
+    assert shop.ran == [ORDER, ORDER, *(["refund"] if fails_again else [])]
+    assert workflow.state() is (TaskState.FAILED if fails_again else TaskState.SUCCEEDED)
+
+
+def test_two_refunds_do_not_block_each_others_retries(shop):
+    workflows = []
+    for payment_order, refund_order in ("ab", "ba"):
+        payment = shop.pay.using(queue="q", ordered_by=payment_order, priority=1).step(ORDER)
+        refund = shop.note.using(after=failed(payment), ordered_by=refund_order, priority=1, delay=1).step("refund")
+        workflows.append(shop.app.start(payment, refund))
+    shop.work()
+    shop.kit.advance(2)
+    shop.work(0)
+    shop.closed = False
+
+    for workflow in workflows:
+        retry_first_step(shop, workflow)
+    work_for(shop, 4, rounds=4)
+
+    assert [workflow.state() for workflow in workflows] == [TaskState.SUCCEEDED] * 2
+
+
+@pytest.mark.parametrize("fails_again", [False, True])
+@pytest.mark.parametrize("distance", [1, 20])
+def test_refund_of_a_blocked_step_waits_for_the_retry_of_its_cause(shop, distance, fails_again):
+    last = shop.pay.step(ORDER)
+    for _ in range(distance):
+        last = shop.note.using(after=last).step("ship")
+    workflow = shop.app.start(last, shop.note.using(after=failed(last), delay=10, priority=9).step("refund"))
+    shop.work()
+    shop.kit.advance(11)
+    shop.closed = fails_again
+
+    retry_first_step(shop, workflow)
+    work_for(shop, 2, rounds=2)
+
+    assert shop.ran == [ORDER, ORDER, *(["refund"] if fails_again else ["ship"] * distance)]
+
+
 def test_workflow_retry_cancels_a_failed_refund_if_the_payment_succeeds(shop):
     payment = shop.pay.step(ORDER)
     workflow = shop.app.start(payment, shop.pay.using(after=failed(payment)).step({"order": -7}))

@@ -29,6 +29,7 @@ from taskmq._diagnostics.blockers import (
     find_deadlock,
     ready_near,
 )
+from taskmq._diagnostics.triggers import needs_partition, undecided_steps
 from taskmq._handlers.inheritance import Heritage
 from taskmq._handlers.propagation import Carrier, carried
 from taskmq._utils.clock import SECOND, monotonic
@@ -44,7 +45,7 @@ from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound,
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Await, Dead, Defer
 from taskmq.policy.workflow import recheck_delay, skipped_with
-from taskmq.state import UNKNOWN, TaskState
+from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Store, Unblocking
 from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.customers import steps_for_live_workers
@@ -108,17 +109,23 @@ def _check_triggers(store: Store, delivery: Delivery, triggers: Sequence[int]) -
     """Postpone or cancel a step after ``failed(…)`` if a failed step was retried. Return None if the step may run."""
     workflow = workflow_of(delivery.id)
     try:
-        tasks = store.get([step_id(workflow, number) for number in triggers])
+        tasks = list(filter(None, store.get([step_id(workflow, number) for number in triggers])))
+        has_succeeded = any(task.state is TaskState.SUCCEEDED for task in tasks)
+        if not has_succeeded and not _must_wait(store, delivery, tasks):
+            return None
     except ConfigError:  # a server does not show the steps of other queues to every token
-        return None
-    states = {task.state for task in tasks if task is not None and not awaits_turn(task)}  # blocked counts as failed
-    has_succeeded = TaskState.SUCCEEDED in states
-    # A deferred task blocks its ordered partition, in which the retried step may be waiting.
-    if not has_succeeded and (delivery.ordered or all(state.terminal for state in states)):
         return None
     if stored_values(store, [delivery.id])[0]:  # a long task that has begun must not stop halfway
         return None
     return _skip(store, delivery) if has_succeeded else _postpone(store, delivery)
+
+
+def _must_wait(store: Store, delivery: Delivery, triggers: Sequence[TaskInfo]) -> bool:
+    """Return whether a retry is undecided, and can finish although a deferred step blocks its ordered partition."""
+    steps = undecided_steps(store, triggers)
+    return bool(steps) and not (
+        delivery.ordered and needs_partition(store, steps, delivery.queue, delivery.partition or "")
+    )
 
 
 def _postpone(store: Store, delivery: Delivery) -> Defer:

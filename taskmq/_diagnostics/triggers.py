@@ -1,0 +1,78 @@
+"""Find out whether a step after ``failed(…)`` must wait for a retry. This module changes nothing.
+
+The steps in ``failed(…)`` are its *triggers*. A store never closes a stage that it has opened, so the step stays queued
+when an operator retries a trigger, or an earlier step whose failure has blocked a trigger.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from taskmq._diagnostics.blockers import WorkflowView, awaits_turn, in_ordered_partition, partition_holder
+from taskmq._long_tasks.child_outcomes import awaited_children
+from taskmq._utils.ids import is_step, number_of, workflow_of
+from taskmq.policy.workflow import parents_of
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Inspect, Unblocking
+from taskmq.transport.markers import supports
+
+SEARCH_SPANS = (16, 64, 256, 1024)
+"""How many steps before a blocked trigger are searched for its cause. The limit keeps a workflow's cost linear."""
+
+
+def undecided_steps(store: Inspect, triggers: Iterable[TaskInfo]) -> list[TaskInfo]:
+    """Return the unfinished steps on whose outcomes it depends whether these triggers have failed."""
+    causes = (_cause_of_wait(store, task) if awaits_turn(task) else task for task in triggers)
+    return [task for task in causes if task is not None and not task.state.terminal]
+
+
+def _cause_of_wait(store: Inspect, step: TaskInfo) -> TaskInfo | None:
+    """Return the earlier step that keeps a step from its turn, the step itself if its turn has come, or None."""
+    if not supports(store, Unblocking):
+        return None
+    workflow, number = workflow_of(step.id), number_of(step.id)
+    for span in SEARCH_SPANS:
+        view = WorkflowView(store, workflow, store.stages_between(workflow, max(1, number - span), number + span))
+        if not view.stages or number not in view.stage_of(number).numbers:
+            continue
+        if not view.stage_of(number).waits:
+            return step
+        if (origin := view.origin(number)) is not None:
+            return origin.task
+    return None
+
+
+def needs_partition(store: Inspect, tasks: Iterable[TaskInfo], queue: str, code: str) -> bool:
+    """Return whether one of these tasks cannot finish while an ordered partition is blocked."""
+    unvisited_tasks, visited_ids = list(tasks), set()
+    while unvisited_tasks:
+        task = unvisited_tasks.pop()
+        if task.id in visited_ids or task.state.terminal:
+            continue
+        if (task.queue, task.partition) == (queue, code):
+            return True
+        visited_ids.add(task.id)
+        unvisited_tasks += _awaited_tasks(store, task)
+    return False
+
+
+def _awaited_tasks(store: Inspect, task: TaskInfo) -> Iterator[TaskInfo]:
+    """Yield the tasks that may have to finish before this task can."""
+    if task.returned is not None:
+        yield from WorkflowView(store, task.returned.workflow).active_steps()
+    else:
+        yield from awaited_children(store, task)
+    if task.state is TaskState.RUNNING or not in_ordered_partition(task):
+        return
+    code = task.partition or ""
+    head_ids = [partition.head for partition in store.partitions(task.queue, [code]) if partition.head]
+    yield from filter(None, (*store.get(head_ids), partition_holder(store, task.queue, code)))
+    if task.epoch and is_step(task.id):  # this step may block its own partition while it waits for its triggers
+        yield from undecided_steps(store, _triggers_of(store, task))
+
+
+def _triggers_of(store: Inspect, step: TaskInfo) -> list[TaskInfo]:
+    view = WorkflowView(store, workflow_of(step.id))
+    edges = parents_of(view.stages).get(view.stage_of(number_of(step.id)).first, ()) if view.stages else ()
+    numbers = (number for when, parent in edges if when == "failed" for number in parent.numbers)
+    return [task for _, task in view.read(numbers) if task is not None]
