@@ -8,7 +8,7 @@ import sys
 import typing
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any
 
@@ -169,6 +169,14 @@ def calls_encrypting_function(function: Callable[..., Any]) -> bool:
     if key not in _encrypting_lambdas:
         _encrypting_lambdas[key] = any(map(_has_encrypted_result, _named_objects(function, code, variables)))
     return _encrypting_lambdas[key]
+
+
+def passes_encrypting_function(arguments: Iterable[Any]) -> bool:
+    """Return whether a call such as ``asyncio.to_thread(f)`` has a function with an encrypted result as an argument."""
+    functions = (
+        argument.func if type(argument) is partial else argument for argument in arguments if callable(argument)
+    )
+    return any(_has_encrypted_result(function) or calls_encrypting_function(function) for function in functions)
 
 
 _encrypting_lambdas: dict[tuple[CodeType | type, ...], bool] = {}

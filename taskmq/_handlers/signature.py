@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import hashlib
 import inspect
+import logging
 import math
 import sys
 import types
@@ -35,7 +36,13 @@ from taskmq._handlers.encryption import HIDDEN_DETAILS, NO_KEYS, NO_STEP_SECRETS
 from taskmq._handlers.secret_parts import has_encrypted_class, reject_secrets_with_steps
 from taskmq._handlers.secret_use import record_secret_use
 from taskmq._handlers.unwrap import may_fit
-from taskmq._utils.annotations import annotations_of, innermost, resolved_annotations, signature_of
+from taskmq._utils.annotations import (
+    annotations_of,
+    innermost,
+    resolved_annotations,
+    signature_of,
+    unreadable_annotations,
+)
 from taskmq._utils.celery_terms import advice_for_option
 from taskmq._utils.envelope import CIPHERTEXT, EMPTY_ARGS, EMPTY_KWARGS, decode_value
 from taskmq._utils.field_types import has_encrypted_part
@@ -217,6 +224,8 @@ class Signature:
         self._function = function
         self._signature = _signature(function)
         hints = resolved_annotations(function) if function is not None else {}
+        if function is not None and keyring.key_ids:
+            _warn_about_unreadable_annotations(handler, function, hints)
         encrypted_names = {name for name, hint in hints.items() if has_encrypted_part(hint)}
         self._encrypts_arguments = bool(encrypted_names - {"return"})
         self._encrypts_result = "return" in encrypted_names
@@ -613,6 +622,15 @@ def return_annotation(function: Callable[..., Any]) -> Any:
 @lru_cache(512)
 def _resolved_return(function: Callable[..., Any]) -> Any:
     return resolved_annotations(function).get("return", Any)
+
+
+def _warn_about_unreadable_annotations(handler: str, function: Callable[..., Any], hints: dict[str, Any]) -> None:
+    for name in unreadable_annotations(function, hints):
+        logging.getLogger("taskmq.app").warning(
+            "the annotation of %r in %s names a type whose definition cannot be found, so the value is stored as "
+            "plaintext: if that type is Encrypted, import it at run time",
+            *(name, handler),
+        )
 
 
 def _keyword_names_by_arity(

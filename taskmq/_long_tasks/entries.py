@@ -7,16 +7,16 @@ interpret.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import lru_cache
-from typing import Annotated, Any
+from collections.abc import Callable, Mapping
+from functools import lru_cache, partial
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 
 from taskmq._handlers.ciphertext import Location, same_message
 from taskmq._handlers.conversion import Converter, decode_any
 from taskmq._handlers.encryption import Keyring
-from taskmq._handlers.secret_parts import calls_encrypting_function
+from taskmq._handlers.secret_parts import calls_encrypting_function, passes_encrypting_function
 from taskmq._handlers.signature import encode_value, return_annotation
 from taskmq._long_tasks.order import Mark
 from taskmq._utils.annotations import Encrypted
@@ -230,9 +230,16 @@ def converter_for(annotation: Any) -> Converter:
 _cached_converter = lru_cache(512)(Converter)
 
 
-def result_converter(function: Callable[..., Any]) -> Converter:
-    """Return the converter for a function's return annotation. A lambda around an encrypted result is encrypted."""
+def result_converter(function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Converter:
+    """Return the converter for a function's return annotation.
+
+    Without a specific annotation, the result is encrypted if the call wraps a function with an encrypted result.
+    """
     annotation = return_annotation(function)
-    if annotation is Any and calls_encrypting_function(function):
-        annotation = Annotated[Any, Encrypted]
+    if annotation is Any or type(annotation) is TypeVar:
+        if kwargs or type(function) is partial:
+            call = partial(function, *args, **kwargs)  # merges the arguments of a nested partial
+            function, args = call.func, (*call.args, *call.keywords.values())
+        if calls_encrypting_function(function) or (any(map(callable, args)) and passes_encrypting_function(args)):
+            annotation = Annotated[Any, Encrypted]
     return converter_for(annotation)

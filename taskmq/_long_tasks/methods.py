@@ -495,7 +495,7 @@ class StepOptions:
 
     def checkpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call ``Context.checkpoint`` with these options."""
-        step = Step(self._context._open_replay("checkpoint"), name, function, self._retry)
+        step = Step(self._context._open_replay("checkpoint"), name, function, args, kwargs, self._retry)
         if step.replay.child_batch:
             self._context._store_children_before(self._connection)
         return cast(T, step.run(partial(function, *args, **kwargs), self._connection))
@@ -508,7 +508,7 @@ class StepOptions:
     async def acheckpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def acheckpoint(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Call ``Context.acheckpoint`` with these options. The connection may be an async one."""
-        step = Step(self._context._open_replay(), name, function, self._retry)
+        step = Step(self._context._open_replay(), name, function, args, kwargs, self._retry)
         if step.replay.child_batch and self._connection is not None:
             await run_in_thread(self._context._store_children_before, self._connection)
         call = partial(function, *args, **kwargs)

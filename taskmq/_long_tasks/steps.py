@@ -46,7 +46,15 @@ class Step:
 
     call: Call
 
-    def __init__(self, replay: Replay, name: str, function: Callable[..., Any], retry: Retry | None) -> None:
+    def __init__(
+        self,
+        replay: Replay,
+        name: str,
+        function: Callable[..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        retry: Retry | None,
+    ) -> None:
         with permanent_errors():
             self.key = values.key_of(STEP, "checkpoint", name)
             if not callable(function):
@@ -61,7 +69,7 @@ class Step:
         self.name = name
         self.pause = 0.0
         self.has_retries = retry is not None
-        self._converter = values.result_converter(function)
+        self._converter = values.result_converter(function, args, kwargs)
         self._location = Location("checkpoint", (self.journal.delivery.id,), (name,))
         self._retry = retry
         self._result: Any = None

@@ -57,9 +57,39 @@ def resolved_annotations(function: Callable[..., Any], scope: dict[str, Any] | N
         try:
             hints.update(typing.get_type_hints(holder, scope, include_extras=True))
         except Exception:  # evaluating an annotation may raise anything; the parameter is then an unannotated one
-            if re.search(r"\bEncrypted\b", str(annotation)):  # an unknown type is no reason to store plaintext
+            if _asks_for_encryption(annotation, scope):  # an unknown type is no reason to store plaintext
                 hints[name] = typing.Annotated[Any, Encrypted]
     return hints
+
+
+def unreadable_annotations(function: Callable[..., Any], hints: Mapping[str, Any]) -> list[str]:
+    """Return the names whose annotations are missing from ``hints``, and may be encrypted types."""
+    function = innermost(function)
+    scope = getattr(function, "__globals__", {})
+    return [
+        name
+        for name, annotation in annotations_of(function).items()
+        if name not in hints and _asks_for_encryption(annotation, scope) is None
+    ]
+
+
+def _asks_for_encryption(annotation: Any, scope: Mapping[str, Any]) -> bool | None:
+    """Return whether an annotation that cannot be evaluated has an encrypted part, or None if that is unknown."""
+    if re.search(r"\bEncrypted\b", str(annotation)):
+        return True
+    texts = [text for text in _forward_references(annotation) if "ClassVar" not in text]
+    if not texts:
+        return False
+    from taskmq._utils.source_names import names_encrypted_type  # imported lazily: few programs need it
+
+    return names_encrypted_type(f"({', '.join(texts)})", scope)
+
+
+def _forward_references(annotation: Any) -> list[str]:
+    text = getattr(annotation, "__forward_arg__", annotation)
+    if isinstance(text, str):
+        return [text]
+    return [text for argument in typing.get_args(annotation) for text in _forward_references(argument)]
 
 
 def innermost(function: Callable[..., Any]) -> Callable[..., Any]:

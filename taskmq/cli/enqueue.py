@@ -263,6 +263,12 @@ def _enqueue_rows(app: App, task: BoundTask[..., Any], options: dict[str, Any], 
         key_ttl=key_ttl,
         cells=_cells(app, task, options),
     )
+    if task._get_signature()._encrypts_arguments and not (options["source_id"] or options["key_column"]):
+        echo(
+            "taskmq: each key is a hash of its row, from which a short encrypted value could be guessed: "
+            "pass a long secret as --source-id, or use --key-column",
+            err=True,
+        )
     with closing(Publication(app, source, recipe, options["skip_conflicts"])) as publication:
         total = None
         if source.rereadable or options["dry_run"]:

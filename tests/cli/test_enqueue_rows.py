@@ -38,6 +38,22 @@ def test_each_row_is_a_task_in_the_files_order(taskmq: Taskmq, shop: Path) -> No
     assert kwargs() == [{"to": "a", "n": 1}, {"to": "b", "n": 2}]
 
 
+def test_keys_from_encrypted_values_need_a_secret_source_id(taskmq: Taskmq, project: Path) -> None:
+    source = """
+from typing import Annotated
+from taskmq import App, Encrypted
+app = App(encryption_keys=["-_" * 21 + "A="])
+@app.task
+def store(pin: Annotated[str, Encrypted]) -> None: ...
+"""
+    write("vault.py", source)
+    command = ("enqueue", "vault.store", "--app", "vault", "--from", write("pins.csv", "pin\n1234\n"))
+    assert "pass a long secret as --source-id" in taskmq(*command).err
+    ran = taskmq(*command, "--source-id", "a-long-secret")
+    assert (ran.code, ran.err) == (0, "")
+    assert "a-long-secret" not in repr(tasks())
+
+
 def test_cells_are_converted_to_annotated_types(taskmq: Taskmq, shop: Path) -> None:
     table = "case,activity,at,cost\n007,x,2026-03-01,1.5\n8,y,,\n"
     assert taskmq("enqueue", "shop.record", "--app", "shop", "--from", write("c.csv", table)).code == 0

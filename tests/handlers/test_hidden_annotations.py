@@ -1,0 +1,145 @@
+"""Encrypted annotations that taskmq cannot evaluate, or that belong to a function which a step only passes on."""
+
+import asyncio
+import sys
+from functools import partial
+from importlib import import_module
+from typing import Annotated, TypeVar
+
+import pytest
+
+from taskmq import App, Encrypted, current
+from taskmq.testing import Sandbox
+
+T = TypeVar("T")
+KEY = "-_" * 21 + "A="
+SECRET = "ada-has-a-cold"
+
+TYPES = """
+from dataclasses import dataclass
+from typing import Annotated, Literal, TypedDict
+from taskmq import Encrypted as Hidden
+raise RuntimeError("this module must not be imported")
+
+Secret = Annotated[str, Hidden]
+Secrets = list["Secret"]
+Name = str
+Mode = Literal["Secret"]
+
+class Numbered(TypedDict):
+    number: int
+
+class Form(Numbered):
+    name: Secret
+
+@dataclass
+class Patient:
+    name: Secret
+"""
+HANDLERS = """
+from __future__ import annotations
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated
+from taskmq import App, Encrypted
+Token = Annotated[str, Encrypted]
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    {statement}
+app = App("memory://", encryption_keys=["{key}"])
+
+@app.task
+def echo(value: {annotation}) -> {annotation}:
+    return value
+
+@dataclass
+class Letter:
+    text: {annotation}
+
+@app.task
+def write():
+    return Letter("{secret}")
+"""
+
+
+@pytest.fixture
+def load_handlers(tmp_path, monkeypatch):
+    def load(statement, annotation):
+        package = tmp_path / "clinic"
+        (package / "shared").mkdir(parents=True)
+        (package / "__init__.py").write_text("")
+        (package / "shared" / "__init__.py").write_text("from .kinds import *")
+        (package / "shared" / "kinds.py").write_text(TYPES)
+        (package / "tasks.py").write_text(
+            HANDLERS.format(statement=statement, annotation=annotation, key=KEY, secret=SECRET)
+        )
+        monkeypatch.syspath_prepend(tmp_path)
+        return import_module("clinic.tasks")
+
+    yield load
+    for name in ("clinic", "clinic.tasks"):
+        del sys.modules[name]
+
+
+@pytest.mark.parametrize(
+    ("statement", "annotation", "is_encrypted"),
+    [
+        ("from clinic.shared.kinds import Secret", "Secret", True),
+        ("from .shared.kinds import Secret as Text", "Text | None", True),
+        ("from .shared import Secrets", "Secrets", True),
+        ("from .shared import kinds", "kinds.Secret", True),
+        ("import clinic.shared.kinds", "clinic.shared.kinds.Secret", True),
+        ("from .shared.kinds import Form", "Form", True),
+        ("Secret = Annotated[str, Encrypted]", "Secret", True),
+        ("pass", "Sequence[Token]", True),
+        ("pass", "Sequence[str]", False),
+        ("from .shared.kinds import Name, Mode", "Name | Mode", False),
+        ("from .shared.kinds import Patient, Numbered", "Patient | Numbered", False),
+    ],
+)
+def test_a_type_that_only_type_checkers_import_decides(load_handlers, caplog, statement, annotation, is_encrypted):
+    tasks = load_handlers(statement, annotation)
+    with Sandbox(tasks.app):
+        handle, letter = tasks.echo.enqueue(SECRET), tasks.write.enqueue()
+
+        assert (handle.result(), letter.result()) == (SECRET, {"text": SECRET})
+        stored_values = (handle.info().args, handle.info().result, letter.info().result)
+        assert [SECRET not in repr(value) for value in stored_values] == [is_encrypted] * 3
+    assert not caplog.records
+
+
+def test_a_type_without_source_is_reported(load_handlers, caplog):
+    tasks = load_handlers("from only_stubs import Secret", "Secret")
+    with Sandbox(tasks.app):
+        assert tasks.echo.enqueue("text").result() == "text"
+    assert "the annotation of 'value' in clinic.tasks.echo names a type whose definition cannot be found" in caplog.text
+
+
+def look_up(suffix: str = "") -> Annotated[str, Encrypted]:
+    return SECRET + suffix
+
+
+def call(function) -> T:
+    return function()
+
+
+def test_a_function_that_a_step_passes_on_has_its_result_encrypted():
+    app = App("memory://", encryption_keys=[KEY])
+
+    @app.task
+    async def treat() -> int:
+        task = current()
+        names = [
+            await task.acheckpoint("thread", asyncio.to_thread, look_up),
+            await task.acheckpoint("inner partial", asyncio.to_thread, partial(look_up, "")),
+            await task.acheckpoint("outer partial", partial(asyncio.to_thread, look_up)),
+            await task.acheckpoint("lambda", asyncio.to_thread, lambda: look_up()),
+            await task.acheckpoint("keyword", call, function=look_up),
+        ]
+        await task.acheckpoint("plain", asyncio.to_thread, str, "public")
+        return names.count(SECRET)
+
+    with Sandbox(app, replay=True):
+        handle = treat.enqueue()
+        assert handle.result() == 5
+        assert SECRET not in repr(handle.checkpoints())
+        assert "public" in repr(handle.checkpoints())
