@@ -12,6 +12,7 @@ from taskmq import App, Dead, Retry, TaskFailed, TaskState, TransportError, curr
 from taskmq._actions.endings import react_to_all_pending
 from taskmq._utils import envelope
 from taskmq._utils.ids import new_id
+from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.faulty import Faulty
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
@@ -164,6 +165,66 @@ def test_dead_is_called_by_another_worker_if_the_first_dies_after_the_settle(app
     with app.worker():
         until(lambda: seen and not list(app.tasks()))
     assert seen == [("job", 1, {"tenant": "a"}, failure)]
+
+
+@on_memory
+@pytest.mark.parametrize("event", ["dead", "aborted"])
+def test_hook_that_could_not_be_called_is_called_later(app, clock, event, monkeypatch):
+    calls, errors, fire = record_hooks(app), [RuntimeError("the event loop is closed")], type(app.hooks).fire
+
+    def fire_after_one_error(hooks, name, *args, **options):
+        if name == event and errors:
+            raise errors.pop()
+        fire(hooks, name, *args, **options)
+
+    def has_called():
+        clock.advance(11)
+        return calls
+
+    monkeypatch.setattr(type(app.hooks), "fire", fire_after_one_error)
+    handle = app.task(name="job", retry=ONCE)(lambda: 1 / 0).enqueue()
+    if event == "aborted":
+        handle.cancel()
+    with app.worker():
+        until(has_called)
+    assert (errors, calls[0][:2]) == ([], (event, handle.id))
+
+
+@on_direct_stores
+@pytest.mark.parametrize("defaults", ["1.1", "1.2"])
+def test_cancelled_workflow_reaches_aborted_once(app, defaults):
+    with closing(App("memory://", defaults=defaults)) as shop:
+        shop._store = app.store
+        calls = record_hooks(shop)
+        job = shop.task(name="job")(lambda *_: None).using(delay="1h")
+        workflow = shop.start(job.step(job.step()), key="order")
+        assert shop.start(job.step(job.step()), key="order", tags=["again"]).duplicate
+        assert workflow.cancel()
+        last = job.enqueue()
+        last.cancel()
+        expected_ids = {last.id, workflow.id} if defaults == "1.2" else {last.id}
+        with shop.worker():
+            until(lambda: len(calls) >= len(expected_ids))
+        assert sorted(calls) == [("aborted", task_id, TaskState.CANCELLED) for task_id in sorted(expected_ids)]
+        assert workflow.info().delete_at is not None
+        assert [step.state for step in workflow.steps()] == [TaskState.CANCELLED] * 2
+
+
+@pytest.mark.parametrize("defaults", ["1.1", "1.2"])
+def test_sandbox_calls_aborted_and_runs_the_tasks_that_it_enqueues(defaults):
+    app, released = App("memory://", defaults=defaults), []
+    release = app.task(name="release")(lambda state: released.append(state))
+
+    @app.on("aborted")
+    async def enqueue_release(task):
+        await release.aenqueue(str(task.state))
+
+    with Sandbox(app) as sandbox:
+        release.enqueue("never").cancel()
+        release.using(delay="1h", deadline="2h", ordered_by="paused").enqueue("never")
+        app.partition("default", "!paused").pause()
+        sandbox.run("3h")
+    assert released == (["CANCELLED", "EXPIRED"] if defaults == "1.2" else [])
 
 
 @on_direct_stores

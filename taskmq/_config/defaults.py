@@ -22,6 +22,8 @@ class Defaults(NamedTuple):
     * ``copies_errors``: The handler gets the stored copy of a step's exception in the first run too.
     * ``marks_non_json_errors``: The copy of an exception is also a StepFailed unless all its parts are plain JSON.
     * ``batches_children``: ``spawn`` may return before the child is stored, and stores several children together.
+    * ``reports_aborted_roots``: The root of a workflow reaches the ``aborted`` hooks, as other tasks do.
+    * ``sandbox_calls_aborted``: ``Sandbox.run`` calls the ``aborted`` hooks.
     """
 
     steps_inherit: bool = True
@@ -34,6 +36,8 @@ class Defaults(NamedTuple):
     copies_errors: bool = False
     marks_non_json_errors: bool = True
     batches_children: bool = False
+    reports_aborted_roots: bool = False
+    sandbox_calls_aborted: bool = False
 
 
 BY_VERSION = {
@@ -47,7 +51,14 @@ BY_VERSION = {
         marks_non_json_errors=False,
     ),
     "1.1": Defaults(),
-    "1.2": Defaults(failures_are_final=True, copies_errors=True, marks_non_json_errors=False, batches_children=True),
+    "1.2": Defaults(
+        failures_are_final=True,
+        copies_errors=True,
+        marks_non_json_errors=False,
+        batches_children=True,
+        reports_aborted_roots=True,
+        sandbox_calls_aborted=True,
+    ),
 }
 DEFAULT_VERSION = "1.1"
 """The value of an app that does not have the setting. It never changes."""

@@ -53,7 +53,7 @@ from taskmq.message import Message
 from taskmq.options import Fields, PublishOptions, check_options
 from taskmq.policy.workflow import Edge, When, arrange, as_waiting
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
-from taskmq.transport import customers, idempotency
+from taskmq.transport import aborted, customers, idempotency
 from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo
 from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 
@@ -369,6 +369,8 @@ class Plan:
 
     steps_inherit = True
     """Whether the steps inherit the priority, tags and headers of ``app.start``. They always get its partition."""
+    reports_abort = False
+    """Whether the root reaches the ``aborted`` hooks."""
 
     def __init__(self, value: Any, also: Sequence[object] = (), queue: str = "default", annotation: Any = Any) -> None:
         self.heritage = Heritage()
@@ -547,6 +549,8 @@ class Plan:
             max_attempts=ROOT_ATTEMPTS,
             **message,
         )
+        if self.reports_abort:
+            root = aborted.with_report_tag(root)
         if root.key is None:
             return root
         labels = Heritage(tags=self.heritage.tags, headers=self.heritage.headers)

@@ -137,6 +137,8 @@ class Sandbox:
                 if failure is not None and raise_errors:
                     raise failure
                 is_maintained = False
+            elif (yield from self._worker.report_aborted()):
+                is_maintained = False
             elif is_maintained:
                 return ran
             else:

@@ -52,6 +52,8 @@ class AbortedReporter:
         self._unmarked: dict[str, str] = {}
         """The queue of each task whose hooks have been submitted, by id, until it is marked as reported."""
         self._reported_ids: deque[str] = deque()
+        self._abandoned_ids: deque[str] = deque()
+        """The tasks whose hooks could not be called, and which a later poll lists again."""
         self._leased_queues: set[str] = set()
 
     @property
@@ -99,10 +101,16 @@ class AbortedReporter:
         return len(tasks)
 
     def _call_hooks(self, task: TaskInfo) -> None:
-        self._report(task)
+        try:
+            self._report(task)
+        except Exception:
+            self._abandoned_ids.append(task.id)
+            raise
         self._reported_ids.append(task.id)
 
     def _mark_reported(self) -> None:
+        while self._abandoned_ids:
+            del self._unmarked[self._abandoned_ids.popleft()]
         if task_ids := [self._reported_ids[index] for index in range(len(self._reported_ids))]:
             assert supports(self._store, ReportsAborted)
             self._store.mark_reported(task_ids)

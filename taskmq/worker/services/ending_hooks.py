@@ -48,6 +48,8 @@ class DeathReporter:
         """The settled deaths about which the store has not been asked yet."""
         self._leased: set[PendingEnding] = set()
         self._reported: deque[PendingEnding] = deque()
+        self._abandoned: deque[PendingEnding] = deque()
+        """The deaths whose hooks could not be called. Their leases must expire, so that a worker takes them over."""
         self.handled_count = 0
 
     def confirm(self) -> None:
@@ -71,6 +73,8 @@ class DeathReporter:
 
     def renew(self) -> None:
         """Renew the leases on the deaths whose hooks are waiting or running."""
+        while self._abandoned:
+            self._leased.discard(self._abandoned.popleft())
         if self._leased and supports(self._store, Endings):
             self._store.renew_deaths(sorted(self._leased))
 
@@ -90,7 +94,11 @@ class DeathReporter:
             self._threads.submit(HookCall("dead", death.delivery.id, partial(self._report, death)))
 
     def _report(self, death: Death) -> None:
-        self._pool.call_dead_hooks(death, self._run)
+        try:
+            self._pool.call_dead_hooks(death, self._run)
+        except Exception:
+            self._abandoned.append(death.ending)
+            raise
         self._reported.append(death.ending)
 
 
