@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from taskmq._utils.envelope import Misfit, Place, Returned, Tick
+from taskmq._utils.envelope import Misfit, Place, RetryWire, Returned, Tick
 from taskmq.queue import Limit
 
 UNKNOWN = 8_000_000_000_000_000
@@ -246,6 +246,8 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     returned: Returned | None = None
     misfit: Misfit | None = None
     """The signature mismatch that last made a worker leave the task to other workers."""
+    retry: RetryWire | None = None
+    """The backoff that the task was enqueued with, if it replaces that of the handler."""
     parent: str | None = None
     """The id of the task that has spawned this one."""
     damaged: bool = False

@@ -4,7 +4,7 @@ With each key, a store keeps a digest of the whole message. The digest includes 
 although they are not content, because earlier versions compare only this digest and must recognize keys that later
 versions wrote. A store therefore first rejects a message that differs only in its labels. This module then reads the
 labels of the task that holds the key, and resends the message with the digest that it would have with those labels
-(``Message.same``). The store compares again, so concurrent changes are detected. A task's limit and ``max_attempts``
+(``Message.same``). The store compares again, so concurrent changes are detected. A task's limit and retry policy
 are treated like its labels.
 """
 
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import decode_value, fingerprints_of, without_ciphertext
+from taskmq._utils.envelope import encode as encode_envelope
 from taskmq.errors import IdempotencyConflict
 from taskmq.message import Labels, Message
 from taskmq.state import TaskInfo
@@ -45,8 +46,9 @@ def _digest(message: Message, task: TaskInfo) -> str | None:
 
 
 def digest_like(message: Message, task: TaskInfo) -> str:
-    """Return the digest that a message would have with the labels, the limit and the attempts of a stored task."""
-    return replace(message, limit=task.limit, max_attempts=task.max_attempts).digest_with(labels(task))
+    """Return the digest that a message would have with the labels, the limit and the retry policy of a task."""
+    body = encode_envelope(replace(decode_envelope(message.body), retry=task.retry))
+    return replace(message, body=body, limit=task.limit, max_attempts=task.max_attempts).digest_with(labels(task))
 
 
 def labels(task: TaskInfo) -> Labels:
@@ -89,15 +91,22 @@ def _with_known_digests(
     tasks = {**seen, **dict(zip(missing_ids, store.get(missing_ids), strict=True))}
     for message_id, holder in holders.items():
         message, task = batch[message_id], tasks.get(holder)
-        variants = (
-            [] if task is None else [digest(variant, task) for variant in (message, *message._other_encryptions())]
-        )
+        records = [] if task is None else _possible_records(task, message)
+        variants = [
+            digest(variant, record) for variant in (message, *message._other_encryptions()) for record in records
+        ]
         new_digests = set(filter(None, variants)).difference(message.digests())
         if not new_digests:
             explain(conflict, message, holder, task or batch.get(holder))
             raise conflict
         batch[message_id] = replace(message, same=(*message.same, *sorted(new_digests)))
     return [batch[message.id] for message in messages]
+
+
+def _possible_records(task: TaskInfo, message: Message) -> list[TaskInfo]:
+    """Return the record, and a copy with the message's backoff, which a server of version 1.1 does not show."""
+    retry = decode_envelope(message.body).retry
+    return [task] if task.retry is not None or retry is None else [task, replace(task, retry=retry)]
 
 
 def explain(conflict: IdempotencyConflict, message: Message, holder: str, task: TaskInfo | Message | None) -> None:

@@ -163,7 +163,7 @@ def brief(info: TaskInfo) -> TaskInfo:
     """Return the task without its potentially large fields."""
     return msgspec.structs.replace(
         info,
-        **dict.fromkeys(("timeout", "tick", "returned", "misfit", "result", "traceback")),
+        **dict.fromkeys(("timeout", "tick", "returned", "misfit", "retry", "result", "traceback")),
         args=[],
         kwargs={},
         headers={},
