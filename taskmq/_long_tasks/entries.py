@@ -52,11 +52,13 @@ FAILED_CHILDREN = "task:failed-children"
 """The ids of the children whose failures have ended the last attempt. An operator's retry retries them too."""
 DEFERRALS = "task:deferrals"
 """The epoch of the last run that ended with ``Defer`` and no progress, and the number of such runs in a row."""
+INTERRUPTIONS = "task:interruptions"
+"""The epochs of the claims that shutdowns have interrupted, after the task had used up its free claims."""
 WARNING = "task:warning"
 """The epoch and the text of a warning that explains why the task waits."""
 WRITABLE_PREFIXES = (
     *(*OWN_PREFIXES, BEGUN, MESSAGE, REJECTED, EVENTS, LOG),
-    *(RENEWED, LAST_PROGRESS, HAS_CHILDREN, FAILED_CHILDREN, DEFERRALS, WARNING),
+    *(RENEWED, LAST_PROGRESS, HAS_CHILDREN, FAILED_CHILDREN, DEFERRALS, INTERRUPTIONS, WARNING),
 )
 AWAITABLE_PREFIXES = (SLEEP, MESSAGE, RECEIVE, BACKOFF, RESULTS)
 

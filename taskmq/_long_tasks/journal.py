@@ -61,6 +61,8 @@ MAX_WAIT = 60.0
 """Seconds for which a call is retried while the store is full or locked, unless the lease is shorter."""
 MAX_RENEWALS = 100
 """How often progress renews the retry budget between two suspensions."""
+MAX_CURSOR_REPLAYS = 1000
+"""How often a test replays one task after it has moved a cursor."""
 FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 1.0
 
 enclosing_steps: ContextVar[tuple[object, ...]] = ContextVar("taskmq.steps", default=())
@@ -664,7 +666,19 @@ class Journal:
 
     def _is_worth_replaying(self) -> bool:
         """Return whether the next run would get further. It would not if a step has a new name in every run."""
+        if self._initial_cursors is not None:  # each run may move a cursor back, or to a new value such as the time
+            states = self.runtime.replayed_states.get(self.delivery.id, ())
+            if len(states) >= MAX_CURSOR_REPLAYS or self._state() in states:
+                return False
         return self.has_progressed and (self._last_stored_step is None or self._last_stored_step in self._used_keys)
+
+    def _state(self) -> tuple[str, int]:
+        return self._cursor_digest(), self._entry_count
+
+    def record_replay(self) -> None:
+        """Remember the state in which a test has suspended a run that has moved a cursor."""
+        if self.runtime.replays and self._initial_cursors is not None:
+            self.runtime.replayed_states.setdefault(self.delivery.id, set()).add(self._state())
 
     def hand_back_if_due(self) -> None:
         """Hand the task back without consuming an attempt if the worker is shutting down."""

@@ -76,6 +76,7 @@ class Runtime:
     * ``draining``: Whether the worker has begun to shut down.
     * ``grace``: The seconds for which an attempt that has ended waits for its running steps.
     * ``replays``: Whether attempts are handed back after every stored value, for tests.
+    * ``replayed_states``: For each task, the states of its cursors and values at which it was handed back for that.
     * ``parents``: The handlers that have waited for children in this process.
     * ``queue_rates``: For their queues, when to ask again, and whether the queue has a rate.
     """
@@ -100,6 +101,7 @@ class Runtime:
         self.on_reported_cost: Callable[[Delivery], None] | None = None
         """Saves a reported cost where it survives the death of this process."""
         self.draining = self.replays = False
+        self.replayed_states: dict[str, set[tuple[str, int]]] = {}
         self.grace = DEFAULT_GRACE
         self.parents: set[str] = set()
         self.queue_rates: dict[str, tuple[float, bool]] = {}

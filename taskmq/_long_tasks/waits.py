@@ -106,6 +106,7 @@ class Wait(ABC):
         with self.journal.lock:
             if not self._decide():
                 return False
+            self.journal.stream.seal()  # as if the wait had suspended the task
             call, entry = self.call, self.journal.get(self.key)
             if call in call.scope.pending and call.failure is None and entry is not None and not self._is_replayed:
                 self._mark_beginning()

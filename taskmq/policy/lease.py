@@ -37,7 +37,10 @@ MAX_BLAMED = 10
 MAX_EXPIRIES = 100
 """The number of expired leases of any kind at which a task fails as poison."""
 MAX_FREE_CLAIMS = 25
-"""Claims of a task that consumed no attempt, after which a worker's shutdown consumes one."""
+"""Claims of a task that consumed no attempt, after which shutdowns are counted. As many further shutdowns are free.
+
+A worker that cannot store this count lets each further shutdown consume an attempt.
+"""
 
 POISON = "poison"
 MAX_ATTEMPTS = "max_attempts"

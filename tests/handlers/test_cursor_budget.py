@@ -62,3 +62,30 @@ def test_complete_sweep_renews_the_budget_at_the_same_position():
         raise Defer("1s")
 
     assert run_until_finished(body) == (TaskState.SUCCEEDED, 10)
+
+
+@pytest.mark.parametrize("is_coroutine", [False, True])
+def test_replaying_sandbox_finishes_a_handler_that_moves_its_cursor_back(is_coroutine):
+    app = App("memory://")
+
+    def sweep():
+        for row in range(4):
+            current().advance("row", row)
+
+    async def asweep():
+        for row in range(4):
+            await current().aadvance("row", row)
+
+    task = app.task(name="sweep")(asweep if is_coroutine else sweep)
+    with Sandbox(app, replay=True) as sandbox:
+        handle = task.enqueue()
+        assert (sandbox.run(), handle.state()) == (5, TaskState.SUCCEEDED)
+
+
+def test_replaying_sandbox_finishes_a_handler_whose_cursor_differs_in_every_run(monkeypatch):
+    monkeypatch.setattr("taskmq._long_tasks.journal.MAX_CURSOR_REPLAYS", 5)
+    app = App("memory://")
+    task = app.task(name="stamp")(lambda: current().advance("seen", current().epoch))
+    with Sandbox(app, replay=True) as sandbox:
+        handle = task.enqueue()
+        assert (sandbox.run(), handle.state()) == (6, TaskState.SUCCEEDED)

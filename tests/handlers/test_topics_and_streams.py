@@ -160,3 +160,28 @@ def test_bad_event_fails_the_task_once_and_keeps_the_stream(app, monkeypatch, va
         assert (handle.state(), [event.value for event in handle.events()]) == (TaskState.FAILED, [0])
         with pytest.raises(TaskNotFound):
             next(app.handle(new_id()).events())
+
+
+@pytest.mark.parametrize("is_coroutine", [False, True])
+def test_retry_repeats_no_event_from_before_a_message_that_had_arrived(app, is_coroutine):
+    def finish():
+        current().emit("answered")
+        if current().attempt == 1:
+            raise OSError
+
+    def ask():
+        current().emit("asking")
+        current().receive("answer")
+        finish()
+
+    async def aask():
+        current().emit("asking")
+        await current().areceive("answer")
+        finish()
+
+    task = app.task(name="ask")(aask if is_coroutine else ask)
+    with Sandbox(app) as sandbox:
+        handle = task.enqueue()
+        handle.send("answer")
+        sandbox.run("1h", raise_errors=False)
+        assert [event.value for event in handle.events()] == ["asking", "answered", "answered"]

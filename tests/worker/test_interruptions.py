@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from taskmq import App, Retry
+from taskmq import App, Defer, Retry, current
 from taskmq.policy import lease
 from taskmq.testing.clock import FakeClock
 from taskmq.testing.signals import Record
@@ -45,11 +45,41 @@ def test_shutdowns_cost_attempts_only_beyond_the_bound(
             await asyncio.Event().wait()
 
         backfill.enqueue()
-        for _ in range(4):
+        free_count = 2 if store == "rabbitmq" else 4  # a broker cannot store the count of interruptions
+        for _ in range(free_count + 2):
             started.clear()
             with app.worker(concurrency=1, grace=0):
                 assert started.wait(30)
-    assert (attempts.items, dead.items) == ([1, 1, 1, 2], ["max_attempts"])
+    assert (attempts.items, dead.items) == ([1] * free_count + [1, 2], ["max_attempts"])
+
+
+@pytest.mark.parametrize("is_coroutine", [False, True])
+@pytest.mark.parametrize("store", ["memory", "sqlite", "redis"])
+def test_deferrals_do_not_make_a_shutdown_cost_an_attempt(store: str, is_coroutine: bool, tmp_path: Path) -> None:
+    started, released = Event(), Event()
+
+    def begin() -> None:
+        if current().epoch <= lease.MAX_FREE_CLAIMS + 1:
+            raise Defer(0)
+        started.set()
+
+    def poll() -> None:
+        begin()
+        released.wait(30)
+
+    async def apoll() -> None:
+        begin()
+        await asyncio.Event().wait()
+
+    with App("memory://") as app:
+        app._store = STORES[store](FakeClock(), tmp_path)
+        handle = app.task(name="poll", retry=Retry(max_attempts=2))(apoll if is_coroutine else poll).enqueue()
+        for _ in range(2):
+            started.clear()
+            with app.worker(concurrency=1, grace=0):
+                assert started.wait(30)
+        released.set()
+        assert (handle.info().attempt, handle.state().terminal, handle.checkpoints()) == (0, False, [])
 
 
 def test_signal_waiter_works_with_more_than_1024_open_files() -> None:

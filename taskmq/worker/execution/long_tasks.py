@@ -24,7 +24,7 @@ from taskmq._handlers.control_flow import Aborted, Stopped, Suspended
 from taskmq._handlers.inheritance import has_own_priority
 from taskmq._long_tasks.child_outcomes import ChildOutcome
 from taskmq._long_tasks.children import Children
-from taskmq._long_tasks.entries import LAST_PROGRESS, json_entry
+from taskmq._long_tasks.entries import INTERRUPTIONS, LAST_PROGRESS, json_entry, parse_entry
 from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending, renewal_in
 from taskmq._long_tasks.replay import Replay
 from taskmq._long_tasks.retries import prepare_retry
@@ -36,13 +36,14 @@ from taskmq._workflows.runtime import DEADLOCK, with_step_results
 from taskmq._workflows.step_secrets import result_annotation, step_digests
 from taskmq.errors import LeaseLost, TaskMQError
 from taskmq.handle import Handle, typed_by
-from taskmq.message import Delivery, Message, MessageWithPriority
+from taskmq.message import BatchDelivery, Delivery, Message, MessageWithPriority
 from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Suspend
 from taskmq.policy.checkpoints import COMPLETED, IS_REJECTED, POSTED, REJECTED, RENEWED, SUSPENDED
+from taskmq.policy.lease import MAX_FREE_CLAIMS
 from taskmq.state import TaskInfo
 from taskmq.task import Task
 from taskmq.transport.base import Store
-from taskmq.transport.checkpoints import stored_values
+from taskmq.transport.checkpoints import checkpoints_of, stored_values
 from taskmq.worker.core.attempt import Execution, Pause, Steps
 from taskmq.worker.core.failure import after_shutdown
 
@@ -231,6 +232,7 @@ def _store_last_values(attempt: Execution, journal: Journal, error: BaseExceptio
         journal.settle_transactions()
     if is_suspended:
         journal.stream.seal()
+        journal.record_replay()
         with journal.lock:
             context._replay.failures.save()
         if (progress := context._progress) is not None:
@@ -316,7 +318,28 @@ def shutdown_outcome(runtime: Runtime, delivery: Delivery) -> Outcome:
     suspended_in = int(_read_value(runtime, delivery, SUSPENDED).get(SUSPENDED, "0").partition(" ")[0])
     first_epoch = max(suspended_in, renewal_in(_read_value(runtime, delivery, RENEWED)).epoch)
     recent = replace(with_renewed_budget(runtime, delivery), epoch=delivery.epoch - first_epoch)
-    return committed_completion(runtime, delivery) or after_shutdown(recent)
+    if (completion := committed_completion(runtime, delivery)) is not None:
+        return completion
+    if type(ended := after_shutdown(recent)) is Defer or type(after_shutdown(replace(recent, epoch=0))) is not Defer:
+        return ended
+    # The epoch also counts deferrals and hand-backs, so from now on the interruptions are counted separately.
+    count = _record_interruption(runtime, delivery, first_epoch)
+    return ended if count is None else after_shutdown(replace(recent, epoch=recent.attempt + count))
+
+
+def _record_interruption(runtime: Runtime, delivery: Delivery, first_epoch: int) -> int | None:
+    """Record an interruption. Return the number of earlier ones after ``first_epoch``, or None if that fails."""
+    if isinstance(delivery, BatchDelivery):
+        delivery = delivery.items[0]
+    with suppress(TaskMQError):
+        checkpoints = checkpoints_of(runtime.store(), "counting shutdowns")
+        text = checkpoints.load_checkpoints([delivery.id], INTERRUPTIONS)[0].get(INTERRUPTIONS)
+        stored_epochs = [] if text is None else decode_value(parse_entry(text).value)
+        epochs = [epoch for epoch in stored_epochs if first_epoch < epoch < delivery.epoch]
+        entry = json_entry([*epochs[-MAX_FREE_CLAIMS:], delivery.epoch])
+        if checkpoints.save_checkpoints(delivery, {INTERRUPTIONS: entry.text()}):
+            return len(epochs)
+    return None
 
 
 # ── parents ──
