@@ -96,7 +96,7 @@ def publish(app: PublishingApp, messages: Sequence[Message], connection: Any) ->
     for message, receipt in zip(messages, idempotency.publish(store, messages, send)):  # noqa: B905  # strict is slow
         if receipt.duplicate:
             republish = partial(idempotency.publish, store, send=send)
-            receipt = external_ids.resolve_collision(app._open_store(), message, receipt, republish)
+            receipt = external_ids.resolve_collision(app._open_store(), message, receipt, republish, connection)
         handles.append(Handle(store, receipt.id, message.queue, receipt.duplicate, app._typed))
     if messages[0].limit is not None and connection is None:  # the caller's transaction may hold SQLite's write lock
         app._record_limits()

@@ -10,13 +10,12 @@ from taskmq.policy.workflow import Stage
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.sql.constants import DUE
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.inspect import task_info
 from taskmq.transport.sql.operations.workflows import stage_of
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.sqlite.connection import SqliteEngine
 from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
 from taskmq.transport.sql.sqlite.errors import map_errors
-from taskmq.transport.sql.statements.queries import Queries, tasks_by_id
+from taskmq.transport.sql.statements.queries import Queries
 from taskmq.transport.sql.transport import SqlTransport
 
 T = TypeVar("T")
@@ -72,13 +71,7 @@ class _ServerView(SqlTransport):
         self._connection = connection
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
-        committed = super().get(task_ids)
-        missing = [task_id for task_id, info in zip(task_ids, committed, strict=True) if info is None]
-        if not missing:
-            return committed
-        rows = self._engine.within(self._connection, (), lambda session: tasks_by_id(session.query, missing))
-        uncommitted_tasks = {row["id"]: task_info(row, self.now()) for row in rows}
-        return [info or uncommitted_tasks.get(task_id) for task_id, info in zip(task_ids, committed, strict=True)]
+        return self.get_within(task_ids, self._connection)
 
     def stages(self, workflow: str) -> list[Stage]:
         def read_uncommitted(session: Session) -> list[Stage]:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import decode_value
 from taskmq._utils.ids import is_step, new_id
+from taskmq.errors import InvalidArgument
 from taskmq.message import Message
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Inspect, Receipt
@@ -25,6 +26,10 @@ log = logging.getLogger("taskmq.app")
 
 SLOTS = 100
 """The maximum number of stored tasks that can be found by one external id."""
+
+
+class RepeatedId(InvalidArgument):
+    """The caller's transaction already has a task with a message's id. The call has stored nothing."""
 
 
 def slot_id(external_id: str, slot: int = 0) -> str:
@@ -68,8 +73,21 @@ def find(store: Inspect, external_id: str) -> list[TaskInfo]:
     return sorted((task for task in tasks if task is not None), key=lambda task: (task.created_at, task.seq))
 
 
+def ids_of(messages: Sequence[Message]) -> list[str]:
+    """Return the ids of the messages that have an external id."""
+    return [
+        message.id
+        for message in messages
+        if b'"external_id":' in message.body and decode_envelope(message.body).external_id is not None
+    ]
+
+
 def resolve_collision(
-    store: Inspect, message: Message, receipt: Receipt, publish: Callable[[Sequence[Message]], list[Receipt]]
+    store: Inspect,
+    message: Message,
+    receipt: Receipt,
+    publish: Callable[[Sequence[Message]], list[Receipt]],
+    connection: Any = None,
 ) -> Receipt:
     """Store a message in a free slot if another task has its id, and return the final receipt.
 
@@ -85,7 +103,8 @@ def resolve_collision(
     tried = set()
     while receipt.duplicate and receipt.id == message.id and message.id in ids:
         tried.add(message.id)
-        tasks = store.get(ids)
+        get_within = None if connection is None else getattr(store, "get_within", None)
+        tasks = store.get(ids) if get_within is None else get_within(ids, connection)
         for task in tasks:
             if task is not None and (task.handler, task.args, task.kwargs, task.attachment) == content:
                 return Receipt(task.id, duplicate=True)

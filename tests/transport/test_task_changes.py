@@ -100,6 +100,17 @@ def test_tasks_that_share_an_external_id_are_all_found(app: App) -> None:
     assert app.by_external_id("unknown") == []
 
 
+def test_tasks_of_several_queues_can_share_an_external_id(app: App) -> None:
+    first, second = (app.ref("job", queue=queue, external_id="order 7") for queue in ("first", "second"))
+    handles = [first.enqueue(0), second.enqueue(1)]
+    handles += app.enqueue_many(
+        job.using(external_id="order 8").message(2 + at) for at, job in enumerate([first, second])
+    )
+    assert [handle.info().args for handle in handles] == [[0], [1], [2], [3]]
+    assert sorted(task.args for task in app.by_external_id("order 7")) == [[0], [1]]
+    assert second.enqueue(1).id == handles[1].id
+
+
 def test_finished_task_keeps_its_external_id_slot(app: App) -> None:
     job = app.ref("job", external_id="reused")
     job.enqueue(1).cancel()

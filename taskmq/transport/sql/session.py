@@ -434,6 +434,10 @@ class CallerTransaction(UnlockedStatements, Protocol):
         """Return those of these task ids that exist, as this transaction sees them."""
         ...
 
+    def ids_that_would_abort(self, ids: Sequence[str]) -> set[str]:
+        """Return those of these task ids that exist, if inserting one again would abort the caller's transaction."""
+        ...
+
     def add_keys(self, rows: Sequence[KeyRow]) -> int:
         """Take the free keys and return how many. Blocks while another transaction is taking one of them."""
         ...

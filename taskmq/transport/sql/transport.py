@@ -11,6 +11,7 @@ Where the engine has one, an operation first tries the *fast path* (operations/f
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -22,7 +23,8 @@ from taskmq.outcome import Await, Defer, Retry
 from taskmq.policy.queue_ranking import QueueRank
 from taskmq.policy.quota import SUBMITS
 from taskmq.queue import QueueConfig
-from taskmq.transport import reordering
+from taskmq.state import TaskInfo
+from taskmq.transport import external_ids, reordering
 from taskmq.transport.base import (
     Extend,
     Maintain,
@@ -176,10 +178,32 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
                     rejection.tasks = {row["id"]: task_info(row, session.now()) for row in rows}
                 return rejection  # raising it here would roll back to a savepoint, past other users of the connection
 
-        result = self._engine.within(connection, queues, work)
+        try:
+            result = self._engine.within(connection, queues, work)
+        except external_ids.RepeatedId:
+            if not (taken_ids := self._taken_ids(external_ids.ids_of(messages), connection)):
+                raise
+            new_messages = [message for message in messages if message.id not in taken_ids]
+            receipts = iter(self.publish_within(Publish(messages=new_messages), connection))
+            return [Receipt(message.id, True) if message.id in taken_ids else next(receipts) for message in messages]
         if isinstance(result, TaskMQError):
             raise result
         return result
+
+    def _taken_ids(self, task_ids: Sequence[str], connection: Any) -> set[str]:
+        with suppress(TaskMQError):  # the rejection may have aborted the transaction, which its own error says
+            return {task.id for task in self.get_within(task_ids, connection) if task is not None}
+        return set()
+
+    def get_within(self, task_ids: Sequence[str], connection: Any) -> list[TaskInfo | None]:
+        """Return the tasks with these ids, including those that the caller's transaction has enqueued."""
+        committed = super().get(task_ids)
+        missing = [task_id for task_id, info in zip(task_ids, committed, strict=True) if info is None]
+        if not missing:
+            return committed
+        rows = self._engine.within(connection, (), lambda session: tasks_by_id(session.query, missing))
+        uncommitted_tasks = {row["id"]: task_info(row, self.now()) for row in rows}
+        return [info or uncommitted_tasks.get(task_id) for task_id, info in zip(task_ids, committed, strict=True)]
 
     def reserve(self, params: Reserve) -> Reserved:
         return self._settle_then_reserve((), params, self._engine.write)[1]

@@ -146,6 +146,23 @@ def opened(shared_db: SharedDatabase, connection_kind: str) -> Iterator[Any]:
         yield connection
 
 
+@pytest.mark.parametrize("earlier_calls", [0, 40])
+def test_one_transaction_can_repeat_an_external_id(shared_db: SharedDatabase, earlier_calls: int) -> None:
+    with opened(shared_db, "driver") as connection:
+        send = shared_db.send.using(connection=connection)
+        for _ in range(earlier_calls):  # PostgreSQL uses no savepoints in a long transaction
+            send.enqueue()
+        ordered = send.using(external_id="order 7")
+        first, repeated, second = (ordered.enqueue(number) for number in (1, 1, 2))
+        messages = [shared_db.send.using(key="k").message(), shared_db.send.using(external_id="order 7").message(3)]
+        batch = shared_db.app.enqueue_many(messages, connection=connection)
+        connection.commit()
+    assert (repeated.id, repeated.duplicate) == (first.id, True)
+    assert not any(handle.duplicate for handle in (first, second, *batch))
+    assert sorted(task.args for task in shared_db.app.by_external_id("order 7")) == [[1], [2], [3]]
+    assert shared_db.app.store.stats(["q"])[0].ready == len(work_off(shared_db.app.store)) == earlier_calls + 4
+
+
 def test_transactional_enqueue_works_with_mysqlclient() -> None:
     need_mysqldb()
     import MySQLdb

@@ -60,6 +60,7 @@ from taskmq._utils.clock import Clock
 from taskmq.errors import ConfigError, IdempotencyConflict, OutcomeUnknown, TaskMQError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.state import TaskState
+from taskmq.transport import external_ids
 from taskmq.transport.base import (
     Extend,
     Publish,
@@ -337,14 +338,40 @@ class RedisClusterTransport(ClusterWorkflows):
 
     def publish(self, params: Publish) -> list[Receipt]:
         """Store the messages, atomically for each queue."""
-        for message in params.messages:
+        messages, has_external_id = params.messages, False
+        for message in messages:
             self._key_group(message.queue)
-        if staging.needs_staging(params.messages):
-            return self._receipts_by_queue(
-                params.messages,
-                lambda messages: until_stored(partial(self._publish_staged, messages), messages, self._restart_timeout),
-            )
-        return self._publishes.call(params.messages) if params.messages else []
+            if b'"external_id":' in message.body:
+                has_external_id = True
+        if has_external_id:
+            return self._publish_with_unique_ids(messages)
+        if staging.needs_staging(messages):
+            return self._publish_in_stages(messages)
+        return self._publishes.call(messages) if messages else []
+
+    def _publish_in_stages(self, messages: Sequence[Message]) -> list[Receipt]:
+        return self._receipts_by_queue(
+            messages, lambda part: until_stored(partial(self._publish_staged, part), part, self._restart_timeout)
+        )
+
+    def _publish_with_unique_ids(self, messages: Sequence[Message]) -> list[Receipt]:
+        """Report a message as a duplicate if another queue has its id, which a script cannot see.
+
+        Ids repeat because they are derived from external ids. The caller then chooses another (external_ids.py).
+        """
+        task_ids = list(dict.fromkeys(external_ids.ids_of(messages)))
+        queue_of = {
+            task_id: queue for task_id, queue in zip(task_ids, self._key_groups_of(task_ids), strict=True) if queue
+        }
+        own_messages = [
+            message for message in messages if queue_of.setdefault(message.id, message.queue) == message.queue
+        ]
+        send = self._publish_in_stages if staging.needs_staging(own_messages) else self._publishes.call
+        receipts = iter(send(own_messages) if own_messages else ())
+        return [
+            next(receipts) if queue_of[message.id] == message.queue else Receipt(message.id, duplicate=True)
+            for message in messages
+        ]
 
     def reserve(self, params: Reserve) -> Reserved:
         """Claim the next tasks by the claim rule."""

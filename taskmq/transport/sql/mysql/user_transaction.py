@@ -140,6 +140,10 @@ class CallerSession(MysqlSession):
         values = [value for name in sorted(names) for value in (self.namespace, name)]
         return self._rows(" UNION ALL ".join([statement] * len(names)), values) if names else []
 
+    def ids_that_would_abort(self, ids: Sequence[str]) -> set[str]:
+        """Return no ids, because a rejected insert leaves the transaction usable."""
+        return set()
+
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
         super().append_tasks(rows)
         self._tasks_added = rows

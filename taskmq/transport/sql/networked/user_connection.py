@@ -19,6 +19,7 @@ from taskmq._utils.connections import Bridge, current_session, is_async
 from taskmq._utils.connections import driver_of as _driver_of
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import InvalidArgument
+from taskmq.transport.external_ids import RepeatedId
 from taskmq.transport.sql.session import OwnTransactions, Session
 
 T = TypeVar("T")
@@ -243,9 +244,9 @@ def separate_transactions(connection: object, own_transactions: OwnTransactions)
     )
 
 
-def repeated_message() -> InvalidArgument:
+def repeated_message() -> RepeatedId:
     """Return the error for a message whose task the caller's transaction already has."""
-    return InvalidArgument("a message is already enqueued in your transaction: create a new one for each task")
+    return RepeatedId("a message is already enqueued in your transaction: create a new one for each task")
 
 
 def no_transaction(advice: str) -> InvalidArgument:

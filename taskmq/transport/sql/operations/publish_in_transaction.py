@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from taskmq.message import Message
+from taskmq.transport import external_ids
 from taskmq.transport.base import Receipt
 from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.operations.idempotency import (
@@ -61,6 +62,8 @@ def publish_in_caller_transaction(
         if not tasks or caller.insert_all(batch.keys, tasks, deltas):
             return batch.receipts
         seen = _registered_state(caller, messages)
+    if derived_ids := external_ids.ids_of(messages):
+        seen.existing_ids.update(caller.ids_that_would_abort(derived_ids))
     acquired_keys: dict[At, str] = {}
     try:
         return _publish_stepwise(caller, messages, seen, acquired_keys)

@@ -215,9 +215,15 @@ class CallerSession(PgSession):
         else:
             self._restore_path()
 
+    def ids_that_would_abort(self, ids: Sequence[str]) -> set[str]:
+        """Return the ids that exist, if no savepoint could undo their insert. SERIALIZABLE must avoid this read."""
+        if not self._has_begun:
+            self._begin()
+        return set() if self._in_savepoint or self._is_serializable else self.known_ids(ids)
+
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
         self._take_slot()
-        if not self._in_savepoint and not self._is_serializable and self.known_ids([row.id for row in rows]):
+        if self.ids_that_would_abort([row.id for row in rows]):
             raise repeated_message()
         super().append_tasks(rows)
         self._appended = True
