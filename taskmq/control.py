@@ -21,6 +21,7 @@ from taskmq._actions.replays import replay
 from taskmq._app.async_variants import StoreUser, async_iterator_variant, async_variant
 from taskmq._diagnostics.search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
+from taskmq._utils.paging import pages_of
 from taskmq._utils.redaction import HIDE
 from taskmq._utils.validation import check_code, check_id, check_int, check_key, check_name, short
 from taskmq._workflows import purge as purging
@@ -122,7 +123,7 @@ class TaskQuery(StoreUser):
     def _ids(self, selects: Callable[[TaskInfo], bool]) -> Iterator[list[str]]:
         for page in self.pages():
             ids = [task.id for task in page if selects(task)]
-            yield from (ids[at : at + PAGE] for at in range(0, len(ids), PAGE))
+            yield from pages_of(ids, PAGE)
 
 
 class QueueControl(StoreUser):

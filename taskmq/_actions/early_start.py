@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from taskmq._diagnostics.state_names import is_deferred
 from taskmq._long_tasks.entries import BACKOFF
+from taskmq._utils.paging import pages_of
 from taskmq.policy.checkpoints import awaited_keys
 from taskmq.state import TaskState
 from taskmq.transport.base import Line, Store
@@ -45,6 +46,6 @@ def run_deferred(store: Store, limit_key: str, until: int) -> None:
             task_ids += [task.id for task in due_in_time if task.limit is not None and task.limit.key == limit_key]
             if (cursor := page.cursor) is None or len(due_in_time) < len(page.tasks):
                 break
-        for start in range(0, len(task_ids), MAX_PAGE_SIZE):
-            tasks = store.get(task_ids[start : start + MAX_PAGE_SIZE])
+        for page_ids in pages_of(task_ids, MAX_PAGE_SIZE):
+            tasks = store.get(page_ids)
             run_now(store, [task.id for task in tasks if task is not None and is_deferred(task)])

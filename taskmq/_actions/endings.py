@@ -7,14 +7,15 @@ has died, or if the store has ended the task by itself.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import TypeVar, cast
+from collections.abc import Iterable, Sequence
+from typing import cast
 
 from msgspec.structs import replace
 
 from taskmq._long_tasks.child_outcomes import ChildOutcome, children_of, post_of
 from taskmq._utils import envelope
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
+from taskmq._utils.paging import pages_of
 from taskmq._workflows.runtime import ID_LENGTH, PAGE, with_step_results, workflows_in
 from taskmq._workflows.step_secrets import step_digests
 from taskmq.errors import TaskNotFound
@@ -28,9 +29,7 @@ from taskmq.transport.delays import can_end_delays, end_delays
 from taskmq.transport.endings import Endings, PendingEnding, Post, has_links, records_endings
 from taskmq.transport.markers import supports
 from taskmq.transport.server_store import ServingStore
-from taskmq.transport.transfer import MOVED
-
-T = TypeVar("T")
+from taskmq.transport.transfer import is_moved
 
 ENDINGS_PER_BATCH = 200
 """The number of endings that one reaction reads and finishes."""
@@ -45,7 +44,7 @@ def cancel_tasks(store: Inspect, task_ids: Sequence[str], *, withdraws: bool = F
     """
     cancel = cast(ServingStore, store).withdraw if withdraws else store.cancel
     states: dict[str, TaskState | None] = {}
-    for page in _pages(sorted(set(task_ids), key=_cancel_order), PAGE):
+    for page in pages_of(sorted(set(task_ids), key=_cancel_order), PAGE):
         states.update(zip(page, cancel(page), strict=True))
         if is_remote(store) or not (has_checkpoints(store) or supports(store, Workflows)):
             continue  # a server reacts itself, and the tasks of such a store have no links
@@ -74,7 +73,7 @@ def cancel_waiting_steps(store: Inspect, workflow: str, stages: Iterable[Stage])
 
 def react_to(store: Inspect, task_ids: Sequence[str]) -> None:
     """React to those of these tasks that have ended."""
-    for page in _pages(task_ids, ENDINGS_PER_BATCH):
+    for page in pages_of(task_ids, ENDINGS_PER_BATCH):
         _react_in_batches(store, _records(store, page))
 
 
@@ -128,7 +127,7 @@ def react(store: Inspect, tasks: Sequence[TaskInfo], endings: Sequence[PendingEn
         is_stopped = task.state in (TaskState.CANCELLED, TaskState.EXPIRED)
         if is_stopped and task.returned is not None and supports(store, Workflows):
             cancelled_tasks += _cancel_stages(store, task.returned.workflow, None)
-    for page in _pages(sorted(set(children_of(store, _cancelled_parent_ids(store, tasks)))), PAGE):
+    for page in pages_of(sorted(set(children_of(store, _cancelled_parent_ids(store, tasks)))), PAGE):
         store.cancel(page)
         cancelled_tasks += _cancelled_children(store, page)
     posts = [post_of(task.parent, _outcome_of(store, task)) for task in ended_tasks if task.parent is not None]
@@ -139,26 +138,26 @@ def react(store: Inspect, tasks: Sequence[TaskInfo], endings: Sequence[PendingEn
 def _react_in_batches(store: Inspect, tasks: list[TaskInfo]) -> None:
     """React to these tasks, and then to those that each reaction has cancelled."""
     while tasks:
-        tasks = [task for batch in _pages(tasks, ENDINGS_PER_BATCH) for task in react(store, batch)]
+        tasks = [task for batch in pages_of(tasks, ENDINGS_PER_BATCH) for task in react(store, batch)]
 
 
 def _may_have_links(task: TaskInfo) -> bool:
     return task.state.terminal and has_links(
         task.state,
-        is_moved=_is_moved(task),
+        is_moved=is_moved(task.state, task.reason),
         has_parent=task.parent is not None,
         has_steps=task.returned is not None,
         has_children=task.epoch > 0,  # the epoch is 0 until the first claim
     )
 
 
-def _is_moved(task: TaskInfo) -> bool:
-    return task.state is TaskState.CANCELLED and task.reason == MOVED
-
-
 def _cancelled_parent_ids(store: Inspect, tasks: Sequence[TaskInfo]) -> list[str]:
     """Return the ids of the tasks whose children, if they have any, must be cancelled."""
-    task_ids = [task.id for task in tasks if task.state is TaskState.CANCELLED and task.epoch and not _is_moved(task)]
+    task_ids = [
+        task.id
+        for task in tasks
+        if task.state is TaskState.CANCELLED and task.epoch and not is_moved(task.state, task.reason)
+    ]
     stopping_ids = [task.id for task in tasks if task.cancel_requested]
     # Without a pending ending, no process might notice the end of a task that was asked to stop.
     return task_ids + stopping_ids if stopping_ids and not records_endings(store) else task_ids
@@ -209,7 +208,7 @@ def _cancel_stages(store: Inspect, workflow: str, stages: Iterable[Stage] | None
         workflow, stages = unvisited.pop()
         stages = workflows_in(store).stages(workflow) if stages is None else stages
         numbers = [number for stage in stages if stage.first for number in stage.numbers]
-        for page in _pages([step_id(workflow, number) for number in reversed(numbers)], PAGE):
+        for page in pages_of([step_id(workflow, number) for number in reversed(numbers)], PAGE):
             store.cancel(page)
             steps = _records(store, page)
             unvisited += [(nested, None) for nested in _failed_workflows(steps)]
@@ -238,7 +237,3 @@ def _cancel_order(task_id: str) -> tuple[str, bool, int]:
     if len(task_id) != ID_LENGTH or not is_step(task_id):
         return task_id, False, 0
     return workflow_of(task_id), number_of(task_id) > 0, -number_of(task_id)
-
-
-def _pages(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
-    return (items[start : start + size] for start in range(0, len(items), size))

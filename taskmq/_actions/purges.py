@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from taskmq._actions.endings import cancel_tasks, react_to_all_pending
 from taskmq._actions.retries import skip_head
 from taskmq._utils.ids import is_step
+from taskmq._utils.paging import pages_of
 from taskmq._workflows.purge import Selector, disarm_for, disarm_workflows
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect
@@ -53,8 +54,8 @@ def held_partitions(store: Inspect, queue: str, code: str) -> list[str]:
     holder_ids = [info.held_by for info in store.partitions(queue, stopped=True) if info.held_by is not None]
     return [
         task.partition
-        for start in range(0, len(holder_ids), BATCH_SIZE)
-        for task in store.get(holder_ids[start : start + BATCH_SIZE])
+        for page in pages_of(holder_ids, BATCH_SIZE)
+        for task in store.get(page)
         if task is not None and task.partition is not None and task.customer == code
     ]
 
@@ -66,7 +67,7 @@ def batches_to_cancel(pages: Iterable[Iterable[TaskInfo]]) -> Iterator[list[str]
         plain_ids: list[str] = []
         for task in page:
             (workflow_task_ids if is_step(task.id) or task.returned is not None else plain_ids).append(task.id)
-        yield from (plain_ids[start : start + BATCH_SIZE] for start in range(0, len(plain_ids), BATCH_SIZE))
+        yield from pages_of(plain_ids, BATCH_SIZE)
     yield workflow_task_ids
 
 

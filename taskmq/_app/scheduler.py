@@ -22,6 +22,7 @@ from taskmq._diagnostics import schedule_health as health
 from taskmq._utils import envelope
 from taskmq._utils.durations import as_datetime
 from taskmq._utils.ids import new_id
+from taskmq._utils.paging import pages_of
 from taskmq._utils.randomness import system_random
 from taskmq.errors import InvalidArgument, QueueFull, TaskMQError, TransportUnavailable
 from taskmq.message import Message
@@ -267,8 +268,8 @@ def decide_due(store: Store, min_lateness: int = 0) -> PollResult:
 
 def _fire_first_batch(store: Store, rows: Sequence[ScheduleRow], now: int) -> list[int]:
     """Decide batches of ``rows`` until a write is applied. Return the task count of each applied write."""
-    for start in range(0, len(rows), BATCH):
-        writes = _decide_rows(store, rows[start : start + BATCH], now)
+    for page in pages_of(rows, BATCH):
+        writes = _decide_rows(store, page, now)
         if writes and (task_counts := _write_each(store, writes, now)):
             return task_counts
     return []

@@ -45,6 +45,7 @@ from taskmq._move.schedules import stop_schedules, transfer_schedules
 from taskmq._utils import envelope
 from taskmq._utils.durations import Moment
 from taskmq._utils.ids import is_step, new_id
+from taskmq._utils.paging import pages_of
 from taskmq._utils.text import counted
 from taskmq._utils.validation import covers
 from taskmq.errors import ConfigError, IdempotencyConflict, QueueFull, TaskMQError
@@ -56,7 +57,7 @@ from taskmq.transport.base import Line, Publish, QueueStats, Receipt
 from taskmq.transport.batching import batches
 from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.reordering import check_reorder
-from taskmq.transport.transfer import BATCH, MOVED, MovingStore
+from taskmq.transport.transfer import BATCH, MovingStore, is_moved
 
 _MOVE_LOCK = "move"
 """The named lease that allows only one move into a store at a time."""
@@ -364,7 +365,7 @@ class Move:
         """Move these tasks of the target to the end of their partition. Return False if that is not possible."""
         if any(map(_belongs_to_workflow, messages)):
             return False
-        pages = [messages[start : start + self.batch] for start in range(0, len(messages), self.batch)]
+        pages = list(pages_of(messages, self.batch))
         if not all(map(self._back_up, pages)):
             for page in pages:
                 delete_copies(self.source, [message.id for message in page])
@@ -512,7 +513,7 @@ class Move:
     def _drop_copies(self, task_ids: Sequence[str]) -> int:
         """Delete the target's copies of tasks that the source has not released, and return how many there were."""
         infos = self.source.get(task_ids)
-        stay = [info.id for info in infos if info is not None and info.reason != MOVED]
+        stay = [info.id for info in infos if info is not None and not is_moved(info.state, info.reason)]
         delete_copies(self.target, stay)
         return len(stay)
 
@@ -529,9 +530,9 @@ def _copy(store: MovingStore, messages: Sequence[Message], values: checkpoints.V
     ]  # else another task has its key
     existing_ids = [receipt.id for message, receipt in pairs if receipt.duplicate and receipt.id == message.id]
     infos = store.get(existing_ids) if existing_ids else []
-    ran = {info.id for info in infos if info is not None and info.reason != MOVED and not _waits(info)}
+    ran = {info.id for info in infos if info is not None and not is_moved(info.state, info.reason) and not _waits(info)}
     back = [message for message in copied_messages if message.id not in ran]
-    if any(info is None or info.reason == MOVED for info in infos):
+    if any(info is None or is_moved(info.state, info.reason) for info in infos):
         delete_copies(store, [message.id for message in back])
         checkpoints.write(store, back, values)
         # A key with its own lifetime has outlived the record and still belongs to the task.

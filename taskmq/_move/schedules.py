@@ -6,13 +6,14 @@ there would declare the schedule again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from taskmq._app import scheduler
 from taskmq._app.scheduler import Stored
+from taskmq._utils.paging import pages_of
 from taskmq.errors import InvalidArgument
 from taskmq.policy.schedule import Moved, Schedule, same_times
 from taskmq.transport.base import Store
@@ -24,7 +25,7 @@ _PAGE = 1000
 def stop_schedules(source: Store, queues: Sequence[str]) -> None:
     """Pause the schedules of these queues (all, if none are given) at the old store and mark them as moved."""
     while running := [stored for stored in _read(source, queues) if stored.schedule.state.moved is None]:
-        for page in _pages(running):  # a write that loses to a worker is repeated in the next round
+        for page in pages_of(running, _PAGE):  # a write that loses to a worker is repeated in the next round
             writes = [_mark(stored, Moved(was_paused=stored.schedule.state.paused)) for stored in page]
             scheduling(source).write_schedules(writes)
 
@@ -35,7 +36,7 @@ def transfer_schedules(source: Store, target: Store, queues: Sequence[str]) -> i
         stored for stored in _read(source, queues) if (moved := stored.schedule.state.moved) and not moved.complete
     ]
     added = 0
-    for page in _pages(stopped):
+    for page in pages_of(stopped, _PAGE):
         now, resumed = target.now(), [_resume(stored.schedule) for stored in page]
         writes = [scheduler.build_write(None, schedule.name, schedule, now, ()) for schedule in resumed]
         for schedule, is_new in zip(resumed, scheduling(target).write_schedules(writes), strict=True):
@@ -49,10 +50,6 @@ def transfer_schedules(source: Store, target: Store, queues: Sequence[str]) -> i
 
 def _read(store: Store, queues: Sequence[str]) -> list[Stored]:
     return [stored for stored in scheduler.read_all(store) if not queues or stored.row.queue in queues]
-
-
-def _pages(schedules: Sequence[Stored]) -> Iterator[Sequence[Stored]]:
-    return (schedules[start : start + _PAGE] for start in range(0, len(schedules), _PAGE))
 
 
 def _mark(stored: Stored, moved: Moved) -> WriteSchedule:

@@ -22,6 +22,7 @@ from taskmq._diagnostics.blockers import (
 from taskmq._diagnostics.state_names import describe_state
 from taskmq._utils.envelope import Place, Returned
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
+from taskmq._utils.paging import pages_of
 from taskmq._utils.text import counted
 from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.state import Progress, TaskInfo, TaskState
@@ -141,8 +142,7 @@ def _missing_step_error(workflow: str, number: int) -> TaskNotFound:
 
 def tasks_of(store: Inspect, workflow: str, numbers: Sequence[int]) -> Iterator[TaskInfo]:
     """Yield these steps in order. Raise TaskNotFound if one is missing."""
-    for start in range(0, len(numbers), PAGE):
-        page = numbers[start : start + PAGE]
+    for page in pages_of(numbers, PAGE):
         for number, task in zip(page, store.get([step_id(workflow, number) for number in page]), strict=True):
             if task is None:
                 raise _missing_step_error(workflow, number)

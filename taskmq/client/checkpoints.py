@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from taskmq._protocol import store_api
+from taskmq._utils.paging import pages_of
 from taskmq.client.errors import FailedPrecondition, NotFound
 from taskmq.errors import ConfigError
 from taskmq.message import Delivery
@@ -56,9 +57,9 @@ class ServerCheckpoints:
         self, task_ids: Sequence[str], from_checkpoint: str | None, try_again: Sequence[str] = ()
     ) -> None:
         """Delete all values of dead letters, those from a checkpoint on, or some of their failures."""
-        for start in range(0, len(task_ids), store_api.MAX_TASKS):
+        for page_ids in pages_of(task_ids, store_api.MAX_TASKS):
             page = store_api.ClearCheckpoints(
-                list(task_ids[start : start + store_api.MAX_TASKS]),
+                list(page_ids),
                 "" if try_again else from_checkpoint,
                 try_again=tuple(try_again),
             )
@@ -66,7 +67,7 @@ class ServerCheckpoints:
 
     def _for_tasks(self, operation: str, task_ids: Sequence[str]) -> list[bool]:
         results: list[bool] = []
-        for start in range(0, len(task_ids), store_api.MAX_TASKS):
-            page = store_api.Tasks(list(task_ids[start : start + store_api.MAX_TASKS]))
+        for page_ids in pages_of(task_ids, store_api.MAX_TASKS):
+            page = store_api.Tasks(list(page_ids))
             results += self._checkpoint_request(operation, page, list[bool])
         return results

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from taskmq._protocol import store_api
+from taskmq._utils.paging import pages_of
 from taskmq.client.checkpoints import ServerCheckpoints
 from taskmq.client.errors import NotFound
 from taskmq.errors import ConfigError
@@ -58,4 +59,4 @@ class ServerEndings(ServerCheckpoints):
 
 def _pages_of_deaths(endings: Sequence[PendingEnding]) -> Iterator[list[store_api.Death]]:
     deaths = [store_api.Death(task_id, queue, serial) for kind, task_id, queue, serial in endings if kind == DEATH]
-    return (deaths[start : start + store_api.MAX_TASKS] for start in range(0, len(deaths), store_api.MAX_TASKS))
+    return pages_of(deaths, store_api.MAX_TASKS)

@@ -23,6 +23,7 @@ from taskmq._protocol.codes import MAX_BATCH_BODY
 from taskmq._protocol.credentials import Credentials
 from taskmq._utils.clock import Clock
 from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.paging import pages_of
 from taskmq._utils.urls import without_secrets
 from taskmq.client import requests
 from taskmq.client.client import Client
@@ -267,8 +268,7 @@ class ServerStore(ServerEndings):
 
     def extend(self, params: Extend) -> list[Renewed]:
         answers: list[Renewed] = []
-        for start in range(0, len(params.items), store_api.MAX_TASKS):
-            items = params.items[start : start + store_api.MAX_TASKS]
+        for items in pages_of(params.items, store_api.MAX_TASKS):
             renewals = [store_api.Renewal(str(item.delivery.token), item.started, item.progress) for item in items]
             answers += self._request("extend", store_api.Extend(renewals), list[Renewed])
         return answers
@@ -348,8 +348,8 @@ class ServerStore(ServerEndings):
 
     def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
         infos: list[TaskInfo | None] = []
-        for start in range(0, len(task_ids), store_api.MAX_TASKS):
-            page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS])
+        for page_ids in pages_of(task_ids, store_api.MAX_TASKS):
+            page = store_api.Tasks(page_ids)
             infos += self._request("get", page, list[TaskInfo | None], idempotent=True)
         return infos
 
@@ -364,8 +364,8 @@ class ServerStore(ServerEndings):
 
     def _in_pages(self, operation: str, task_ids: Sequence[str], kind: type[list[T]], **fields: Any) -> list[T]:
         idempotent, results = fields.pop("idempotent", False), []
-        for start in range(0, len(task_ids), store_api.MAX_TASKS):
-            page = store_api.Tasks(task_ids[start : start + store_api.MAX_TASKS], **fields)
+        for page_ids in pages_of(task_ids, store_api.MAX_TASKS):
+            page = store_api.Tasks(page_ids, **fields)
             results += self._into_queues(_call(operation, _encode(page), kind, idempotent=idempotent))
         return results
 

@@ -12,6 +12,7 @@ from typing import Any, Protocol, cast
 import msgspec
 
 from taskmq.message import Message
+from taskmq.state import TaskState
 from taskmq.transport.base import Store
 from taskmq.transport.markers import marked_by, require
 
@@ -21,6 +22,11 @@ MOVED = "moved"
 """The ``reason`` of a moved task in the source store."""
 MOVED_ERROR = "another store has it now"
 """The ``error`` of a moved task in the source store."""
+
+
+def is_moved(state: TaskState, reason: str | None) -> bool:
+    """Return whether a task has ended here because another store has it. A handler can give any reason to a failure."""
+    return state is TaskState.CANCELLED and reason == MOVED
 
 
 @marked_by("let_go")

@@ -25,7 +25,7 @@ from taskmq.transport.endings import DEATH, DEATH_LEASE, LINKS, PendingEnding, h
 from taskmq.transport.memory.limits import Limits
 from taskmq.transport.memory.records import BATCH, QueueRecord, TaskRecord
 from taskmq.transport.scheduling import ScheduleRow
-from taskmq.transport.transfer import MOVED
+from taskmq.transport.transfer import is_moved
 
 
 class MemoryCore:
@@ -105,7 +105,7 @@ class MemoryCore:
         links, death = self._endings_of(task)
         if has_links(
             state,
-            is_moved=task.reason == MOVED and state is TaskState.CANCELLED,
+            is_moved=is_moved(state, task.reason),
             has_parent=envelope.has_parent(task.body),
             has_steps=envelope.may_have_steps(task.body),
             has_children=HAS_CHILDREN in self._checkpoints.get(task.id, ()),

@@ -37,6 +37,7 @@ from taskmq._utils.envelope import CIPHERTEXT, Envelope, Returned
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import is_step, new_workflow, number_of, step_id, workflow_of
+from taskmq._utils.paging import pages_of
 from taskmq._utils.text import counted, failure_text
 from taskmq._workflows.builder import Plan, reject_old_workers
 from taskmq._workflows.recovery import withdraw
@@ -360,5 +361,5 @@ def _failure(view: WorkflowView, returned: Returned) -> str | None:
 
 def _replay_failed(store: Store, workflow: str) -> None:
     last = max((stage.last for stage in workflows_in(store).stages(workflow)), default=0)
-    for start in range(1, last + 1, PAGE):
-        retry_for_workflow(store, [step_id(workflow, number) for number in range(start, min(start + PAGE, last + 1))])
+    for numbers in pages_of(range(1, last + 1), PAGE):
+        retry_for_workflow(store, [step_id(workflow, number) for number in numbers])

@@ -22,7 +22,7 @@ from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.rows import Ending, TaskRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import Queries
-from taskmq.transport.transfer import MOVED
+from taskmq.transport.transfer import is_moved
 
 UNRECORDED_GRACE = 3600 * SECOND
 TABLE = "taskmq_endings"
@@ -67,7 +67,7 @@ def record_endings(session: Session, tasks: Sequence[EndedTask], now: int) -> tu
         ending = task.ending
         if has_links(
             task.state,
-            is_moved=ending is not None and ending.reason == MOVED and task.state is TaskState.CANCELLED,
+            is_moved=ending is not None and is_moved(task.state, ending.reason),
             has_parent=bool(has_parent),
             has_steps=bool(has_steps),
             has_children=task.row.id in parent_ids,

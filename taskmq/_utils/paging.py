@@ -1,0 +1,13 @@
+"""Split a sequence into pages, for calls that take a limited number of items."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, TypeVar, cast
+
+S = TypeVar("S", bound=Sequence[Any])
+
+
+def pages_of(items: S, size: int) -> Iterator[S]:
+    """Yield the items in order, in slices of up to ``size``."""
+    return (cast(S, items[start : start + size]) for start in range(0, len(items), size))
