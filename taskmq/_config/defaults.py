@@ -24,6 +24,7 @@ class Defaults(NamedTuple):
     * ``batches_children``: ``spawn`` may return before the child is stored, and stores several children together.
     * ``reports_aborted_roots``: The root of a workflow reaches the ``aborted`` hooks, as other tasks do.
     * ``sandbox_calls_aborted``: ``Sandbox.run`` calls the ``aborted`` hooks.
+    * ``resets_celery_retries``: An operator's retry sets a Celery task's ``request.retries`` back to 0.
     """
 
     steps_inherit: bool = True
@@ -38,6 +39,7 @@ class Defaults(NamedTuple):
     batches_children: bool = False
     reports_aborted_roots: bool = False
     sandbox_calls_aborted: bool = False
+    resets_celery_retries: bool = False
 
 
 BY_VERSION = {
@@ -58,6 +60,7 @@ BY_VERSION = {
         batches_children=True,
         reports_aborted_roots=True,
         sandbox_calls_aborted=True,
+        resets_celery_retries=True,
     ),
 }
 DEFAULT_VERSION = "1.1"

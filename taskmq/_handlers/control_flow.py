@@ -61,8 +61,9 @@ class RetryLater(Signal):
 class ChangeAttempts(RetryLater):
     """Internal: return a task that has not run, and give it this number of further attempts."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, attachment: str | None = None) -> None:
         super().__init__(0)
+        self.attachment = attachment
         self.count = count
         self.args = (f"the task has not run yet: the worker's code has changed its number of attempts to {count}",)
 

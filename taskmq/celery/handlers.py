@@ -44,6 +44,7 @@ from taskmq.celery.messages import (
     may_repeat,
     rate_limit,
     valid_name,
+    without_retries,
 )
 from taskmq.celery.retries import RetryStore, is_superseded
 from taskmq.errors import ConfigError
@@ -160,8 +161,10 @@ class Handlers:
 
     def _run(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         context = current()
-        self._apply_acks_late(task, context)
         message = from_task(args, kwargs, context.attachment)
+        if message.headers.get("retries") and self._must_reset_retries(task, context):
+            raise ChangeAttempts(attempts_of(self._celery, task), without_retries(context.attachment))
+        self._apply_acks_late(task, context)
         request = self._request(message, context)
         if context.attempt > context._envelope.extra_attempts + 1:
             request["delivery_info"]["redelivered"] = True
@@ -219,6 +222,19 @@ class Handlers:
         if is_marked or new_size > self._app.config.max_payload or context._delivery.max_attempts >= MAX_ATTEMPTS:
             raise Defer(REQUEUE_DELAY) from rejection
         raise RetryLater(0, attachment=attachment, extra_attempt=True) from rejection
+
+    def _must_reset_retries(self, task: Any, context: Context) -> bool:
+        """Return whether this is the first attempt after an operator's retry, which renews Celery's retries too."""
+        if context.attempt > 1 or context.epoch == 1 or not self._app.config._defaults.resets_celery_retries:
+            return False
+        info, capabilities = None, self._app.store.capabilities
+        if capabilities.records and capabilities.reruns:
+            with suppress(ConfigError):  # a server does not let every token read tasks
+                (info,) = self._app.store.get([context.task_id])
+        if info is None or not info.replays:
+            return False
+        was_lost = bool(info.attempts) and info.attempts[-1].error == DIED
+        return not (was_lost and may_repeat(self._celery, task))  # ``_on_aborted`` retries such a task
 
     def _apply_acks_late(self, task: Any, context: Context) -> None:
         """Correct a task's stored attempts unless they repeat it after a crash exactly as this worker's code says.

@@ -641,3 +641,25 @@ def test_task_without_acks_late_survives_the_loss_of_its_lease(app, add):
     worker = load(app).worker(concurrency=1)
     with worker:
         until(lambda: app.backend.get_task_meta(result.id, cache=False)["result"] == 2)
+
+
+@pytest.mark.parametrize("acks_late", [False, True])
+@pytest.mark.parametrize(("defaults", "later_retries"), [("1.1", [2]), ("1.2", [0, 1, 2])])
+def test_operators_retry_renews_celerys_retries(
+    app: Any, monkeypatch: pytest.MonkeyPatch, defaults: str, later_retries: list[int], acks_late: bool
+) -> None:
+    monkeypatch.setenv("TASKMQ_DEFAULTS", defaults)
+    retries: list[int] = []
+
+    @app.task(bind=True, max_retries=2, acks_late=acks_late)
+    def sync(self: Task) -> None:
+        retries.append(self.request.retries)
+        raise self.retry(countdown=0)
+
+    handle = app_for(app).handle(sync.delay().id)
+    with load(app).worker():
+        for _ in range(2):
+            until(lambda: handle.state() is TaskState.FAILED)
+            assert handle.retry()
+        until(lambda: handle.state() is TaskState.FAILED)
+    assert retries == [0, 1, 2, *later_retries, *later_retries]

@@ -28,7 +28,10 @@ def retry_later(attempt: Execution, signal: RetryLater, max_payload: int) -> Out
     delivery, cause = attempt.delivery, signal.__cause__ or signal
     error, traceback = describe(cause), trace(cause)
     if isinstance(signal, ChangeAttempts):
-        body = envelope.encode(replace(attempt.envelope, extra_attempts=delivery.attempt, misfit=None))
+        attachment = signal.attachment or attempt.envelope.attachment
+        body = envelope.encode(
+            replace(attempt.envelope, extra_attempts=delivery.attempt, misfit=None, attachment=attachment)
+        )
         return Rerun(0, error, traceback, False, body, min(delivery.attempt + signal.count, MAX_ATTEMPTS))
     extra = int(signal.extra_attempt and delivery.max_attempts < MAX_ATTEMPTS)
     unchanged = signal.call is None and signal.attachment is None and not extra
