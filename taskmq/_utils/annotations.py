@@ -77,12 +77,12 @@ def _asks_for_encryption(annotation: Any, scope: Mapping[str, Any]) -> bool | No
     """Return whether an annotation that cannot be evaluated has an encrypted part, or None if that is unknown."""
     if re.search(r"\bEncrypted\b", str(annotation)):
         return True
-    texts = [text for text in _forward_references(annotation) if "ClassVar" not in text]
-    if not texts:
+    references = [text for text in _forward_references(annotation) if "ClassVar" not in text]
+    if not references:
         return False
     from taskmq._utils.source_names import names_encrypted_type  # imported lazily: few programs need it
 
-    return names_encrypted_type(f"({', '.join(texts)})", scope)
+    return names_encrypted_type(f"({', '.join(references)})", scope)
 
 
 def _forward_references(annotation: Any) -> list[str]:

@@ -71,7 +71,7 @@ def _search(module: Module, annotation: str) -> bool | None:
 
 def _follow(name: Name) -> list[Name] | None:
     """Return the names in the definitions of a name, or None if it has no readable definition."""
-    first, dot, rest = name.text.partition(".")
+    first, dot, attributes = name.text.partition(".")
     if name.module is None:
         is_plain = first in sys.stdlib_module_names or first == "typing_extensions"
         return [] if is_plain else _in_modules(name.text)
@@ -83,7 +83,7 @@ def _follow(name: Name) -> list[Name] | None:
     names = []
     for imported, node in definitions[first]:
         if node is None:
-            names.append(Name(None, imported + dot + rest))
+            names.append(Name(None, imported + dot + attributes))
         else:
             names += (Name(name.module, text) for part in _parts_of(node, name.module) for text in _names_in(part))
     return names
@@ -122,9 +122,9 @@ def _in_modules(text: str) -> list[Name] | None:
         spec = _find_spec(".".join(parts[:length]), search_path)
         if spec is None:
             break
-        module, rest = Module(spec.origin or "", spec.parent or ""), parts[length:]
-        if length == len(parts) - 1 or rest[0] in _definitions_in(module):
-            names.append(Name(module, ".".join(rest)))
+        module, inner_parts = Module(spec.origin or "", spec.parent or ""), parts[length:]
+        if length == len(parts) - 1 or inner_parts[0] in _definitions_in(module):
+            names.append(Name(module, ".".join(inner_parts)))
         if (search_path := spec.submodule_search_locations) is None:
             break
     return names or None
