@@ -196,7 +196,7 @@ def test_different_option_is_a_conflict(app, record, option) -> None:
     assert len(list(app.tasks())) == 1
 
 
-@says("deduplication.md", "headers, tags, timeouts, the key's lifetime, the limit, or the retry policy in the")
+@says("deduplication.md", "headers, tags, timeouts, the key's lifetime, the limit, or the retry policy")
 @says("deduplication.md", "The first task keeps its own values.")
 def test_changed_limit_and_retry_policy_are_a_duplicate(tmp_path) -> None:
     handles = []
