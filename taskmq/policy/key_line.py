@@ -15,7 +15,7 @@ Lanes
 Grants
     A list is *due* when the key may have room for its *front*, which is the task with the next turn. The next claim on
     its queue *serves* the list: while there is room, the front returns to its ready list, and its lane gets a *grant*.
-    A grant holds the room until a task of the lane starts. It belongs to the lane, so that an older task that was never
+    A grant reserves the room until a task of the lane starts. It belongs to the lane, so that an older task that was never
     parked still goes first. A front whose partition cannot start returns without a grant.
 
 Between queues
@@ -23,14 +23,14 @@ Between queues
     that they have had, divided by their weights. A claim never touches the tasks of other queues. It *leaves room* for
     their grants and for the turns by which they are ahead, but for no more tasks than their workers' *demand*.
 
-    Room is left for ``hold``, at first a second. If the queue comes too late, its next hold is twice as long, so that a
-    busy queue gets a turn eventually. After room was left for some time, a busy queue *rests* three times as long. A
-    queue without workers therefore delays a key once, by a second.
+    Room is left for a time that is called the *hold*, at first a second. If the queue comes too late, its next hold is
+    twice as long, so that a busy queue gets a turn eventually. After room was left for some time, a busy queue *rests*
+    three times as long. A queue without workers therefore delays a key once, by a second.
 
 Current limits
     A list is identified by the limit that its tasks have stored, but they are compared with their *current* limit
     (transport/limit_rules.py). A front whose cost is above its current budget is *postponed*: it leaves the list for a
-    while, so that it holds up only its ordered partition.
+    while, so that it delays only its ordered partition.
 
 Stores keep the parked tasks, and ``LineState`` with each key. ``lua/include/key_line.lua`` is a port of this module.
 """
@@ -54,11 +54,11 @@ FIRST_HOLD, MAX_HOLD = 1_000_000, 64_000_000
 """The shortest and the longest time for which room is left for another queue, in microseconds."""
 REST_FACTOR = 3
 GRANT_LIFETIME = 60_000_000
-"""How long an unused grant holds room. Afterwards its lane may still start a task without waiting for another turn."""
+"""How long an unused grant reserves room. Afterwards its lane may still start a task without waiting for another turn."""
 POSTPONEMENT = 30_000_000
 """How long a task that costs more than its whole budget stays out of its list."""
 MAX_GRANTS = 2 * MAX_PARKED
-"""How many grants a list remembers, including those that no longer hold room."""
+"""How many grants a list remembers, including those that no longer reserve room."""
 FRONT_TAG = 0
 """The tag of a task that has had its turn and has lost the room to another task."""
 MAX_ROUNDS_AHEAD = 2**22
@@ -177,15 +177,16 @@ class Waiter(msgspec.Struct, array_like=True):
             return 0
         return MAX_PARKED if self.demand == UNKNOWN else self.demand
 
-    def holding_grants(self, priority: int, now: int) -> list[Grant]:
-        """Return the grants that hold room against a task of this priority."""
+    def active_grants(self, priority: int, now: int) -> list[Grant]:
+        """Return the grants that reserve room against a task of this priority."""
         return [grant for grant in self.grants if grant.priority >= priority and grant.expires_at > now]
 
     def grant_for(self, task: WaitingTask) -> Grant | None:
         """Return the oldest grant that this task may use, if any."""
-        return next(
-            (grant for grant in self.grants if (grant.lane, grant.priority) == (task.lane, task.priority)), None
-        )
+        for grant in self.grants:
+            if grant.lane == task.lane and grant.priority == task.priority:
+                return grant
+        return None
 
     def end_hold(self, next_hold: int, now: int) -> None:
         """Record that no more room is being left, and begin the rest."""
@@ -227,7 +228,7 @@ class _Reserved:
     """The room that a task must leave for others, including the task itself.
 
     * ``blocked_until``: When the last of the fronts ahead of it will fit.
-    * ``expires_at``: When the first of the grants stops holding room.
+    * ``expires_at``: When the first of the grants expires.
     * ``waiters``: The other lists for which it leaves room.
     """
 
@@ -284,11 +285,11 @@ class KeyLine:
         self.state.waiters[name].queue = queue
 
     def prune(self) -> None:
-        """Drop the waiters that hold nothing at the current time, and the turns of their queues."""
+        """Drop the waiters that have neither tasks nor active grants, and the turns of their queues."""
         waiters, now = self.state.waiters, self.usage.now
         if len(waiters) > len(self.lists):
             for name in [name for name in waiters if name not in self.lists]:
-                if not waiters[name].holding_grants(0, now):
+                if not waiters[name].active_grants(0, now):
                     del waiters[name]
             queues = {waiter.queue for waiter in waiters.values()}
             self.state.turns = [turns for turns in self.state.turns if turns.queue in queues]
@@ -422,10 +423,11 @@ class KeyLine:
 
     def start(self, list_id: ListId, task: WaitingTask) -> None:
         """Count the start of a task for which ``may_start`` has returned True."""
-        self.usage.start(self.limit_of(list_id), task.cost)
+        limit = self.limit_of(list_id)
+        self.usage.start(limit, task.cost)
         if self._take_grant(list_id, task):
             waiter, turns = self.state.waiters[list_id.name], self._turns(list_id.queue, task.priority)
-            turn_length = self._turn_length(self.limit_of(list_id), task.cost, waiter.queue_weight)
+            turn_length = self._turn_length(limit, task.cost, waiter.queue_weight)
             turns.service = self._service(list_id, task.priority) + turn_length
             waiter.end_hold(FIRST_HOLD, self.usage.now)
             self._has_started[list_id.name] = True
@@ -474,8 +476,10 @@ class KeyLine:
         if self.paused_until <= self.usage.now and not self.lists:
             self.paused_until = 0  # no list has waited for this pause
         is_new = list_id.name not in self.lists
-        parked_list = self.lists.setdefault(list_id.name, ParkedList(list_id))
-        waiter = self.state.waiters.setdefault(list_id.name, Waiter())
+        if is_new:
+            self.lists[list_id.name] = ParkedList(list_id)
+            self.state.waiters.setdefault(list_id.name, Waiter())
+        parked_list, waiter = self.lists[list_id.name], self.state.waiters[list_id.name]
         parked_list.id = list_id
         waiter.queue, waiter.handler, waiter.queue_weight = list_id.queue, list_id.handler, queue_weight
         had_grant = self._take_grant(list_id, task)
@@ -567,14 +571,14 @@ class KeyLine:
             catch_up = self._turn_length(limit, budget.amount, 1)
         else:
             catch_up = TURN_LENGTH * ((limit.n or 1) if limit.pace is None else key_rate.burst(limit.pace))
-        top = self._top_service(priority)
         services = {turns.queue: turns.service for turns in self.state.turns if turns.priority == priority}
+        top = max(services.values(), default=0)
         return max(services.get(list_id.queue, top), top - catch_up)
 
     def _next_service(self, list_id: ListId) -> tuple[int, int]:
         """Return a queue's service including the grants of this list, and the length of the front's turn."""
         waiter = self.state.waiters[list_id.name]
-        grants = [grant for grant in waiter.holding_grants(0, self.usage.now) if grant.priority == waiter.priority]
+        grants = [grant for grant in waiter.active_grants(0, self.usage.now) if grant.priority == waiter.priority]
         granted = sum(self._turn_length(self.limit_of(list_id), grant.cost, waiter.queue_weight) for grant in grants)
         turn_length = self._turn_length(self.limit_of(list_id), waiter.cost, waiter.queue_weight)
         return self._service(list_id, waiter.priority) + granted, turn_length
@@ -582,7 +586,7 @@ class KeyLine:
     # ── leaving room ──
 
     def _competitors(self, list_id: ListId, is_own: IsOwn) -> Iterator[tuple[str, Waiter, int]]:
-        """Yield the name and the waiter of each list that may hold room against this one, and for how many tasks."""
+        """Yield the name and waiter of each list for which this one may leave room, and for how many tasks."""
         is_runnable = is_own(list_id.queue, list_id.handler)
         for name, waiter in self.state.waiters.items():
             if name == list_id.name or (is_own(waiter.queue, waiter.handler) and is_runnable):
@@ -597,7 +601,7 @@ class KeyLine:
         reserved, limit = _Reserved(cost), self.limit_of(list_id)
         first_lists: dict[str, tuple[tuple[int, int, int], ListId, int, int]] = {}
         for name, waiter, demand in self._competitors(list_id, is_own):
-            grants = waiter.holding_grants(priority, self.usage.now)[:demand]
+            grants = waiter.active_grants(priority, self.usage.now)[:demand]
             if grants:
                 reserved.task_count += len(grants)
                 reserved.cost += sum(grant.cost for grant in grants)
@@ -648,7 +652,7 @@ class KeyLine:
     # ── serving ──
 
     def withdraw_queue(self, queue: str) -> None:
-        """Let the lists of a paused queue hold no room. They stay due until the queue is resumed."""
+        """Let the lists of a paused queue reserve no room. They stay due until the queue is resumed."""
         waiters = [waiter for waiter in self.state.waiters.values() if waiter.queue == queue and waiter.demand]
         for waiter in waiters:
             waiter.demand = 0
@@ -728,7 +732,7 @@ class KeyLine:
             parked_list.is_due = False
             return True
         reserved = self._room_to_leave(list_id, waiter.priority, waiter.cost, is_own, waiter)
-        fits_at = NEVER if len(waiter.holding_grants(0, now)) >= MAX_PARKED else self._fits_at(list_id, reserved)
+        fits_at = NEVER if len(waiter.active_grants(0, now)) >= MAX_PARKED else self._fits_at(list_id, reserved)
         if fits_at == NOW:
             return False
         # A task that waits only for slots within its queue needs no timer, because every change there is an event.

@@ -39,7 +39,10 @@ class KeyUsage:
     @property
     def kept_until(self) -> int:
         """The time from which the key's past starts and costs no longer matter."""
-        return max(self.booked_until, self.spending.kept_until, *(window.end for window in self.windows))
+        kept_until = max(self.booked_until, self.spending.kept_until)
+        for window in self.windows:
+            kept_until = max(kept_until, window.end)
+        return kept_until
 
     def tokens_at(self, limit: Limit, task_count: int) -> int:
         """Return when the limit's rate has tokens for this many tasks."""
@@ -62,7 +65,8 @@ class KeyUsage:
         """Return when this many tasks with this total cost may start together."""
         if limit.n is not None and self.running + task_count > limit.n:
             return NEVER
-        return max(self.tokens_at(limit, task_count), self.budget_at(limit, cost))
+        tokens_at = NOW if limit.rate is None else self.tokens_at(limit, task_count)
+        return tokens_at if limit.budget is None else max(tokens_at, self.budget_at(limit, cost))
 
     def estimate_starts(self, limit: Limit, cost: int, maximum: int) -> int:
         """Return how many tasks of this cost may start now, but at most ``maximum``."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
 from functools import lru_cache
 from itertools import islice, takewhile
 
@@ -65,8 +64,10 @@ class ParkedTasks:
 
     def set_tag(self, seq: int, tag: int) -> None:
         """Change the tag of a parked task."""
-        key, task = self.remove(seq)
-        self.add(key, task._replace(tag=tag))
+        key, task = self._tasks[seq]
+        self._order.remove((key[0], key[1], task.tag, seq))
+        self._order.add((key[0], key[1], tag, seq))
+        self._tasks[seq] = key, task._replace(tag=tag)
 
     def first_of_lane(self, lane: str) -> WaitingTask | None:
         """Return the first task of a lane, or None if the lane is empty."""
@@ -85,6 +86,21 @@ class ParkedTasks:
         return [entry[-1] for entry in islice(self._order, count)]
 
 
+class KeyChange:
+    """A context manager that returns a key's state, and updates the indexes afterwards."""
+
+    __slots__ = ("_key", "_limits", "_line")
+
+    def __init__(self, limits: Limits, key: str, line: KeyLine) -> None:
+        self._limits, self._key, self._line = limits, key, line
+
+    def __enter__(self) -> KeyLine:
+        return self._line
+
+    def __exit__(self, *_: object) -> None:
+        self._limits.reindex(self._key, self._line)
+
+
 class Limits:
     """All limit keys of the store. ``now`` is the time of the current operation."""
 
@@ -97,8 +113,8 @@ class Limits:
         """For each queue, the keys at which it has a list that is due."""
         self._timers: dict[str, SortedList[tuple[int, str, str]]] = defaultdict(SortedList)
         """For each queue, (time, key, name) of the lists that become due at some time."""
-        self._indexed: dict[str, list[tuple[ListId, int | None]]] = {}
-        """For each key, its lists and their times as they are in the two indexes."""
+        self._indexed: dict[str, list[tuple[ListId, bool, int | None]]] = {}
+        """For each key, its lists as they are in the two indexes: whether each is due, and when it becomes due."""
         self._idle_keys: SortedDict[tuple[int, str], None] = SortedDict()
         """(kept until, key) for keys that may be kept only for their past starts."""
         self._claimed_keys: set[str] = set()
@@ -116,19 +132,20 @@ class Limits:
         line.prune()
         return line
 
-    @contextmanager
-    def change(self, key: str) -> Iterator[KeyLine]:
-        """Return a key's state, and update the indexes afterwards."""
-        line = self._keys[key] = self._line(key)
-        yield line
-        self._reindex(key, line)
+    def _stored_line(self, key: str) -> KeyLine:
+        line = self._line(key)
+        if key not in self._keys:
+            self._keys[key] = line
+        return line
 
-    @contextmanager
-    def change_in_claim(self, key: str) -> Iterator[KeyLine]:
+    def change(self, key: str) -> KeyChange:
+        """Return the context in which a key's state may be changed."""
+        return KeyChange(self, key, self._stored_line(key))
+
+    def change_in_claim(self, key: str) -> KeyChange:
         """Like ``change``, for a key whose state ``finish_claim`` must complete."""
         self._claimed_keys.add(key)
-        with self.change(key) as line:
-            yield line
+        return self.change(key)
 
     def admits(self, list_id: ListId, task: WaitingTask) -> bool:
         """Return whether a task that has become due may enter its ready list."""
@@ -137,9 +154,8 @@ class Limits:
     def may_start(self, list_id: ListId, task: WaitingTask, is_own: IsOwn) -> bool:
         """Return whether the current claim may start a ready task."""
         key = list_id.limit.key
-        line = self._keys[key] = self._line(key)
         self._claimed_keys.add(key)
-        return line.may_start(list_id, task, is_own)
+        return self._stored_line(key).may_start(list_id, task, is_own)
 
     def start(self, list_id: ListId, task: WaitingTask) -> None:
         """Count the start of a task."""
@@ -156,7 +172,8 @@ class Limits:
 
     def correct(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
         """Replace the charge of a finished attempt, before its slot is released."""
-        self._line(limit.key).correct_cost(limit, cost, claimed_at, started_ago)
+        if limit.budget is not None:
+            self._line(limit.key).correct_cost(limit, cost, claimed_at, started_ago)
 
     def pause(self, key: str, until: int) -> None:
         """Pause a key."""
@@ -230,19 +247,11 @@ class Limits:
         """Return the keys at which this queue has a list that is due, in order."""
         return list(self._due_keys.get(queue, ()))
 
-    def _reindex(self, key: str, line: KeyLine) -> None:
+    def reindex(self, key: str, line: KeyLine) -> None:
         """Update the indexes after a change to a key, and delete the key if it is unused."""
-        for list_id, opens_at in self._indexed.pop(key, ()):
-            self._due_keys.get(list_id.queue, set()).discard(key)
-            if opens_at is not None:
-                self._timers[list_id.queue].remove((opens_at, key, list_id.name))
-        for parked_list in line.lists.values():
-            list_id, opens_at = parked_list.id, line.opens_at(parked_list)
-            self._indexed.setdefault(key, []).append((list_id, opens_at))
-            if parked_list.is_due:
-                self._due_keys[list_id.queue].add(key)
-            if opens_at is not None:
-                self._timers[list_id.queue].add((opens_at, key, list_id.name))
+        entries = [(parked.id, parked.is_due, line.opens_at(parked)) for parked in line.lists.values()]
+        if entries != self._indexed.get(key, []):
+            self._replace_entries(key, entries)
         if line.usage.running or line.lists or line.state.waiters or key in self._claimed_keys:
             return
         if line.kept_until > self.now:
@@ -250,11 +259,25 @@ class Limits:
         else:
             self._keys.pop(key, None)
 
+    def _replace_entries(self, key: str, entries: list[tuple[ListId, bool, int | None]]) -> None:
+        for list_id, is_due, opens_at in self._indexed.pop(key, ()):
+            if is_due:
+                self._due_keys[list_id.queue].discard(key)
+            if opens_at is not None:
+                self._timers[list_id.queue].remove((opens_at, key, list_id.name))
+        for list_id, is_due, opens_at in entries:
+            if is_due:
+                self._due_keys[list_id.queue].add(key)
+            if opens_at is not None:
+                self._timers[list_id.queue].add((opens_at, key, list_id.name))
+        if entries:
+            self._indexed[key] = entries
+
     def forget(self) -> None:
         """Delete the keys that were kept only for their past starts, once those no longer matter."""
         while self._idle_keys and (first := self._idle_keys.peekitem(0)[0])[0] <= self.now:
             del self._idle_keys[first]
-            self._reindex(first[1], self._line(first[1]))
+            self.reindex(first[1], self._line(first[1]))
 
     def infos(self, keys: Iterable[str]) -> list[LimitInfo]:
         """Return information about these keys, or all keys, in order."""

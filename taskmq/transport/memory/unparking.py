@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq.policy.key_line import Front, IsOwn, ListId, WaitingTask
-from taskmq.transport.memory.records import QueueRecord
+from taskmq.transport.memory.records import QueueRecord, TaskRecord
 
 
 def return_parked(queue: QueueRecord, is_own: IsOwn, maximum: int) -> int:
@@ -27,13 +27,15 @@ class Fronts:
 
     def __init__(self, queue: QueueRecord) -> None:
         self._queue = queue
+        self._front_task: TaskRecord
+        """The task of the last front."""
 
     def front(self, list_id: ListId) -> Front:
         """Return the front of a list."""
         queue, waiting = self._queue, self._queue.limits.parked_tasks[list_id]
         entry = waiting.first_entry()
         first = waiting.first_of_lane(entry.lane) or entry
-        task = queue.tasks[first.seq]
+        task = self._front_task = queue.tasks[first.seq]
         partition = task.partition
         assert partition is not None
         return Front(
@@ -47,8 +49,7 @@ class Fronts:
 
     def make_front_ready(self, list_id: ListId) -> WaitingTask | None:
         """Move the front's task to its ready list, and return the next task of its lane."""
-        queue = self._queue
-        task = queue.tasks[self.front(list_id).task.seq]
+        queue, task = self._queue, self._front_task
         partition = task.partition
         assert partition is not None
         queue.leave(task)
@@ -58,8 +59,7 @@ class Fronts:
 
     def postpone_front(self, list_id: ListId, until: int) -> WaitingTask | None:
         """Delay the front's task, and return the next task of its lane."""
-        queue = self._queue
-        task = queue.tasks[self.front(list_id).task.seq]
+        queue, task = self._queue, self._front_task
         partition = task.partition
         assert partition is not None
         queue.leave(task)

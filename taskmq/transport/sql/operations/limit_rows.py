@@ -51,8 +51,10 @@ def new_line(row: LimitRow, now: int) -> KeyLine:
 
 def has_rate_rows(line: KeyLine, parked_rows: Sequence[ParkedRow]) -> bool:
     """Return whether the lists or the pause of a key have rows in ``taskmq_rates``."""
-    has_timers = any(0 < waiter.deferred_until < NEVER for waiter in line.state.waiters.values())
-    return has_timers or any(row.n < 0 or row.paused_until is not None for row in parked_rows)
+    for waiter in line.state.waiters.values():
+        if 0 < waiter.deferred_until < NEVER:
+            return True
+    return bool(parked_rows) and any(row.n < 0 or row.paused_until is not None for row in parked_rows)
 
 
 def add_rates(usage: KeyUsage, rows: Sequence[RateRow]) -> None:

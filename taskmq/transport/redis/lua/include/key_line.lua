@@ -48,8 +48,8 @@ local function demand_now(waiter)
   return waiter.demand == UNKNOWN and MAX_PARKED or waiter.demand
 end
 
--- Return up to `maximum` grants that hold room against a task of this priority.
-local function holding_grants(waiter, priority, maximum)
+-- Return up to `maximum` grants that reserve room against a task of this priority.
+local function active_grants(waiter, priority, maximum)
   if not waiter.grants[1] then return NONE end
   local grants = {}
   for _, grant in ipairs(waiter.grants) do
@@ -83,11 +83,11 @@ local function end_hold(waiter, next_hold)
   waiter.held_until, waiter.hold = 0, min(next_hold, MAX_HOLD)
 end
 
--- Drop the waiters that hold nothing, and the turns of their queues.
+-- Drop the waiters that have neither tasks nor active grants, and the turns of their queues.
 function line.prune(key)
   local queues_with_waiters = {}
   for name, waiter in pairs(key.waiters) do
-    if key.lists[name] or holding_grants(waiter, 0, 1)[1] then
+    if key.lists[name] or active_grants(waiter, 0, 1)[1] then
       queues_with_waiters[waiter.queue] = true
     else
       key.waiters[name] = nil
@@ -174,7 +174,7 @@ end
 local function next_service(key, list)
   local waiter = key.waiters[list.name]
   local total = service(key, list, waiter.priority)
-  for _, grant in ipairs(holding_grants(waiter, 0, ALL)) do
+  for _, grant in ipairs(active_grants(waiter, 0, ALL)) do
     if grant.priority == waiter.priority then
       total = total + turn_length(key, list.terms, grant.cost, waiter.queue_weight)
     end
@@ -184,7 +184,7 @@ end
 
 -- ── leaving room ──
 
--- Return for how many tasks another list may hold room against this one, or nil if it is ignored.
+-- Return for how many tasks another list may reserve room against this one, or nil if it is ignored.
 local function demand_against(list, name, waiter, is_own)
   if name == list.name or (is_own(waiter.queue, waiter.spec) and is_own(list.queue, list.spec)) then return ALL end
   return waiter.queue ~= list.queue and demand_now(waiter) or nil
@@ -213,7 +213,7 @@ local function reserved_room(key, list, priority, cost, is_own, front)
   local reserved, first_lists = {task_count = 1, cost = cost, blocked_until = NOW, expires_at = NEVER, waiters = {}}, {}
   for name, waiter in pairs(key.waiters) do
     local demand, other = demand_against(list, name, waiter, is_own) or 0, key.lists[name]
-    local grants = holding_grants(waiter, priority, demand)
+    local grants = active_grants(waiter, priority, demand)
     for _, grant in ipairs(grants) do reserved.cost = reserved.cost + grant.cost end
     if grants[1] then
       reserved.task_count, reserved.waiters[name] = reserved.task_count + #grants, waiter
@@ -429,7 +429,7 @@ end
 
 -- ── serving ──
 
--- Let the lists of a paused queue hold no room.
+-- Let the lists of a paused queue reserve no room.
 function line.withdraw_queue(key, queue_name)
   local is_changed = false
   for _, waiter in pairs(key.waiters) do
@@ -457,7 +457,7 @@ local function defer(key, list, is_own)
     return true
   end
   local reserved = reserved_room(key, list, waiter.priority, waiter.cost, is_own, waiter)
-  local retry_at = #holding_grants(waiter, 0, ALL) >= MAX_PARKED and NEVER or fits_at(key, list, reserved)
+  local retry_at = #active_grants(waiter, 0, ALL) >= MAX_PARKED and NEVER or fits_at(key, list, reserved)
   if retry_at == NOW then return false end
   local is_local = not (list.terms.rate or list.terms.budget)
   for _, other in pairs(reserved.waiters) do is_local = is_local and other.queue == waiter.queue end
