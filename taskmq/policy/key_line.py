@@ -15,8 +15,11 @@ Lanes
 Grants
     A list is *due* when the key may have room for its *front*, which is the task with the next turn. The next claim on
     its queue *serves* the list: while there is room, the front returns to its ready list, and its lane gets a *grant*.
-    A grant reserves the room until a task of the lane starts. It belongs to the lane, so that an older task that was never
-    parked still goes first. A front whose partition cannot start returns without a grant.
+    A grant reserves the room until a task of the lane starts. It belongs to the lane, so that an older task that was
+    never parked still goes first. A front whose partition cannot start returns without a grant.
+
+    A task leaves room for a more urgent front by that front's own ``n``, so a backlog with a larger ``n`` cannot keep
+    the front waiting. At the same priority, a list whose own ``n`` is reached is passed over.
 
 Between queues
     The queues that wait for a key rank by the priority of their fronts, then by their *service*, which is the turns
@@ -54,7 +57,7 @@ FIRST_HOLD, MAX_HOLD = 1_000_000, 64_000_000
 """The shortest and the longest time for which room is left for another queue, in microseconds."""
 REST_FACTOR = 3
 GRANT_LIFETIME = 60_000_000
-"""How long an unused grant reserves room. Afterwards its lane may still start a task without waiting for another turn."""
+"""How long an unused grant reserves room. Afterwards its lane may still start a task without another turn."""
 POSTPONEMENT = 30_000_000
 """How long a task that costs more than its whole budget stays out of its list."""
 MAX_GRANTS = 2 * MAX_PARKED
@@ -229,13 +232,14 @@ class _Reserved:
 
     * ``blocked_until``: When the last of the fronts ahead of it will fit.
     * ``expires_at``: When the first of the grants expires.
+    * ``free_slots``: How many more tasks may run, by the smallest ``n`` of the more urgent fronts.
     * ``waiters``: The other lists for which it leaves room.
     """
 
-    __slots__ = ("blocked_until", "cost", "expires_at", "task_count", "waiters")
+    __slots__ = ("blocked_until", "cost", "expires_at", "free_slots", "task_count", "waiters")
 
     def __init__(self, cost: int) -> None:
-        self.task_count, self.cost = 1, cost
+        self.task_count, self.cost, self.free_slots = 1, cost, ALL
         self.blocked_until, self.expires_at = NOW, NEVER
         self.waiters: dict[str, Waiter] = {}
 
@@ -319,15 +323,17 @@ class KeyLine:
     # ── events that may make lists due ──
 
     def _refresh(self, except_queue: str | None = None) -> None:
-        """After a change, make the lists due whose fronts fit, or may be saving for a task that cannot start."""
+        """After a change, make the lists due whose fronts fit, or may be saving room for a task that has left."""
         for name, parked_list in self.lists.items():
             waiter = self.state.waiters[name]
             if waiter.queue != except_queue:
                 waiter.deferred_until = 0
                 if not parked_list.is_due:
                     limit = self.limit_of(parked_list.id)
-                    must_be_read = waiter.is_stale and limit.budget is not None
-                    parked_list.is_due = must_be_read or self.usage.room_at(limit, 1, waiter.cost) == NOW
+                    saves_room = limit.budget is not None or (waiter.priority > 0 and len(self.lists) > 1)
+                    parked_list.is_due = (waiter.is_stale and saves_room) or self.usage.room_at(
+                        limit, 1, waiter.cost
+                    ) == NOW
 
     def release(self) -> None:
         """Free a slot."""
@@ -613,8 +619,12 @@ class KeyLine:
             other_limit = self.limit_of(other.id)
             slots = ALL if other_limit.n is None else other_limit.n - self.usage.running
             count = min(demand - len(grants), slots - len(grants), other.parked)
-            fits_at = self._competitor_fits_at(other_limit, waiter.cost, limit) if count > 0 else NEVER
-            if fits_at != NEVER and (waiter.queue not in first_lists or waiter.rank < first_lists[waiter.queue][0]):
+            fits_at = self._competitor_fits_at(other_limit, waiter.cost, limit) if demand > len(grants) else NEVER
+            if fits_at == NEVER:
+                continue
+            if waiter.priority > priority:
+                reserved.free_slots = min(reserved.free_slots, slots)
+            if count > 0 and (waiter.queue not in first_lists or waiter.rank < first_lists[waiter.queue][0]):
                 first_lists[waiter.queue] = waiter.rank, other.id, count, fits_at
         for _, other_id, count, fits_at in first_lists.values():
             waiter = self.state.waiters[other_id.name]
@@ -645,6 +655,8 @@ class KeyLine:
         return (sum(self._next_service(list_id)) - other_service - loses_ties) // other_turn_length
 
     def _fits_at(self, list_id: ListId, reserved: _Reserved) -> int:
+        if reserved.task_count > reserved.free_slots:
+            return NEVER
         return max(
             reserved.blocked_until, self.usage.room_at(self.limit_of(list_id), reserved.task_count, reserved.cost)
         )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,7 @@ from tests.sizes import size
 pytestmark = pytest.mark.simulated
 
 
-def _cases(memory_seeds: range, sqlite_seeds: range) -> list[tuple[str, int]]:
+def _cases(memory_seeds: Iterable[int], sqlite_seeds: Iterable[int]) -> list[tuple[str, int]]:
     return [*(("memory", seed) for seed in memory_seeds), *(("sqlite", seed) for seed in sqlite_seeds)]
 
 
@@ -28,6 +30,17 @@ def _check(workload: Workload, store: str, folder: Path) -> None:
 @pytest.mark.parametrize(("store", "seed"), _cases(range(size(36, 180)), size(range(0, 12, 2), range(36))))
 def test_promises_of_scheduling_hold(store: str, seed: int, tmp_path: Path) -> None:
     _check(workload_of(seed), store, tmp_path)
+
+
+@pytest.mark.parametrize(("store", "seed"), _cases((1, 2, 13, 38), (1, 2)))
+def test_promises_hold_if_urgent_tasks_have_fewer_slots(store: str, seed: int, tmp_path: Path) -> None:
+    workload = workload_of(seed)
+    assert workload.key.n == 2
+    for number, source in enumerate(workload.sources):
+        source.seconds += number / 100  # the two slots never become free together by chance
+        if source.kind == "urgent":
+            source.limit = replace(source.limit, n=1)
+    _check(workload, store, tmp_path)
 
 
 @pytest.mark.parametrize(("store", "seed"), _cases(range(size(8, 32)), size(range(4, 32, 7), range(32))))

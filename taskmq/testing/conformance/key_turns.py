@@ -119,6 +119,46 @@ def key_goes_to_the_most_urgent_queue(kit: Kit) -> None:
     assert kit.claim(9, "b") == ["urgent"]
 
 
+def _drain_for_an_urgent_task(kit: Kit, queue: str) -> None:
+    """Let an urgent task with one slot wait in this queue, and finish the running tasks of a backlog with two."""
+    kit.publish(*names("t", 6), queue="a", limit=Limit("k", 2))
+    assert kit.claim(2, "a") == ["t1", "t2"]
+    kit.publish("urgent", queue=queue, limit=ONE_SLOT, priority=9)
+    kit.ack("t1")
+    assert kit.claim(2, "a") == []
+    kit.advance(5)
+    assert kit.claim(2, "a") == []
+    kit.ack("t2")
+
+
+@needs("fairness")
+def key_saves_slots_for_an_urgent_task_with_fewer_slots(kit: Kit) -> None:
+    """A backlog with a larger ``n`` does not keep a more urgent task waiting (§10)."""
+    _drain_for_an_urgent_task(kit, "a")
+    assert kit.claim(2, "a") == ["urgent", "t3"]
+
+
+@needs("fairness")
+def key_saves_slots_for_an_urgent_task_in_another_queue(kit: Kit) -> None:
+    """A claim leaves room for a more urgent task of another queue by that task's own ``n`` (§8, §10)."""
+    _drain_for_an_urgent_task(kit, "b")
+    assert kit.claim(2, "a") == []
+    assert kit.claim(2, "b") == ["urgent"]
+    assert kit.claim(2, "a") == ["t3"]
+
+
+@needs("fairness")
+def key_saves_no_slots_for_an_urgent_task_that_was_cancelled(kit: Kit) -> None:
+    """A list whose own ``n`` is reached is passed over once it has no more urgent task (§8)."""
+    occupy(kit, ONE_SLOT)
+    kit.publish("ordinary", limit=ONE_SLOT)
+    kit.publish("urgent", limit=ONE_SLOT, priority=9)
+    kit.publish("wide", limit=Limit("k", 2))
+    assert kit.claim(2) == []
+    kit.cancel("urgent")
+    assert kit.claim(2) == ["wide"]
+
+
 @needs("fairness")
 def key_waits_once_for_a_queue_without_workers(kit: Kit) -> None:
     """A queue without workers delays the other queues of its key once, by a second (§8)."""

@@ -210,7 +210,9 @@ end
 
 -- Return the room that the `front` of a list must leave for others, or with nil that of a new task.
 local function reserved_room(key, list, priority, cost, is_own, front)
-  local reserved, first_lists = {task_count = 1, cost = cost, blocked_until = NOW, expires_at = NEVER, waiters = {}}, {}
+  local reserved =
+    {task_count = 1, cost = cost, free_slots = ALL, blocked_until = NOW, expires_at = NEVER, waiters = {}}
+  local first_lists = {}
   for name, waiter in pairs(key.waiters) do
     local demand, other = demand_against(list, name, waiter, is_own) or 0, key.lists[name]
     local grants = active_grants(waiter, priority, demand)
@@ -222,9 +224,10 @@ local function reserved_room(key, list, priority, cost, is_own, front)
     if other and waiter ~= front and waiter.priority >= priority then
       local slots = other.terms.n and other.terms.n - key.running or ALL
       local count = min(demand - #grants, slots - #grants, other.parked)
-      local fits_at = count > 0 and competitor_fits_at(key, other.terms, waiter.cost, list.terms) or NEVER
+      local fits_at = demand > #grants and competitor_fits_at(key, other.terms, waiter.cost, list.terms) or NEVER
       local first = first_lists[waiter.queue]
-      if fits_at ~= NEVER and (not first or ranks_before(waiter, first.waiter)) then
+      if fits_at ~= NEVER and waiter.priority > priority then reserved.free_slots = min(reserved.free_slots, slots) end
+      if fits_at ~= NEVER and count > 0 and (not first or ranks_before(waiter, first.waiter)) then
         first_lists[waiter.queue] = {list = other, waiter = waiter, count = count, fits_at = fits_at}
       end
     end
@@ -242,6 +245,7 @@ local function reserved_room(key, list, priority, cost, is_own, front)
 end
 
 local function fits_at(key, list, reserved)
+  if reserved.task_count > reserved.free_slots then return NEVER end
   return max(reserved.blocked_until, usage.room_at(key, list.terms, reserved.task_count, reserved.cost))
 end
 
@@ -253,13 +257,16 @@ end
 
 -- ── events that may make lists due ──
 
--- After a change, make the lists due whose fronts fit, or may be saving for a task that cannot start.
+local function has_several_lists(key) return next(key.lists, (next(key.lists))) ~= nil end
+
+-- After a change, make the lists due whose fronts fit, or may be saving room for a task that has left.
 local function refresh(key, except_queue)
   for name, list in pairs(key.lists) do
     local waiter = key.waiters[name]
     if waiter.queue ~= except_queue then
       waiter.deferred_until = 0
-      list.is_due = list.is_due or (waiter.is_stale and list.terms.budget ~= nil)
+      local saves_room = list.terms.budget ~= nil or (waiter.priority > 0 and has_several_lists(key))
+      list.is_due = list.is_due or (waiter.is_stale and saves_room)
         or usage.room_at(key, list.terms, 1, waiter.cost) == NOW
     end
   end
