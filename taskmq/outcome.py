@@ -60,7 +60,8 @@ class Await(Defer, frozen=True, tag="await"):
     """Wait for the workflow steps that the handler returned. They are already stored.
 
     The store releases the steps that have no dependencies and replaces the task's body with ``body``. The task becomes
-    due when no step of the workflow can run any more, regardless of ``delay``.
+    due when no step of the workflow can run any more, regardless of ``delay``. Its handler is not called again, so the
+    store also removes the task's limit.
     """
 
     workflow: str = ""

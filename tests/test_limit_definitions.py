@@ -238,3 +238,13 @@ def test_origin_of_a_limit_is_not_content() -> None:
     computed, passed = call.message("a"), call.using(limit=Limit("api", 1)).message("a")
     assert computed.body != passed.body
     assert computed.digest() == passed.digest()
+
+
+def test_handler_that_returns_a_step_takes_one_token() -> None:
+    app = App("memory://")
+    double = app.task(name="double")(lambda number: 2 * number)
+    call = app.task(name="call", limit=Limit("api", rate="1/h"))(lambda: double.step(21))
+    with Sandbox(app) as sandbox:
+        first, second = call.enqueue(), call.enqueue()
+        sandbox.run("1s")
+        assert (first.result(0), second.state()) == (42, TaskState.QUEUED)

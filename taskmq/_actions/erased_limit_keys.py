@@ -11,6 +11,7 @@ from itertools import islice
 from taskmq._actions.limit_definitions import list_settings
 from taskmq.state import TaskInfo
 from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, Store
+from taskmq.transport.idempotency import original_limit
 from taskmq.transport.limit_rules import DefinesLimits
 from taskmq.transport.markers import supports
 
@@ -24,6 +25,6 @@ def remaining_limit_keys(store: Store, keys: Collection[str], other_tasks: Itera
         stored_keys |= {item.pattern for item in list_settings(store) if item.source == "operator"} & set(keys)
     tasks = islice(other_tasks, MAX_COUNTED)
     while stored_keys and (task := next(tasks, None)) is not None:
-        if task.limit is not None:
-            stored_keys.discard(task.limit.key)
+        if (limit := original_limit(task)) is not None:
+            stored_keys.discard(limit.key)
     return sorted(stored_keys)

@@ -39,6 +39,7 @@ from taskmq.cli.terminal import echo
 from taskmq.control import TaskQuery
 from taskmq.handle import find_task
 from taskmq.state import TaskState
+from taskmq.transport.idempotency import original_limit
 from taskmq.transport.queue_config import queue_names
 
 
@@ -140,7 +141,8 @@ def delete(target: Target, cancels: bool, yes: bool, as_json: bool, **filters: A
         if cancels:
             for query in queries:
                 query.cancel_all()
-        limit_keys = {task.limit.key for query in queries for task in query if task.limit and task.state.terminal}
+        limits = (original_limit(task) for query in queries for task in query if task.state.terminal)
+        limit_keys = {limit.key for limit in limits if limit is not None}
         deleted = 0
         while count := sum(query.purge_all() for query in queries):  # deleting a failed workflow releases its steps
             deleted += count

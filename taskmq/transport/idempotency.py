@@ -21,8 +21,10 @@ from taskmq._utils.envelope import decode_value, fingerprints_of, without_cipher
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq.errors import IdempotencyConflict
 from taskmq.message import Labels, Message
+from taskmq.queue import Limit
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Inspect, Receipt
+from taskmq.transport.limit_encoding import part
 
 _CONTENT = "different content"
 
@@ -48,7 +50,14 @@ def _digest(message: Message, task: TaskInfo) -> str | None:
 def digest_like(message: Message, task: TaskInfo) -> str:
     """Return the digest that a message would have with the labels, the limit and the retry policy of a task."""
     body = encode_envelope(replace(decode_envelope(message.body), retry=task.retry))
-    return replace(message, body=body, limit=task.limit, max_attempts=task.max_attempts).digest_with(labels(task))
+    like_task = replace(message, body=body, limit=original_limit(task), max_attempts=task.max_attempts)
+    return like_task.digest_with(labels(task))
+
+
+def original_limit(task: TaskInfo) -> Limit | None:
+    """Return the limit that a task was enqueued with, even if it has lost that limit by returning steps."""
+    former_limit = task.returned and task.returned.former_limit
+    return part(*former_limit) if former_limit else task.limit
 
 
 def labels(task: TaskInfo) -> Labels:

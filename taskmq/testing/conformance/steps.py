@@ -5,20 +5,22 @@ Tasks run one at a time, in claim order.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import product
 from typing import Any
 
 from msgspec.structs import replace
 
-from taskmq import App, Retry, ended, failed, optional
+from taskmq import App, Limit, Retry, ended, failed, optional
 from taskmq._workflows.builder import Plan
 from taskmq._workflows.recovery import recover_workflows
 from taskmq.errors import InvalidArgument, QueueFull, TaskFailed
 from taskmq.handle import Handle
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
-from taskmq.testing.conformance.kit import Kit
+from taskmq.testing.conformance.kit import Kit, needs
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Reserve, Settle, Settlement, Workflows
 from taskmq.transport.markers import supports
 from taskmq.worker.execution.executor import Executor
@@ -126,6 +128,24 @@ def results_enter_the_arguments_of_the_next_step(kit: Kit) -> None:
     shop.work()
     assert shop.ran == [{"order": 7}, ["receipt 7", {"order": {"order": 7}, "sizes": [3]}]]
     assert run.result(0) == shop.ran[1]
+
+
+@needs("fairness", "budgets")
+def steps_are_collected_without_the_limit_of_their_task(kit: Kit) -> None:
+    """A task whose handler has returned steps needs no second slot, token or cost, and keeps its key (§13)."""
+    shop = _Shop(kit)
+    limits = (Limit("slots", 1), Limit("tokens", rate="1/h"), Limit("costs", budget="10/h", cost=6))
+    partitions: tuple[dict[str, Any], ...] = ({}, {"partition": "shop"}, {"ordered_by": "order"})
+    for number, (limit, options) in enumerate(product(limits, partitions)):
+        task = shop.pages.using(key=f"key-{number}", **options)
+        limit = dataclasses.replace(limit, key=f"{limit.key}-{number}")
+        handle = task.using(limit=limit).enqueue(1)
+        shop.work(1)
+        shop.app.limit(limit.key).pause()
+        shop.work()
+        assert handle.result(0) == "last"
+        assert [(info.running, info.parked) for info in kit.store.limits([limit.key])] == [(0, 0)]
+        assert task.using(limit=Limit("changed", 2)).enqueue(1).id == handle.id
 
 
 def results_that_do_not_fit_make_the_step_dead(kit: Kit) -> None:

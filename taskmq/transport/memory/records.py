@@ -15,6 +15,7 @@ from dataclasses import replace
 from itertools import chain, islice, takewhile
 from typing import TypeVar
 
+import msgspec
 from sortedcontainers import SortedList
 
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, HERE, Message, available_at
@@ -23,7 +24,7 @@ from taskmq.policy.key_line import ListId, WaitingTask
 from taskmq.policy.limits import MAX_SCANNED
 from taskmq.policy.order import SEQ, Key, band_of, sort_key
 from taskmq.policy.partition_fairness import Clocks
-from taskmq.queue import Partition, QueueConfig, Rate
+from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskState, state_in_wait
 from taskmq.transport.memory.limits import Limits, list_id_of
 from taskmq.transport.memory.ready_lists import ReadyLists, Runs, Spec
@@ -155,6 +156,11 @@ class TaskRecord:
     def lane(self) -> str:
         """The code of the partition in which the task takes its turn."""
         return self.code if self.partition is None else self.partition.code
+
+    def replace_limit(self, limit: Limit | None) -> None:
+        """Change the limit of a task that has been released, and is in no list."""
+        self.limit, self.message = limit, msgspec.structs.replace(self.message, limit=limit)
+        self.spec = self.spec._replace(keyed=limit is not None)
 
     def key(self) -> tuple[int, int, int]:
         """Return the task's sort key in its ready list."""

@@ -42,7 +42,7 @@ class MissingLimits:
         if delivery.limit_key is not None or (task := self.handlers.get(delivery.handler)) is None:
             return None
         try:
-            return None if envelope.is_unlimited(delivery.body) else _with_limit(task, delivery)
+            return None if envelope.needs_no_limit(delivery.body) else _with_limit(task, delivery)
         except TaskMQError as error:  # if the arguments are at fault, the attempt reports that
             log.warning("task %s gets no limit: %s", delivery.id, error)
             return None

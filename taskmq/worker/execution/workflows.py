@@ -50,6 +50,7 @@ from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Store, Unblocking
 from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.customers import steps_for_live_workers
+from taskmq.transport.limit_encoding import join
 from taskmq.transport.markers import supports
 from taskmq.worker.core.backoff import Outage
 
@@ -250,7 +251,10 @@ def publish(
     is_ending = task is None or task.cancel_requested or task.state.terminal  # it will never release these steps
     if (is_ending or delivery.ordered) and supports(store, Unblocking):  # a partition that waits with it can deadlock
         store.check_workflow_in(workflow, recheck_delay(workflow, store.now(), len(plan.calls)))
-    return _await(delivery, envelope, plan.returned(workflow, 0 if task is None else task.replays))
+    returned = plan.returned(workflow, 0 if task is None else task.replays)
+    if task is not None and task.limit is not None:
+        returned = msgspec.structs.replace(returned, former_limit=join(task.limit))
+    return _await(delivery, envelope, returned)
 
 
 def _reject_own_partition(plan: Plan, delivery: Delivery) -> None:

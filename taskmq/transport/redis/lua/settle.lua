@@ -58,6 +58,13 @@ local function relabel(queue, task, name, text)
   count(queue, 'h' .. task.spec, 1)
 end
 
+-- Give a released task the limit with these arguments of the kind k. Empty arguments remove its limit.
+local function replace_limit(queue, task, key_name, terms, number)
+  relabel(queue, task, 'limit', key_name)
+  set_text(task, 'terms', terms ~= '' and terms or nil)
+  set(task, 'slots', tonumber(number))
+end
+
 -- Record what a task waits for. Returns false if that includes a message that has already arrived.
 local function suspend(task, awaited)
   local key = shared_prefix .. 'values:' .. task.id
@@ -124,14 +131,13 @@ local function settle(task, kind, ago, ARGV, position, correction)
       relabel(queue, task, 'version', ARGV[position])
       task.text, task.body = ARGV[position + 1], 1
     elseif kind == 'k' then
-      relabel(queue, task, 'limit', ARGV[position])
-      set_text(task, 'terms', ARGV[position + 1] ~= '' and ARGV[position + 1] or nil)
-      set(task, 'slots', tonumber(ARGV[position + 2]))
+      replace_limit(queue, task, ARGV[position], ARGV[position + 1], ARGV[position + 2])
       task.text, task.body = ARGV[position + 3], 1
       queue.limited, queue.dirty = true, true
     end
     make_ready(queue, task, partition)
   elseif kind == 'w' then
+    if task.texts.limit then replace_limit(queue, task, '', '', '') end
     task.text, task.body = ARGV[position + 1], 1
     delay_task(queue, task, partition, steps.begin(ARGV[position], task) and steps.UNKNOWN - now or 0, false)
   else

@@ -302,11 +302,12 @@ class QueueState:
         if self.row.limited < required_level:
             self.row.limited, self.row.dirty = required_level, True
 
-    def attach_limit(self, task: TaskRow, limit: Limit) -> None:
-        """Record that a released task has got a limit. The caller writes its row."""
-        task.limit_key, task.limit_n = join(limit)
+    def replace_limit(self, task: TaskRow, limit: Limit | None) -> None:
+        """Record that a released task has got a limit, or has lost it. The caller writes its row."""
+        task.limit_key, task.limit_n = (None, None) if limit is None else join(limit)
         self._heads.pop(task.seq, None)
-        self.see_limit(limit)
+        if limit is not None:
+            self.see_limit(limit)
 
     def _release_displaced(self, partition: PartitionRow, head: Key) -> None:
         """Give up the limit slot of an ordered partition's head that a more urgent task has displaced."""

@@ -23,6 +23,7 @@ from taskmq.policy import transitions
 from taskmq.policy.checkpoints import SUSPENDED, is_write_once, suspension
 from taskmq.policy.lease import forced_state
 from taskmq.policy.order import is_aging
+from taskmq.queue import Limit
 from taskmq.state import UNKNOWN, Attempt, TaskState
 from taskmq.transport.attempts import append_attempt, decode_log
 from taskmq.transport.base import Settlement
@@ -52,7 +53,7 @@ from taskmq.transport.sql.statements.fragments import WRITE_BODY
 
 RELABEL = "UPDATE taskmq_tasks SET lane=:lane, handler_id=:handler_id, version=:version, body=:body WHERE seq=:seq"
 
-ATTACH_LIMIT = """
+REPLACE_LIMIT = """
 UPDATE taskmq_tasks SET lane=:lane, handler_id=:handler_id, limit_key=:key, limit_n=:n, body=:body WHERE seq=:seq
 """
 
@@ -203,6 +204,7 @@ class SettleBatch:
             self.log(task, "defer", again_at=again_at)
         if isinstance(outcome, Rerun) and forced is None:
             self.session.execute(RERUN, seq=task.seq, body=outcome.body.decode(), max_attempts=outcome.max_attempts)
+        original_outcome = outcome
         if type(outcome) is Await and forced is None:
             self.session.execute(WRITE_BODY, seq=task.seq, body=outcome.body.decode())
             waits = release_returned_steps(self.session, outcome.workflow, self.now, self.opened)
@@ -228,8 +230,10 @@ class SettleBatch:
             if isinstance(outcome, Leave) and forced is None:
                 self._change_version(task, outcome)
             elif isinstance(outcome, WithLimit) and forced is None:
-                self._attach_limit(task, outcome)
+                self._replace_limit(task, outcome.limit, outcome.body)
             elif isinstance(outcome, (Retry, Defer)) and transition.to != "ended":
+                if type(original_outcome) is Await and task.limit_key is not None:
+                    self._replace_limit(task, None, original_outcome.body)
                 self._set_retry_times(task, transition.due, keeps_position=partition.ordered)
             self.apply_transition(task, transition, item)
         queue_state.update_eligibility(partition)
@@ -252,26 +256,28 @@ class SettleBatch:
         write_values(self.session, task.id, {SUSPENDED: suspension(task.epoch, outcome.key)})
         return Defer(0 if arrived else outcome.delay)
 
-    def _change_handler_id(self, task: TaskRow, *, version: str | None = None, keyed: bool = False) -> None:
-        """Give a released task the handler id for another ``version``, or with ``keyed`` for tasks with a limit."""
+    def _change_handler_id(self, task: TaskRow, *, version: str | None = None, keyed: bool | None = None) -> None:
+        """Give a released task the handler id for another ``version``, or for tasks with or without a limit."""
         queue_state = self.queue_states[task.queue_id]
         ((name, old_version, was_keyed),) = [
             handler for handler, handler_id in queue_state.handlers.items() if handler_id == task.handler_id
         ]
-        task.handler_id = queue_state.handler(name, old_version if version is None else version, keyed or was_keyed)
+        task.handler_id = queue_state.handler(
+            name, old_version if version is None else version, was_keyed if keyed is None else keyed
+        )
         task.lane = queue_state.lane_of(queue_state.lane(task.lane), task.handler_id)
 
-    def _attach_limit(self, task: TaskRow, outcome: WithLimit) -> None:
-        self._change_handler_id(task, keyed=True)
-        self.queue_states[task.queue_id].attach_limit(task, outcome.limit)
+    def _replace_limit(self, task: TaskRow, limit: Limit | None, body: bytes) -> None:
+        self._change_handler_id(task, keyed=limit is not None)
+        self.queue_states[task.queue_id].replace_limit(task, limit)
         self.session.execute(
-            ATTACH_LIMIT,
+            REPLACE_LIMIT,
             seq=task.seq,
             lane=task.lane,
             handler_id=task.handler_id,
             key=task.limit_key,
             n=task.limit_n,
-            body=outcome.body.decode(),
+            body=body.decode(),
         )
 
     def _change_version(self, task: TaskRow, outcome: Leave) -> None:
