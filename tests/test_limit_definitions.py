@@ -215,6 +215,8 @@ def _fail() -> Limit:
     ("limit_of", "slots"),
     [
         (lambda: Limit("api", 5), 5),
+        (Limit("api", 5), 5),
+        (Limit("other", 5), 1),
         (lambda customer: Limit("api", 5 if customer == "a" else 1), 1),
         (lambda: Limit("other", 5), 1),
         (lambda: None, 1),
@@ -248,3 +250,13 @@ def test_handler_that_returns_a_step_takes_one_token() -> None:
         first, second = call.enqueue(), call.enqueue()
         sandbox.run("1s")
         assert (first.result(0), second.state()) == (42, TaskState.QUEUED)
+
+
+def test_limit_that_has_moved_from_the_handler_to_its_calls_still_holds(deploy: Deploy) -> None:
+    limit = Limit("api", 1)
+    old, new = deploy(limit), deploy()
+    _start_worker(old)
+    old.enqueue_many(old.handlers["call"].message() for _ in range(3))
+    _start_worker(new)
+    new.enqueue_many(new.handlers["call"].using(limit=limit).message() for _ in range(3))
+    assert len(new.store.reserve(Reserve(queues=["default"], limit=9, worker="w")).deliveries) == 1

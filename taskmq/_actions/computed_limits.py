@@ -3,7 +3,8 @@
 Only the code of a worker can say what a function returns now. A worker therefore samples the tasks that are next, at
 their limit keys and in their queues. If all sampled tasks with one copy of a limit now get the same other numbers for
 the same key, those numbers replace the copy (limit_definitions.py). The sample is repeated while the worker runs, so a
-replacement lasts only as long as waiting tasks confirm it.
+replacement lasts only as long as waiting tasks confirm it. A constant that has replaced a function is treated
+as a function with that result.
 """
 
 from __future__ import annotations
@@ -32,18 +33,20 @@ Copy = tuple[str, str]
 """The key and the label of a limit."""
 
 
-def handlers_with_limit_functions(handlers: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the handlers whose limits are functions, by name and by alias."""
+def handlers_with_limits(handlers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the handlers that declare a limit, as a function or a constant, by name and by alias."""
     return {
         name: task
         for task in handlers.values()
-        if "limit" in task._handler_functions
+        if "limit" in task._handler_functions or task._handler_fields.get("limit") is not None
         for name in (task.name, *task.aliases)
     }
 
 
 def compute_limit(task: Any, stored: envelope.Envelope) -> Limit | None:
-    """Call a handler's limit function with a task's stored arguments. Raise InvalidArgument if that fails."""
+    """Return the limit that a handler gives to a task's stored arguments. Raise InvalidArgument if that fails."""
+    if "limit" not in task._handler_functions:
+        return task._handler_fields.get("limit")  # type: ignore[no-any-return]
     placeholder_arguments = {placeholder.path[0] for placeholder in stored.places}
     fields = task._compute_options(
         {"limit": task._handler_functions["limit"]}, stored.args, stored.kwargs, placeholder_arguments
@@ -54,9 +57,9 @@ def compute_limit(task: Any, stored: envelope.Envelope) -> Limit | None:
 def changed_copies(
     store: Store, handlers: Mapping[str, Any], former_constants: Mapping[str, Collection[Copy]]
 ) -> dict[Copy, str]:
-    """Return the current label for each copy that the functions of these handlers no longer return.
+    """Return the current label for each computed copy that these handlers no longer give to their tasks.
 
-    ``former_constants`` has the limits that each handler has declared before it had a function.
+    ``former_constants`` has the limits that each handler has declared as constants.
     """
     labels: defaultdict[Copy, set[str]] = defaultdict(set)
     for message in _next_messages(store):

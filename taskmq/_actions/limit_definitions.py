@@ -22,7 +22,7 @@ from zlib import crc32
 
 import msgspec
 
-from taskmq._actions.computed_limits import Copy, changed_copies, handlers_with_limit_functions
+from taskmq._actions.computed_limits import Copy, changed_copies, handlers_with_limits
 from taskmq.errors import ConfigError, InvalidArgument, TaskMQError
 from taskmq.policy import key_rate
 from taskmq.queue import Limit
@@ -232,7 +232,7 @@ class DeclaredLimits:
         self._app_limits = AppLimits.of(handlers, bounds)
         self._handler_hashes = _hashes(handlers)
         self.are_stored = not supports(store, DefinesLimits)
-        self._computing_handlers = {} if self.are_stored else handlers_with_limit_functions(handlers)
+        self._limited_handlers = {} if self.are_stored else handlers_with_limits(handlers)
         self._recompute_at: float | None = None
 
     def store(self) -> None:
@@ -249,7 +249,7 @@ class DeclaredLimits:
 
         ``started_at`` is as in ``WorkerInfo``, and ``now`` is in seconds on any steady clock.
         """
-        if not (self._computing_handlers and self.are_stored):
+        if not (self._limited_handlers and self.are_stored):
             return
         if self._recompute_at is None:
             self._recompute_at = now + RECOMPUTE_INTERVAL
@@ -262,9 +262,9 @@ class DeclaredLimits:
             _apply(self._store, self._replace_computed)
 
     def _sample_tasks(self) -> None:
-        if self._computing_handlers:
+        if self._limited_handlers:
             former_constants = _decode(_limit_store(self._store).limit_definitions()).copies
-            labels = changed_copies(self._store, self._computing_handlers, former_constants)
+            labels = changed_copies(self._store, self._limited_handlers, former_constants)
             self._app_limits.computed = sorted(labels.items())
 
     def _replace_computed(self, sources: Sources) -> None:

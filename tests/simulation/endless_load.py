@@ -109,6 +109,8 @@ class Workload:
     deployment: str | None = None
     former_factor: float = 1
     """The key's number before the deployment, relative to that of ``key``."""
+    had_function: bool = False
+    """Whether the limit came from a function before the deployment, whatever it comes from afterwards."""
     length: int = 260
     starts: list[Start] = field(default_factory=list)
     waiting: dict[str, Task] = field(default_factory=dict)
@@ -202,7 +204,9 @@ class _Run:
             options = {}
             if self.workload.deployment:
                 limit = source.limit if factor == 1 else scale_limit(source.limit, factor)
-                options["limit"] = (lambda limit=limit: limit) if self.workload.deployment == "function" else limit
+                had_function = self.workload.had_function and app is self.former_app
+                is_function = had_function or self.workload.deployment == "function"
+                options["limit"] = (lambda limit=limit: limit) if is_function else limit
             app.task(name=name, **options)(lambda: self._work())
 
     def _work(self) -> None:

@@ -49,3 +49,8 @@ def test_promises_hold_after_a_limit_has_changed(
 ) -> None:
     monkeypatch.setattr(limit_definitions, "RECOMPUTE_INTERVAL", 1)  # the former workers must not undo the change
     _check(deployment_of(seed), store, tmp_path)
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_promises_hold_after_a_constant_has_replaced_a_function(seed: int, tmp_path: Path) -> None:
+    _check(replace(deployment_of(seed), deployment="constant", had_function=True), "memory", tmp_path)
