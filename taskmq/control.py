@@ -19,6 +19,7 @@ from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
 from taskmq._actions.replays import replay
 from taskmq._app.async_variants import StoreUser, async_iterator_variant, async_variant
+from taskmq._diagnostics.over_budget import count_over_budget, with_over_budget
 from taskmq._diagnostics.search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.paging import pages_of
@@ -423,7 +424,10 @@ class LimitControl(StoreUser):
 
     def info(self) -> LimitInfo | None:
         """Return the key's status, or None if it has no running or parked tasks, no recent starts and no pause."""
-        return next(iter(_limit_store(self._store).busy_limits([self.key])), None)
+        infos = _limit_store(self._store).busy_limits([self.key])
+        return next(
+            (info for info in with_over_budget(infos, count_over_budget(self._store)) if info.key == self.key), None
+        )
 
     def pause(self, duration: Duration | None = None) -> None:
         """Stop workers from claiming the key's current and future tasks. Claimed tasks continue.
@@ -480,7 +484,8 @@ class LimitControl(StoreUser):
 def busy_limits(store: Store, after: str | None, limit: int) -> list[LimitInfo]:
     """Return one page of the limit keys that have running or parked tasks or a pause."""
     after = "" if after is None else check_key("after", after)
-    return _limit_store(store).busy_limits(after=after, limit=check_int("limit", limit, 1, MAX_LIMIT_KEYS))
+    infos = _limit_store(store).busy_limits(after=after, limit=check_int("limit", limit, 1, MAX_LIMIT_KEYS))
+    return [info for info in with_over_budget(infos, count_over_budget(store)) if info.key > after][:limit]
 
 
 def _limit_store(store: Store, action: str = "list or pause limit keys") -> ControlsLimits:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -260,3 +261,22 @@ def test_limit_that_has_moved_from_the_handler_to_its_calls_still_holds(deploy: 
     _start_worker(new)
     new.enqueue_many(new.handlers["call"].using(limit=limit).message() for _ in range(3))
     assert len(new.store.reserve(Reserve(queues=["default"], limit=9, worker="w")).deliveries) == 1
+
+
+@pytest.mark.parametrize("options", [{}, {"ordered_by": "order"}], ids=["parallel", "ordered"])
+def test_key_whose_tasks_cost_more_than_its_budget_is_listed(deploy: Deploy, options: Any) -> None:
+    app = deploy(Limit("llm", budget="100/m", cost=60), **options)
+    app.handlers["call"].enqueue()
+    app.limit("llm").configure(budget="50/m")
+    for key in ("a", "z"):
+        app.limit(key).pause()
+    for _ in range(2):
+        assert not app.store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
+    assert [(info.key, info.parked) for info in app.limits()] == [("a", 0), ("llm", 1), ("z", 0)]
+    assert [[info.key for info in app.limits(after=after, limit=1)] for after in (None, "a", "llm")] == [
+        ["a"],
+        ["llm"],
+        ["z"],
+    ]
+    assert app.limit("llm").info().parked == 1
+    assert re.search("llm.*costs above budget", CliRunner().invoke(command, ["list", "--url", app.config.url]).output)

@@ -9,6 +9,7 @@ import click
 
 from taskmq._actions import limit_definitions
 from taskmq._diagnostics.explain import describe_limit
+from taskmq._diagnostics.over_budget import count_over_budget
 from taskmq._utils.validation import check_key
 from taskmq.cli.errors import NOT_FOUND, CliError
 from taskmq.cli.output import RowLimit, duration, echo_json, echo_table, iso, json_option, short_time
@@ -40,12 +41,12 @@ def list_limits(target: Target, after: str | None, limit: int, as_json: bool) ->
     """
     with opened_store(target) as store:
         infos = list(islice(_busy_keys(store, after, min(limit + 1, MAX_LIMIT_KEYS)), limit + 1))
-        now = store.now()
+        now, over_budget = store.now(), count_over_budget(store)
     if as_json:
         for info in infos[:limit]:
-            echo_json(_as_json(info))
+            echo_json(_as_json(info, over_budget[info.key]))
     else:
-        echo_table(_COLUMNS, [_row(info, now) for info in infos[:limit]], numbers=_COLUMNS[1:-1])
+        echo_table(_COLUMNS, [_row(info, now, over_budget[info.key]) for info in infos[:limit]], numbers=_COLUMNS[1:-1])
     if len(infos) > limit:
         echo("taskmq: there are more keys; pass the last one as --after, or raise --limit", err=True)
 
@@ -132,21 +133,23 @@ def _busy_keys(store: Store, after: str | None, page_size: int) -> Iterator[Limi
         after = page[-1].key
 
 
-def _as_json(info: LimitInfo) -> dict[str, object]:
+def _as_json(info: LimitInfo, over_budget_count: int) -> dict[str, object]:
     return {
         "key": info.key,
         "running": info.running,
         "backlog": info.parked,
         "waiting_since": iso(info.waiting_since),
         "spent": info.spent,
+        "over_budget": over_budget_count,
         "paused": info.paused_until is not None,
         "paused_until": None if info.paused_until == UNTIL_RESUMED else iso(info.paused_until),
     }
 
 
-def _row(info: LimitInfo, now: int) -> tuple[str, ...]:
+def _row(info: LimitInfo, now: int, over_budget_count: int) -> tuple[str, ...]:
     wait = None if info.waiting_since is None else max(0, now - info.waiting_since)
-    return (info.key, str(info.running), str(info.parked), duration(wait), str(info.spent or ""), _state(info))
+    state = "costs above budget" if over_budget_count and info.paused_until is None else _state(info)
+    return (info.key, str(info.running), str(info.parked), duration(wait), str(info.spent or ""), state)
 
 
 def _state(info: LimitInfo) -> str:

@@ -280,3 +280,14 @@ def test_filtered_tasks_page_has_no_counts_of_other_customers(app):
         page = visitor.get("/tasks?partition=customer-42")
     assert "Ready 5" not in text(page)
     assert "/tasks?partition=customer-42&state=queued" in links(page)
+
+
+def test_a_key_whose_tasks_cost_more_than_its_budget_is_listed(app):
+    enqueue(app, limit=Limit("llm", budget="100/m", cost=60))
+    app.limit("llm").configure(budget="50/m")
+    assert not claim(app) + claim(app)
+    with opened(app) as visitor:
+        for url in ("/limits", "/limits?key=llm"):
+            page = text(visitor.get(url))
+            assert "Budget too low: 5 tasks cost more than the whole budget" in page
+            assert "to come" not in page

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from taskmq._diagnostics.explain import describe_limit
+from taskmq._diagnostics.over_budget import count_over_budget
 from taskmq._diagnostics.state_names import is_deferred
 from taskmq._utils.escaping import restore_invisible
 from taskmq._utils.validation import check_key
-from taskmq.control import busy_limits
+from taskmq.control import LimitControl, busy_limits
 from taskmq.errors import ConfigError
 from taskmq.policy.limits import UNTIL_RESUMED
 from taskmq.queue import Limit
@@ -45,31 +47,46 @@ def limits(context: PageContext) -> Page:
     unavailable = None
     try:
         if key and supports(store, ControlsLimits):
-            infos = store.busy_limits([check_key("limit key", key)])
+            info = LimitControl(store, check_key("limit key", key)).info()
+            infos = [] if info is None else [info]
         else:
             infos = busy_limits(store, parameters.get("after"), PAGE_SIZE)
     except ConfigError as error:
         unavailable = str(error)
     tasks_by_key: dict[str, list[TaskInfo]] = {}
-    rules = Rules("")
+    rules, over_budget = Rules(""), Counter[str]()
     with context.part("the settings of the limits"):
-        rules = stored_rules(store)
+        rules, over_budget = stored_rules(store), count_over_budget(store)
         tasks_by_key = _sample_tasks(context, infos)
     variables = {
         "key": key,
-        "limits": [_row(context, info, tasks_by_key.get(info.key, []), rules) for info in infos],
+        "limits": [_row(context, info, tasks_by_key.get(info.key, []), rules, over_budget[info.key]) for info in infos],
         "unavailable": unavailable,
         "after": infos[-1].key if len(infos) == PAGE_SIZE else None,
     }
     return Page("limits.html", "Limits", variables, "/limits")
 
 
-def _row(context: PageContext, info: LimitInfo, tasks: Sequence[TaskInfo], rules: Rules) -> Row:
+def _row(context: PageContext, info: LimitInfo, tasks: Sequence[TaskInfo], rules: Rules, over_budget_count: int) -> Row:
     """Describe a key. Its numbers are the current ones of the best of the sampled ``tasks``."""
     first = min(tasks, key=lambda task: (not task.parked, -task.priority, task.seq), default=None)
     limit = rules.current(first.limit) if first is not None and first.limit else rules.bounds(info.key)
-    status = _pause_status(context, info, tasks) or _backlog_status(context, info, limit)
-    return Row(info, status, "" if limit is None else describe_limit(limit), sum(not task.parked for task in tasks))
+    status = (
+        _pause_status(context, info, tasks) or _cost_status(over_budget_count) or _backlog_status(context, info, limit)
+    )
+    other_tasks = [task for task in tasks if not (task.parked or _is_over_budget(task, rules))]
+    return Row(info, status, "" if limit is None else describe_limit(limit), len(other_tasks))
+
+
+def _is_over_budget(task: TaskInfo, rules: Rules) -> bool:
+    return task.state is TaskState.RETRYING and task.limit is not None and rules.current(task.limit)._exceeds_budget
+
+
+def _cost_status(over_budget_count: int) -> Status | None:
+    if not over_budget_count:
+        return None
+    detail = f"{count(over_budget_count, 'task costs', 'tasks cost')} more than the whole budget"
+    return Status("Budget too low", "warn", detail)
 
 
 def _pause_status(context: PageContext, info: LimitInfo, tasks: Sequence[TaskInfo]) -> Status | None:
