@@ -18,6 +18,7 @@ from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
 from taskmq._actions.replays import replay
+from taskmq._actions.stopped_customers import change_stopped_customer, stopped_customer_info
 from taskmq._app.async_variants import StoreUser, async_iterator_variant, async_variant
 from taskmq._diagnostics.over_budget import count_over_budget, with_over_budget
 from taskmq._diagnostics.search import SCAN_SIZE, Matcher, NamesArguments
@@ -202,7 +203,8 @@ class PartitionControl(StoreUser):
 
     def info(self) -> PartitionInfo | None:
         """Return the partition's status, or None if it is empty and is not blocked, stopped or configured."""
-        return next(iter(self._store.partitions(self.queue, [self.code])), None)
+        infos = self._store.partitions(self.queue, [self.code])
+        return infos[0] if infos else stopped_customer_info(self._store, self.queue, self.code)
 
     def pause(self) -> None:
         """Stop workers from claiming the partition's current and future tasks. Running tasks continue."""
@@ -230,9 +232,9 @@ class PartitionControl(StoreUser):
 
         """
         settings = Partition(self.code, weight, None if max_running is ... else max_running)
-        return _limit_store(self._store, "change a partition").change_partition(
-            self.queue, self.code, weight, 0 if max_running is None else settings.max_running
-        )
+        change = (self.queue, self.code, weight, 0 if max_running is None else settings.max_running)
+        is_live = _limit_store(self._store, "change a partition").change_partition(*change)
+        return is_live or change_stopped_customer(self._store, *change)
 
     def reset(self) -> bool:
         """Remove the settings of ``configure``, so that those which the partition's tasks declare apply again.

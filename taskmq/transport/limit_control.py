@@ -8,7 +8,7 @@ from typing import Protocol, runtime_checkable
 
 from taskmq.errors import InvalidArgument
 from taskmq.policy import key_rate
-from taskmq.queue import Limit
+from taskmq.queue import Limit, Partition
 from taskmq.transport.base import LimitInfo, Transport
 from taskmq.transport.inspection import Backlog
 from taskmq.transport.markers import marked_by
@@ -51,6 +51,12 @@ class ControlsLimits(Protocol):
 @marked_by("reset_partition")
 class ResetsPartitions(Protocol):
     """A store that keeps the settings of ``change_partition`` until they are reset (policy/partition_settings.py)."""
+
+    def change_partition(
+        self, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None = None
+    ) -> bool:
+        """Like ``ControlsLimits.change_partition``. With ``declared``, first create a missing partition from it."""
+        ...
 
     def reset_partition(self, queue: str, code: str) -> bool:
         """Restore the settings that the partition's tasks have declared. Return False if it has no others."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from taskmq.queue import Limit, Partition
+from taskmq.control import PartitionControl
+from taskmq.outcome import Dead, Retry
+from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import Kit, names, needs
 from taskmq.transport.limit_control import ControlsLimits
@@ -165,3 +167,30 @@ def lent_task_gives_its_maximum_to_a_customer_that_has_none(kit: Kit) -> None:
     kit.publish("A", "B", partition="shop")
     kit.store.pause_partition("q", "!x", False)
     assert kit.claim(9) == ["capped"]
+
+
+@needs("customers")
+def customer_whose_orders_are_all_stopped_can_be_configured(kit: Kit) -> None:
+    """A customer is found while its only order is paused, blocked or held, and keeps its declared settings (§6)."""
+    for cause in ("pause", "retry", "hold"):
+        kit.store.flush()
+        kit.store.configure_queues({"q": QueueConfig(on_dead="hold")})
+        kit.publish("T1", "T2", partition="!order", customer=Partition("shop", weight=3, max_running=4))
+        if cause == "pause":
+            kit.store.pause_partition("q", "!order", True)
+        else:
+            assert kit.claim(1) == ["T1"]
+            assert kit.settle("T1", Retry(60_000_000) if cause == "retry" else Dead("error"))
+        shop, unknown = (PartitionControl(kit.store, "q", code) for code in ("shop", "unknown"))
+        assert (unknown.info(), unknown.configure(weight=2)) == (None, False)
+        assert _settings(shop) == (3, 4)
+        assert shop.configure(max_running=1)
+        assert _settings(shop) == (3, 1)
+        assert shop.reset()
+        assert _settings(shop) == (3, 4)
+        assert kit.store.partitions("q", ["shop"]) == []
+
+
+def _settings(control: PartitionControl) -> tuple[int, int | None] | None:
+    info = control.info()
+    return None if info is None else (info.weight, info.max_running)

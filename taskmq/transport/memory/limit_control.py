@@ -8,6 +8,7 @@ from itertools import islice
 
 from taskmq.policy import partition_settings
 from taskmq.policy.limits import UNTIL_RESUMED
+from taskmq.queue import Partition
 from taskmq.transport.inspection import Backlog, LimitInfo
 from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
 from taskmq.transport.limit_rules import StoredDefinitions
@@ -72,17 +73,21 @@ class MemoryLimitControl(MemoryInspect):
                 line.follow_rules(refill_time)
             self._work.notify_all()
 
-    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+    def change_partition(
+        self, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None = None
+    ) -> bool:
         def override(partition: PartitionRecord) -> bool:
             partition_settings.override(partition, weight, max_running)
             return True
 
-        return self._change_settings(queue, code, override)
+        return self._change_settings(queue, code, override, declared)
 
     def reset_partition(self, queue: str, code: str) -> bool:
         return self._change_settings(queue, code, partition_settings.reset)
 
-    def _change_settings(self, queue: str, code: str, change: Callable[[PartitionRecord], bool]) -> bool:
+    def _change_settings(
+        self, queue: str, code: str, change: Callable[[PartitionRecord], bool], declared: Partition | None = None
+    ) -> bool:
         """Apply a change to a partition and return its result, or return False if the partition does not exist."""
         with self._lock:
             now, record = self._now(), self._queues.get(queue)
@@ -90,6 +95,9 @@ class MemoryLimitControl(MemoryInspect):
                 return False
             self._promote(record, now)
             partition = record.partitions.get(code)
+            if partition is None and declared is not None:
+                partition = record.partition_for(code)
+                partition_settings.declare(partition, declared.weight, declared.max_running)
             is_changed = partition is not None and change(partition)
             if partition is not None and is_changed:
                 record.recheck_fronts(partition)

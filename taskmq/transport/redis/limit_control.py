@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from taskmq.queue import Limit
+from taskmq.queue import Limit, Partition
 from taskmq.transport.base import Backlog, LimitInfo
 from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
 from taskmq.transport.limit_encoding import with_terms
@@ -134,10 +134,13 @@ class RedisLimitControl(RedisInspect):
         for key_group in key_groups:
             self._run(DEFINE_LIMITS, "refresh", key, refill_time, key_group=key_group, idempotent=True)
 
-    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+    def change_partition(
+        self, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None = None
+    ) -> bool:
         if not self._runner.command("EXISTS", self._keys_in(self._key_group(queue)).of_queue("state", queue)):
             return False
-        settings = ("" if value is None else value for value in (weight, max_running))
+        declared_values = () if declared is None else (declared.weight, declared.max_running)
+        settings = ("" if value is None else value for value in (weight, max_running, *declared_values))
         return bool(
             self._run(PARTITION, "change", queue, code, *settings, key_group=self._key_group(queue), idempotent=True)
         )

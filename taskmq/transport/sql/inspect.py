@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from taskmq._utils import envelope
-from taskmq.queue import QueueConfig
+from taskmq.queue import Partition, QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport import reordering
 from taskmq.transport.aborted import visible_deletion
@@ -139,9 +139,11 @@ class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEn
         self._scan_at = 0  # the next maintenance deletes the checkpoints of the queue's tasks
         return self._engine.write(lambda session: queue_admin.delete(session, queue), long=True)
 
-    def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+    def change_partition(
+        self, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None = None
+    ) -> bool:
         is_live = self._engine.write(
-            lambda session: control.change_partition(session, queue, code, weight, max_running)
+            lambda session: control.change_partition(session, queue, code, weight, max_running, declared)
         )
         self._engine.signal()
         return is_live

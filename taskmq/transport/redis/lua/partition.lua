@@ -1,6 +1,7 @@
 -- Pause, resume, change or reset a partition, release it from the dead letter that holds it, or skip its head.
 --
--- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight and 7 max_running, each "" to keep it
+-- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight and 7 max_running, each "" to keep it;
+--        to create it first if it is missing, 8 its declared weight and 9 its declared max_running, each "" for none
 -- reply  1, or 0 if there was nothing to do
 
 local queue = load_queue(ARGV[4])
@@ -16,7 +17,12 @@ if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
   touch(queue, partition)
   update_eligibility(queue, partition)
 elseif ARGV[3] == 'change' then
-  if partition.exists then
+  local is_created = not partition.exists and ARGV[8]
+  if is_created then
+    partition = partition_or_new(queue, ARGV[5])
+    partition_settings.declare(queue, partition, {weight = tonumber(ARGV[8]), max_running = tonumber(ARGV[9])})
+  end
+  if partition.exists or is_created then
     partition_settings.override(queue, partition, tonumber(ARGV[6]), tonumber(ARGV[7]))
     limits.recheck_fronts(queue, partition)
     update_eligibility(queue, partition)

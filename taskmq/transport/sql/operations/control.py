@@ -13,6 +13,7 @@ from taskmq._utils.ids import is_step
 from taskmq.policy import partition_settings
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.order import SEQ, sort_key
+from taskmq.queue import Partition
 from taskmq.state import TaskState
 from taskmq.transport.aborted import SKIPPED
 from taskmq.transport.limit_encoding import part
@@ -204,10 +205,15 @@ def pause_partition(session: Session, queue: str, code: str, paused: bool) -> No
             queue_state.update_eligibility(partition)
 
 
-def change_partition(session: Session, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
-    """Change the given settings of a live partition, and return False if there is none."""
+def change_partition(
+    session: Session, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None
+) -> bool:
+    """Change the given settings of a partition. Return False if it is not live and ``declared`` is None."""
     with locked_queues(session, [queue], new=False) as queue_states:
         partition = _partition(queue_states[queue], code) if queue in queue_states else None
+        if partition is None and declared is not None and queue in queue_states:
+            partition = queue_states[queue].partition_for(code, session.spare_flow_id())
+            partition_settings.declare(partition, declared.weight, declared.max_running)
         if partition is not None:
             partition_settings.override(partition, weight, max_running)
             partition.dirty = True
