@@ -14,7 +14,7 @@ _INITIAL_SETTINGS = "a queue on a server keeps its initial settings until they a
 _LINKS = "a server reacts to the end of a parent or child itself, so clients do not see its pending endings"
 _STEPS = "on a server, workflows are started with POST /v1/workflows"
 _TICKS = "on a server, schedules are created with POST /v1/schedules"
-_BUDGETS = "a server has no budgets, and cannot pause a limit key or change a partition"
+_BUDGETS = "a server has no budgets, and no operations that pause a limit key or change a partition"
 
 LIMITATIONS: Mapping[str, str] = {
     "reserve_of_nothing_brings_nothing": _IDS,

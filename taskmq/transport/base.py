@@ -73,14 +73,17 @@ class Capabilities:
     budgets: bool = False
     """The store applies ``Limit.budget`` and ``Settlement.cost``. It also applies the outcome ``DeferLimit``."""
     fairness: bool = False
-    """The store keeps the promises of scheduling (model.md §10), and not only the rule for turns of version 1.1."""
+    """The store keeps the promises of scheduling (model.md §10), and not only the rule for turns of version 1.1.
+
+    It also applies the outcome ``DeferLimit``.
+    """
     customers: bool = False
     """The store applies ``Message.customer`` (customers.py)."""
 
     @property
     def _pauses_limits(self) -> bool:
         """Whether the store applies the outcome ``DeferLimit``, which pauses a limit key."""
-        return self.budgets
+        return self.budgets or self.fairness
 
 
 # ── publish ──────────────────────────────────────────────────────────────────────────────────────────────────────────

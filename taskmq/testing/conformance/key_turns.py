@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from taskmq.outcome import DeferLimit
 from taskmq.queue import Limit
 from taskmq.testing.conformance.kit import Kit, names, needs, occupy
 
@@ -181,3 +182,16 @@ def partition_saves_no_turns_while_its_handler_has_no_worker(kit: Kit) -> None:
     for _ in range(15):
         kit.ack(*kit.claim(1, handlers=[("handler", "")]))
     assert Counter(name[0] for name in kit.work_off()[:10])["a"] in (5, 6)
+
+
+@needs("fairness")
+def key_is_paused_by_its_handler(kit: Kit) -> None:
+    """``DeferLimit`` pauses a key with slots or a rate, also in a store without budgets (§8)."""
+    for key, limit in (("a", Limit("a", 2)), ("b", Limit("b", rate="100/m"))):
+        kit.publish(*names(key, 3), limit=limit)
+        [name] = kit.claim(1)
+        assert kit.settle(name, DeferLimit(20_000_000))
+        kit.advance(19)
+        assert kit.claim(9) == []
+        kit.advance(1)
+        assert sorted(kit.work_off()) == names(key, 3)
