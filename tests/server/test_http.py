@@ -59,6 +59,23 @@ def test_idempotency_key_deduplicates_submits(tenant: Running) -> None:
     assert other.json()["error"]["details"] == {"task_id": first.json()["data"]["task_id"], "differs": ["payload"]}
 
 
+def test_limit_and_attempts_do_not_affect_idempotency(tenant: Running) -> None:
+    variants = [
+        {},
+        {"max_attempts": 7, "timeout_ms": 5000, "retry": {"backoff": "fixed", "base_ms": 250}},
+        {"resource_key": "api", "resource_max_running": 2},
+        {"resource_key": "other", "resource_rate": {"count": 5, "period_ms": 1000}, "max_attempts": 1},
+    ]
+    for number, variant in enumerate(variants):
+        key = f"key-{number}"
+        assert post(tenant, {**TASK, **variant}, key).status_code == 201
+        for other in variants:
+            response = post(tenant, {**TASK, **other}, key)
+            assert response.status_code == 200
+            assert response.json()["data"]["max_attempts"] == variant.get("max_attempts", 3)
+            assert post(tenant, {**TASK, **other, "priority": 1}, key).status_code == 409
+
+
 @pytest.mark.parametrize("extra_fields", [{}, {"key_ttl_ms": 86_400_000 * 8}], ids=["", "key_ttl"])
 def test_timeout_and_trace_do_not_affect_idempotency(tenant: Running, extra_fields: dict[str, int]) -> None:
     trace = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}

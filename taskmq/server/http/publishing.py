@@ -22,7 +22,7 @@ from taskmq.message import Message
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError
 from taskmq.server.http.digest import digest_for
-from taskmq.server.http.serializers import task_object
+from taskmq.server.http.serializers import extras_of, task_object
 from taskmq.server.http.submissions import Prepared, prepare, stored_info
 from taskmq.server.node import Node
 from taskmq.server.resources import Lookup
@@ -158,14 +158,32 @@ def _resolve_known(
 
 
 def _content_conflict(store: ServingStore, prepared: Prepared, holder: Keyed) -> IdempotencyConflict | None:
-    """Return an error if a submission differs in more than its timeout from the task that holds its key."""
+    """Return an error if a submission differs from its key's holder in more than its timeout, limit and retries."""
     message = prepared.message
     if holder.digest in message.digests():
         return None
     (task,) = store.get([holder.task_id])
-    timeout = None if task is None or task.timeout is None else task.timeout // 1000
-    like = replace(message, content=digest_for(prepared.fields, timeout))
-    return None if like.digest() == holder.digest else _conflict(message, holder.task_id, task)
+    if task is not None:
+        # A retry with new arguments can change the holder's attempts, so the submission's own are tried too.
+        for fields in (prepared.fields, _with_limit_and_retries_of(task, prepared.fields)):
+            for timeout in {None, task.timeout and task.timeout // 1000}:
+                if replace(message, content=digest_for(fields, timeout)).digest() == holder.digest:
+                    return None
+    return _conflict(message, holder.task_id, task)
+
+
+def _with_limit_and_retries_of(task: TaskInfo, fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a submission's fields with the resource fields and the retry policy of a stored task."""
+    extras = extras_of(task)
+    stored_fields = {
+        "max_attempts": task.max_attempts,
+        "retry": extras.get("retry"),
+        "resource_key": task.limit and task.limit.key,
+        "resource_max_running": extras.get("resource_max_running"),
+        "resource_rate": extras.get("resource_rate"),
+    }
+    other_fields = {name: value for name, value in fields.items() if name not in stored_fields}
+    return other_fields | {name: value for name, value in stored_fields.items() if value is not None}
 
 
 def _conflict(message: Message, holder: str, task: TaskInfo | Message | None) -> IdempotencyConflict:
