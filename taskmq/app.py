@@ -23,6 +23,7 @@ from taskmq._handlers.extension import Extension
 from taskmq._handlers.hooks import Event, Hook, Hooks
 from taskmq._handlers.propagation import Carrier, carried, with_headers
 from taskmq._handlers.resources import Resource, Resources
+from taskmq._utils.commands import PROGRAM
 from taskmq._utils.durations import Duration
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.validation import as_text, check_code, check_id, check_key, check_name
@@ -86,6 +87,7 @@ class App:
     """
 
     _default_priority_level = 0
+    _program = PROGRAM
     _raised_priorities: Mapping[str, int] = {}
 
     def __init__(self, config: Config | str | None = None, /, **settings: Unpack[ConfigSettings]) -> None:

@@ -11,6 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from taskmq import App, Dead, Defer, Limit, Partition, Retry, TaskState
+from taskmq._utils.commands import COMMAND_NAMES
 from taskmq.cli.main import cli
 from taskmq.metrics import as_text, of_store
 from taskmq.testing import Sandbox
@@ -130,6 +131,10 @@ def test_advice_names_the_program_that_the_operator_has_run(program: str, tmp_pa
     with App(f"sqlite:///{tmp_path}/tasks.db") as app:
         handle = app.ref("ask").enqueue()
         app.queue("default").pause()
-    for arguments in (["why", handle.id], ["doctor"]):
+    for arguments in (["why", handle.id], ["doctor"], ["doctor", "--json"]):
         output = CliRunner().invoke(cli, [*arguments, "--url", app.config.url], prog_name=program).output
         assert re.search(f"(:|run) {program} queue resume default", output)
+
+
+def test_advice_knows_every_command() -> None:
+    assert sorted(COMMAND_NAMES) == sorted(cli.list_commands(None))

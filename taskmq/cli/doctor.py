@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 import click
 
@@ -31,15 +31,15 @@ def command(target: Target, as_json: bool) -> int:
     Exit codes: 0 no problems, or only warnings; 1 at least one error (tasks are being lost or do not run).
     """  # noqa: D301 - click reads the \b
     require_store(target)
-    findings = _examine(target)
+    findings = [
+        replace(finding, text=with_program_name(finding.text), fix=with_program_name(finding.fix))
+        for finding in _examine(target)
+    ]
     if as_json:
         for finding in findings:
             echo_json(asdict(finding))
     elif findings:
-        echo_table(
-            _COLUMNS,
-            [(finding.level, finding.check, finding.text, with_program_name(finding.fix)) for finding in findings],
-        )
+        echo_table(_COLUMNS, [(finding.level, finding.check, finding.text, finding.fix) for finding in findings])
     else:
         echo("no problems found")
     return FAILED if any(finding.level == "error" for finding in findings) else OK

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
 import click
 
+from taskmq._utils.commands import with_program
 from taskmq._utils.escaping import escape_controls, sanitize
 
 
@@ -22,9 +21,5 @@ def echo_unmasked(text: str) -> None:
 def with_program_name(advice: str) -> str:
     """Return advice whose commands begin as the current one did, such as ``manage.py taskmq`` in a Django project."""
     context = click.get_current_context(silent=True)
-    root = None if context is None else context.find_root()
-    if root is None or not isinstance(root.command, click.Group) or not (root.info_name or "").endswith(".py taskmq"):
-        return advice
-    command_names = "|".join(root.command.list_commands(root))
-    command = rf"(?<!\.py )\btaskmq ({command_names})\b(?: module:app)?"  # manage.py knows the app
-    return re.sub(command, lambda match: f"{root.info_name} {match[1]}", advice)
+    program = "" if context is None else context.find_root().info_name or ""
+    return with_program(advice, program) if program.endswith(".py taskmq") else advice

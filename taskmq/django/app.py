@@ -16,6 +16,7 @@ from django.db.transaction import atomic
 from taskmq._actions.endings import cancel_tasks
 from taskmq._config.sources import configured_value
 from taskmq._long_tasks.transactions import ConnectionTransaction, Transaction
+from taskmq._utils.commands import DJANGO_PROGRAM
 from taskmq._utils.ids import new_workflow
 from taskmq._utils.validation import check_id, check_name
 from taskmq._workflows.builder import Plan, decoder
@@ -80,6 +81,7 @@ class DjangoApp(App):
     """
 
     _default_priority_level = NORMAL
+    _program = DJANGO_PROGRAM
     _describe_priority = staticmethod(describe_priority)  # for the dashboard
 
     def __init__(

@@ -14,12 +14,14 @@ from django.utils.module_loading import autodiscover_modules
 
 from taskmq.app import App
 from taskmq.django.framework import task_backends
+from taskmq.django.logs import name_commands_for_django
 from taskmq.django.registry import register_imported
 
 if not apps.ready:
     django.setup()
 autodiscover_modules("tasks")
 register_imported()
+name_commands_for_django()
 
 
 def __getattr__(alias: str) -> App:

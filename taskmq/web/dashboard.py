@@ -127,7 +127,7 @@ class Dashboard:
             partial(call, "badge"),
         )
         self._activity = SharedByKey[Activity](CACHE_SECONDS)
-        self.renderer = Renderer(title or app.config.namespace, app.config.url)
+        self.renderer = Renderer(title or app.config.namespace, app.config.url, app._program)
 
     @cached_property
     def _history(self) -> History:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Mapping
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -13,6 +13,7 @@ from urllib.parse import urlencode
 from taskmq import __version__
 from taskmq._diagnostics.explain import describe_limit, error_text
 from taskmq._diagnostics.state_names import describe_state, state_name
+from taskmq._utils.commands import PROGRAM, with_program
 from taskmq._utils.escaping import escape_controls
 from taskmq._utils.extras import how_to_install
 from taskmq._utils.ids import is_step
@@ -118,10 +119,12 @@ def _templates() -> Environment:
 
 
 class Renderer:
-    """A renderer of templates with the variables that all pages share."""
+    """A renderer of templates with the variables that all pages share. Commands in advice begin with ``program``."""
 
-    def __init__(self, title: str, store: str) -> None:
+    def __init__(self, title: str, store: str, program: str = PROGRAM) -> None:
+        self._with_program = partial(with_program, program=program)
         self._common = {
+            "with_program": self._with_program,
             "title": title,
             "store": without_secrets(store),
             "version": __version__,
@@ -139,12 +142,14 @@ class Renderer:
             "access": page_context.access,
             "now": now,
             "notice": notice(page_context.request.query),
-            "away": None if error is None else str(error).rstrip("."),
+            "away": None if error is None else self._with_program(str(error)).rstrip("."),
             "unread": page_context.missing,
             "time": lambda us: formatting.clock(us, zone, now),
             "iso": lambda us: formatting.iso(us, zone),
             "ago": lambda us: f"{formatting.span(now - us)} ago",
-            "zoned": lambda text: formatting.localize_times(formatting.without_commands(text), zone, now),
+            "zoned": lambda text: self._with_program(
+                formatting.localize_times(formatting.without_commands(text), zone, now)
+            ),
             "as_of": AS_OF,
             "zone": getattr(zone, "key", "UTC"),
             "stopped_badge": page_context.stopped.get(),
@@ -161,7 +166,7 @@ class Renderer:
 
     def refusal(self, request: Request, refused: Refused) -> Response:
         """Render an error page."""
-        body = self.plain(request, "refused.html", "Request failed", text=refused.text)
+        body = self.plain(request, "refused.html", "Request failed", text=self._with_program(refused.text))
         return Response(status=refused.status, body=body)
 
     def plain(self, request: Request, template: str, heading: str, **fields: Any) -> bytes:

@@ -74,3 +74,35 @@ def test_permissions_decide_who_sees_the_dashboard_and_acts(tmp_path):
         "view_dashboard True 200 True QUEUED",
         "change_dashboard True 200 True CANCELLED",
     ]
+
+
+ADVICE = """
+import logging, re, sys
+import django
+django.setup()
+from django.contrib.auth.models import User
+from django.core.management import call_command
+from django.test import Client
+
+call_command("migrate", verbosity=0)
+from taskmq.django.worker import app
+
+client = Client()
+client.force_login(User.objects.create_superuser("root"))
+handle = app.ref("send").enqueue()
+for path in ("", "workers", f"tasks/{handle.id}"):
+    page = client.get(f"/admin/taskmq/dashboard/{path}").text
+    print(*set(re.findall(r"\\S* ?taskmq worker(?: module:app)?", re.sub("<.*?>", " ", page))))
+logging.getLogger("taskmq").addHandler(logging.StreamHandler(sys.stdout))
+for name in ("taskmq.worker", "taskmq.task"):
+    logging.getLogger(name).warning("run taskmq why %s, or %s", 7, "taskmq doctor")
+"""
+
+
+def test_dashboard_and_logs_name_the_commands_of_manage_py(tmp_path):
+    project = Project(tmp_path, {"settings": SETTINGS, "urls": URLS}, DJANGO_SETTINGS_MODULE="settings")
+    assert project.script(ADVICE).splitlines() == [
+        *["manage.py taskmq worker"] * 3,
+        "run manage.py taskmq why 7, or manage.py taskmq doctor",
+        "run taskmq why 7, or taskmq doctor",
+    ]

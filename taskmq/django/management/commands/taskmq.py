@@ -8,6 +8,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
+from taskmq._utils.commands import DJANGO_PROGRAM
 from taskmq.cli.errors import OWN_PROCESS
 from taskmq.cli.main import cli
 
@@ -26,4 +27,4 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
     def handle(self, *, arguments: list[str], **_: Any) -> None:
         """Run the command, which exits the process with its exit code."""
         os.environ["TASKMQ_APP"] = "taskmq.django.worker"
-        cli(arguments, prog_name="manage.py taskmq", obj=OWN_PROCESS)
+        cli(arguments, prog_name=DJANGO_PROGRAM, obj=OWN_PROCESS)
