@@ -53,9 +53,10 @@ def one_delivery_succeeds(history: History) -> Iterator[str]:
                 continue
             attempts = [attempt for attempt in history.attempts_of(spec) if attempt.has_succeeded]
             sources = [attempt for attempt in attempts if attempt.result.details == task.result["details"]]
+            epochs = {attempt.context.epoch for attempt in sources}  # two tasks can return the same details
             if not sources:
                 yield f"{spec.name} has succeeded with a result that no attempt has returned: {task.result}"
-            elif not spec.has("Batch", "Completion") and sources[0].context.epoch != task.epoch:
+            elif not spec.has("Batch", "Completion") and task.epoch not in epochs:
                 yield f"{sources[0]} has stored its result, although the task was claimed again"
 
 

@@ -16,6 +16,7 @@ from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Set
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import READY
 from taskmq.transport.sql.postgresql import old_snapshots, statements
+from taskmq.transport.sql.postgresql.deleted_partitions import DELETE_PARTITIONS
 from taskmq.transport.sql.postgresql.variants import Mode, text_in
 from taskmq.transport.sql.statements.fragments import LEASE, TASK, first
 from tests.sizes import TEST_ALL
@@ -23,6 +24,7 @@ from tests.support.sql_servers import postgres_server
 from tests.transport.sql.bookmark_kit import use_mode
 
 QUEUES = ["plain", "plain", "partitioned", "aging"]
+CODES = [f"{prefix}{number}" for prefix in ("", "!") for number in range(12)]
 TIMERS = f"SELECT {first(TASK)}, {first(LEASE)} FROM taskmq_queues q ORDER BY queue_id"
 COUNTS = """SELECT (SELECT coalesce(sum(n), 0) FROM (SELECT kind, n FROM taskmq_counts
   UNION ALL SELECT kind, n FROM taskmq_count_deltas) counts WHERE kind<5), count(*) FROM taskmq_tasks"""
@@ -32,6 +34,8 @@ FAULTS = {
     "transactions that commit late are forgotten": ("running || since", "ARRAY[since]"),
     "stragglers are forgotten": ("seq = ANY(stragglers)", "false"),
     "rows written after the bookmark are forgotten": ("THEN last_writer ELSE", "THEN since-1 ELSE"),
+    "partitions that return are forgotten": ("coalesce(since, 0) || running", "coalesce(running, '{0}')"),
+    "the deletion of another partition counts": ("AND code=wanted.code ORDER BY since", "ORDER BY since"),
 }
 """Replacements in the text of the variants."""
 
@@ -94,8 +98,8 @@ class Workload:
             )
             self.deliveries = store.settle_and_reserve(Settle(items=items), claim)[1].deliveries
 
-    def list_reads(self) -> Iterator[tuple[str, tuple[int, ...]]]:
-        """Yield a statement and its parameters for the start of each list."""
+    def list_reads(self) -> Iterator[tuple[str, tuple]]:
+        """Yield a statement and its parameters for the start of each list, and for the partitions of each queue."""
         random = self.random
         yield TIMERS, ()
         for (handler_id,) in self.operator.execute("SELECT handler_id FROM taskmq_handlers ORDER BY 1").fetchall():
@@ -103,6 +107,7 @@ class Workload:
         for (queue_id,) in self.operator.execute("SELECT queue_id FROM taskmq_queues ORDER BY 1").fetchall():
             yield statements.PARTITIONS_IN_TURN, (queue_id, random.choice([1, 30]), 0)
             yield statements.DUE_TASKS, (queue_id, 2**62, random.choice([1, 500]))
+            yield statements.PARTITIONS_BY_CODE, (CODES, queue_id)
 
     def first_difference(self, step_count: int, fault: tuple[str, str] = ("", "")) -> str | None:
         """Read all lists in both ways after each step, and describe the first difference."""
@@ -110,7 +115,7 @@ class Workload:
             self.step()
             for statement, parameters in self.list_reads():
                 variant = text_in(Mode.VARIANTS, statement)
-                assert "taskmq_bookmarks" in variant
+                assert "taskmq_bookmarks" in variant or "taskmq_deleted_flows" in variant
                 rows, variant_rows = (
                     self.operator.execute(text, parameters).fetchall() for text in (statement, variant.replace(*fault))
                 )
@@ -135,11 +140,34 @@ def test_no_task_is_skipped(new_workload, seed):
     assert workload.first_difference(300) is None
     kinds = "count(*) FILTER (WHERE running<>'{}'), count(*) FILTER (WHERE stragglers<>'{}')"
     assert all(workload.operator.execute(f"SELECT {kinds} FROM taskmq_bookmarks").fetchone())
+    assert workload.operator.execute("SELECT 1 FROM taskmq_deleted_flows").fetchone()
+
+
+@pytest.mark.parametrize("writer", ["deleting transaction", "older transaction", "operator"])
+def test_partition_is_found_after_a_deletion_of_its_code(new_workload, writer):
+    workload = new_workload(0)
+    deleting, older, _ = workload.open_transactions
+    insert = "INSERT INTO taskmq_flows(flow_id, queue_id, code) VALUES (%s, 1, %s)"
+    workload.operator.execute(insert, (1, "shop"))
+    workload.operator.execute(insert, (2, "other shop"))
+    for connection in (older, deleting, workload.operator):
+        connection.execute("SELECT txid_current()")
+    deleting.execute(text_in(Mode.VARIANTS, DELETE_PARTITIONS), ("{1}",))
+    if writer == "deleting transaction":
+        deleting.execute(insert, (3, "shop"))
+    deleting.commit()
+    if writer == "older transaction":
+        older.execute(insert, (3, "shop"))
+    older.commit()
+    if writer == "operator":
+        workload.operator.execute("UPDATE taskmq_flows SET flow_id=3, code='shop' WHERE flow_id=2")
+    lookup = text_in(Mode.VARIANTS, statements.PARTITIONS_BY_CODE)
+    assert [row[:2] for row in workload.operator.execute(lookup, (["shop"], 1))] == [(3, "shop")]
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_comparison_finds_a_fault_of_the_reader(new_workload, fault):
-    assert FAULTS[fault][0] in text_in(Mode.VARIANTS, statements.LINE)
+    assert FAULTS[fault][0] in text_in(Mode.VARIANTS, statements.LINE + statements.PARTITIONS_BY_CODE)
     assert new_workload(0).first_difference(1000, FAULTS[fault]) is not None
 
 

@@ -78,13 +78,15 @@ def test_cost_of_a_task_stays_low_while_a_snapshot_is_old(stack, shape):
             run_tasks(store, count, shape)
         sessions = "SELECT 1 FROM pg_stat_activity WHERE application_name='taskmq'"
         until(lambda: not server.execute(sessions))
-        return server.execute(PAGES)[0][0] - before
+        return int(server.execute(PAGES)[0][0] - before)
 
     pages_for(400)
     usual_pages = pages_for(1000)
     hold_snapshot(stack, server)
-    pages_for(4000)
-    assert pages_for(1000) < 2 * usual_pages
+    pages_for(1000)
+    early_pages = pages_for(1000)
+    pages_for(3000)
+    assert pages_for(1000) < min(2 * usual_pages, 1.1 * early_pages)
 
 
 def test_bookmarks_and_rows_of_idle_keys_are_kept_only_while_a_snapshot_is_old(stack, tmp_path):
@@ -92,13 +94,14 @@ def test_bookmarks_and_rows_of_idle_keys_are_kept_only_while_a_snapshot_is_old(s
     schema = pooler.server.place(str(tmp_path))
     store = connect(stack, pooler.url(schema, prepared="off"))
     reader = hold_snapshot(stack, pooler.server)
-    assert run_tasks(store, 800, "limit keys") is Mode.VARIANTS
-    assert pooler.server.execute("SELECT 1 FROM taskmq_bookmarks", schema)
+    assert run_tasks(store, 800, "limit keys") is run_tasks(store, 200, "customers") is Mode.VARIANTS
+    tables = ("taskmq_bookmarks", "taskmq_deleted_flows", "taskmq_limits")
+    assert all(pooler.server.execute(f"SELECT 1 FROM {table}", schema) for table in tables)
     assert len(pooler.server.execute("SELECT 1 FROM taskmq_limits", schema)) == 20
     assert store.limits() == store.busy_limits() == []
     reader.rollback()
     assert run_tasks(store, 400) is Mode.STAMPED
-    assert pooler.server.execute("SELECT 1 FROM taskmq_bookmarks UNION SELECT 1 FROM taskmq_limits", schema) == []
+    assert not any(pooler.server.execute(f"SELECT 1 FROM {table}", schema) for table in tables)
 
 
 def test_deleting_tasks_leaves_no_row_of_their_idle_limit_key(stack, tmp_path):
@@ -172,13 +175,15 @@ def test_wraparound_of_transaction_ids_hides_no_task(stack):
     "damage",
     [
         (
-            "DROP TABLE taskmq_bookmarks; ALTER TABLE taskmq_tasks DROP tx CASCADE; "
-            "ALTER TABLE taskmq_flows DROP tx CASCADE"
+            "DROP TABLE taskmq_bookmarks, taskmq_deleted_flows; ALTER TABLE taskmq_tasks DROP tx CASCADE; "
+            "ALTER TABLE taskmq_flows DROP tx CASCADE; "
+            "ALTER TABLE taskmq_limits DROP tx, ADD PRIMARY KEY (namespace, limit_key)"
         ),
+        "DROP TABLE taskmq_deleted_flows",
         "DROP INDEX ix_taskmq_tasks_written",
         "ALTER TABLE taskmq_tasks DISABLE TRIGGER taskmq_stamp_update",
     ],
-    ids=["no migration", "interrupted migration", "disabled trigger"],
+    ids=["no migration", "missing table", "interrupted migration", "disabled trigger"],
 )
 def test_store_works_without_bookmarks_and_doctor_says_so(stack, tmp_path, damage):
     server, schema = postgres_server(), f"without_bookmarks_{tmp_path.name[-1]}"

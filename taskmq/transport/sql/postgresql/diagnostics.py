@@ -216,7 +216,7 @@ def bookmarks(connection: Connection) -> Iterator[Finding]:
         return
     disabled_triggers = connection.execute(DISABLED_TRIGGERS).fetchall()
     enabling = "; ".join(f"ALTER TABLE {table} ENABLE ALWAYS TRIGGER {name}" for table, name in disabled_triggers)
-    cause = "a trigger of taskmq is disabled" if enabling else "the table taskmq_bookmarks or its indexes are missing"
+    cause = "a trigger of taskmq is disabled" if enabling else "tables or indexes for bookmarks are missing"
     yield Finding(
         check="bookmarks",
         level="warning",

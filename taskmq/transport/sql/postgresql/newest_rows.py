@@ -29,11 +29,6 @@ def row_of(table: str, columns: str, key: dict[str, str]) -> str:
     )
 
 
-def partition_by_code(queue_id: str, code: str, columns: str = "*") -> str:
-    """Return a subquery for the partition with this code."""
-    return row_of("taskmq_flows", columns, {"queue_id": queue_id, "code": code})
-
-
 def partition_by_id(flow_id: str, columns: str = "*") -> str:
     """Return a subquery for the partition with this id."""
     return row_of("taskmq_flows", columns, {"flow_id": flow_id})

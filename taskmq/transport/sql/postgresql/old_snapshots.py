@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 
 from taskmq.transport.sql.postgresql.bookmarks import DELETE_BOOKMARKS, WRITE_BOOKMARKS
+from taskmq.transport.sql.postgresql.deleted_partitions import DELETE_RECORDS
 from taskmq.transport.sql.postgresql.pipeline import Sent
 from taskmq.transport.sql.postgresql.statements import DELETE_IDLE_LIMITS, LOCK_LIMITS
 from taskmq.transport.sql.postgresql.variants import Mode
@@ -53,7 +54,7 @@ class SnapshotMonitor:
                 statements += [Sent(WRITE_BOOKMARKS, {"namespace": namespace, "names": names}), Sent("COMMIT", ())]
         elif self._has_obsolete_bookmarks:
             self._has_obsolete_bookmarks = False
-            statements = [Sent(DELETE_BOOKMARKS, ()), *(Sent(statement, ()) for statement in begin)]
+            statements = [Sent(statement, ()) for statement in (DELETE_BOOKMARKS, DELETE_RECORDS, *begin)]
             statements += [Sent(LOCK_LIMITS, (namespace,)), Sent(DELETE_IDLE_LIMITS, (namespace,)), Sent("COMMIT", ())]
         self._transactions_until_check -= 1
         if self._transactions_until_check <= 0 and time.monotonic() >= self._check_at:

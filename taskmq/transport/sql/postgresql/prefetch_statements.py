@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from taskmq.transport.sql.constants import KEYS_PER_READ, PARKED, READY
 from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS, TURNS, first_entries
+from taskmq.transport.sql.postgresql.deleted_partitions import partition_by_code
 from taskmq.transport.sql.postgresql.dialect import DIALECT
-from taskmq.transport.sql.postgresql.newest_rows import of_named_queues, partition_by_code, partition_by_id
+from taskmq.transport.sql.postgresql.newest_rows import of_named_queues, partition_by_id
 from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW, PARTITION_ROW, columns
 from taskmq.transport.sql.rows import DueTask
 from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, TASK_ROW

@@ -45,6 +45,7 @@ from taskmq.transport.sql.constants import DUE, READY
 from taskmq.transport.sql.fast_session import FastStatements, Notice, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Statements
 from taskmq.transport.sql.postgresql import prefetch_statements, statements
+from taskmq.transport.sql.postgresql.deleted_partitions import DELETE_PARTITIONS
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
 from taskmq.transport.sql.postgresql.old_snapshots import SnapshotMonitor
@@ -342,7 +343,7 @@ class PgSession(PlainStatements, NetworkedSession):
             self.hints.expect_timers(self._locked_names)
         deleted_ids, updates, inserts = partition_changes(partitions, queue_id, aging)
         if deleted_ids:
-            self._defer(statements.DELETE_PARTITIONS, (integers(deleted_ids),))
+            self._defer(DELETE_PARTITIONS, (integers(deleted_ids),))
         if updates:
             self._defer(statements.UPDATE_PARTITIONS, (_json(updates),))
         if inserts:

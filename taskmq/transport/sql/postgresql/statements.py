@@ -27,6 +27,7 @@ import msgspec
 
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_RUNNING, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS, TURNS, ListKind, first_entries
+from taskmq.transport.sql.postgresql.deleted_partitions import partition_by_code
 from taskmq.transport.sql.postgresql.dialect import COUNTS
 from taskmq.transport.sql.postgresql.newest_rows import (
     add_to_counts,
@@ -35,7 +36,6 @@ from taskmq.transport.sql.postgresql.newest_rows import (
     namespace_of,
     newest,
     of_named_queues,
-    partition_by_code,
     partition_by_id,
     row_of,
 )
@@ -201,7 +201,6 @@ WITH r AS MATERIALIZED (SELECT r.*, {partition_by_id("r.flow_id", "ctid")} AS pl
 UPDATE taskmq_flows f SET {_STAMP_IF_MOVED} {", ".join(f"{name}=r.{name}" for name in _PARTITION_FIELDS[3:])}
 FROM r WHERE f.ctid=r.place
 """
-DELETE_PARTITIONS = "DELETE FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
 _LINE = "s1, s2, seq, handler_id"
 LINE = _page(READY_TASKS, _LINE)
 HEADS = f"""
@@ -350,10 +349,13 @@ DELETE FROM taskmq_{0} WHERE ctid = ANY(ARRAY(SELECT k.ctid FROM unnest(%s::text
 DELETE_PARKED, DELETE_RATES = map(_DELETE_OF_KEYS.format, ("parked", "rates"))
 # While a snapshot is old, an idle key keeps its row, because a lookup or an insert would visit all deleted versions.
 _KEEPS_ROW = with_variant("/* keeps its row */ r.is_active", "true")
+# Each version then also has its own primary key, so that no write checks the old versions.
+_NEW_KEY = with_variant("/* new key */", "tx=txid_current(),")
 WRITE_LIMITS = f"""
 WITH r AS MATERIALIZED (SELECT r.*, {row_of("taskmq_limits", "ctid", _LIMIT_KEY)} AS place
     FROM unnest(%s::text[], %s::bigint[], %s::text[], %s::int[]::bool[]) r(key, running, line, is_active)),
-  updated AS (UPDATE taskmq_limits l SET running=r.running, line=r.line FROM r WHERE l.ctid=r.place AND {_KEEPS_ROW}),
+  updated AS (UPDATE taskmq_limits l SET {_NEW_KEY} running=r.running, line=r.line
+    FROM r WHERE l.ctid=r.place AND {_KEEPS_ROW}),
   deleted AS (DELETE FROM taskmq_limits WHERE ctid = ANY(ARRAY(SELECT place FROM r WHERE NOT {_KEEPS_ROW})))
 INSERT INTO taskmq_limits(namespace, limit_key, running, line)
 SELECT %s, key, running, line FROM r WHERE place IS NULL AND is_active

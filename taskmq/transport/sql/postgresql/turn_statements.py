@@ -15,7 +15,8 @@ from __future__ import annotations
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.partition_fairness import ALL_ZERO, TURN_LENGTH
-from taskmq.transport.sql.postgresql.newest_rows import is_locked_queue, newest, partition_by_code
+from taskmq.transport.sql.postgresql.deleted_partitions import partition_by_code
+from taskmq.transport.sql.postgresql.newest_rows import is_locked_queue, newest
 from taskmq.transport.sql.postgresql.variants import STAMP, with_variant
 from taskmq.transport.sql.statements.fragments import IN_LINE, exists
 

@@ -48,8 +48,8 @@ def _with_bookmarks(plan: Plan) -> Plan:
     indexes = postgresql_bookmarks.INDEXES.items()
     return replace(
         plan,
-        tables={**plan.tables, postgresql_bookmarks.TABLE: postgresql_bookmarks.STATEMENTS},
-        added=(*plan.added, postgresql_bookmarks.TABLE),
+        tables={**plan.tables, **postgresql_bookmarks.TABLES},
+        added=(*plan.added, *postgresql_bookmarks.TABLES),
         begun=(*(f"CREATE INDEX IF NOT EXISTS {name} {text}" for name, text in indexes), *plan.begun),
         indexes={**plan.indexes, **{name: _concurrent_index(name, text) for name, text in indexes}},
     )

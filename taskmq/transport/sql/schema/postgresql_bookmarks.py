@@ -1,4 +1,4 @@
-"""The optional part of PostgreSQL's schema that postgresql/bookmarks.py needs.
+"""The optional part of PostgreSQL's schema that postgresql/bookmarks.py and postgresql/newest_rows.py need.
 
 Each task and partition has the id of the transaction that put it in its place in a list, ``tx``. taskmq's frequent
 statements set it themselves. Triggers set it after any other statement, such as one of an older version, an operator or
@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from taskmq.transport.sql.constants import READY
 
-TABLE = "taskmq_bookmarks"
 PLACE_COLUMNS = {
     "taskmq_tasks": ("queue_id", "state", "lane", "due_at", "s1", "s2", "seq"),
-    "taskmq_flows": ("queue_id", "elig", "h1", "k2", "k3"),
+    "taskmq_flows": ("queue_id", "elig", "h1", "k2", "k3", "code"),
 }
 """The columns that decide in which list a row is, and where."""
 _HOT_ROW_INDEXES = (
@@ -21,8 +20,6 @@ _HOT_ROW_INDEXES = (
     "taskmq_counts_pkey",
     "taskmq_count_deltas_pkey",
     "taskmq_flows_pkey",
-    "ix_taskmq_flows_code",
-    "taskmq_limits_pkey",
 )
 
 
@@ -49,8 +46,8 @@ def _add_stamps(table: str) -> list[str]:
     return statements
 
 
-STATEMENTS = (
-    f"""CREATE UNLOGGED TABLE IF NOT EXISTS {TABLE} (
+_BOOKMARKS = (
+    """CREATE UNLOGGED TABLE IF NOT EXISTS taskmq_bookmarks (
     server TIMESTAMPTZ NOT NULL,
     kind SMALLINT NOT NULL,
     owner BIGINT NOT NULL,
@@ -61,20 +58,40 @@ STATEMENTS = (
     highs BIGINT[] NOT NULL,
     stragglers BIGINT[] NOT NULL
 )""",
-    f"COMMENT ON TABLE {TABLE} IS 'where the lists of tasks begin, while an old snapshot keeps dead rows'",
-    f"CREATE INDEX IF NOT EXISTS ix_taskmq_bookmarks_last ON {TABLE} (server, kind, owner, since)",
+    "COMMENT ON TABLE taskmq_bookmarks IS 'where the lists of tasks begin, while an old snapshot keeps dead rows'",
+    "CREATE INDEX IF NOT EXISTS ix_taskmq_bookmarks_last ON taskmq_bookmarks (server, kind, owner, since)",
     (
         "CREATE OR REPLACE FUNCTION taskmq_stamp() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN "
         "EXECUTE 'UPDATE ' || TG_RELID::regclass || ' SET tx=txid_current() WHERE ctid=$1' USING NEW.ctid; "
         "RETURN NULL; END$$"
     ),
     *(statement for table in PLACE_COLUMNS for statement in _add_stamps(table)),
-    # A unique index checks every old version of a code. Partitions are created only under their queue's lock.
-    "CREATE INDEX IF NOT EXISTS ix_taskmq_flows_code ON taskmq_flows (queue_id, code)",
-    "ALTER TABLE taskmq_flows DROP CONSTRAINT IF EXISTS uq_taskmq_flows_code",
     # A deduplicated index entry lists its rows from the oldest, even in a backward scan (postgresql/newest_rows.py).
     *(f"ALTER INDEX {name} SET (deduplicate_items=off)" for name in _HOT_ROW_INDEXES),
 )
+_DELETED_PARTITIONS = (
+    """CREATE UNLOGGED TABLE IF NOT EXISTS taskmq_deleted_flows (
+    server TIMESTAMPTZ NOT NULL,
+    queue_id INTEGER NOT NULL,
+    code VARCHAR(255) COLLATE "C" NOT NULL,
+    since BIGINT NOT NULL,
+    running BIGINT[] NOT NULL
+)""",
+    "COMMENT ON TABLE taskmq_deleted_flows IS 'when partitions were deleted, while an old snapshot keeps dead rows'",
+    "CREATE INDEX IF NOT EXISTS ix_taskmq_deleted_flows_last ON taskmq_deleted_flows (server, queue_id, code, since)",
+    # A write to a unique index checks every old version of its key, so these keys end with ``tx``. Locks prevent
+    # duplicates instead: the lock of a partition's queue, and the lock of the namespace's limits.
+    "DROP INDEX IF EXISTS ix_taskmq_flows_code",
+    "CREATE INDEX ix_taskmq_flows_code ON taskmq_flows (queue_id, code, tx) WITH (deduplicate_items=off)",
+    "ALTER TABLE taskmq_flows DROP CONSTRAINT IF EXISTS uq_taskmq_flows_code",
+    "ALTER TABLE taskmq_limits ADD COLUMN IF NOT EXISTS tx BIGINT DEFAULT txid_current() NOT NULL",
+    (
+        "ALTER TABLE taskmq_limits DROP CONSTRAINT IF EXISTS taskmq_limits_pkey, "
+        "ADD PRIMARY KEY (namespace, limit_key, tx) WITH (deduplicate_items=off)"
+    ),
+)
+TABLES = {"taskmq_bookmarks": _BOOKMARKS, "taskmq_deleted_flows": _DELETED_PARTITIONS}
+"""The statements that a migration runs if the table is missing."""
 INDEXES = {
     "ix_taskmq_tasks_written": f"ON taskmq_tasks ((-state), (CASE WHEN state={READY} THEN lane ELSE queue_id END), tx)",
     "ix_taskmq_flows_written": "ON taskmq_flows ((-elig), (queue_id+0), tx)",
@@ -85,8 +102,8 @@ IS_COMPLETE = f"""(SELECT count(*) FROM pg_index WHERE indisvalid
     AND indexrelid IN ({", ".join(f"to_regclass('{name}')" for name in INDEXES)}))={len(INDEXES)}
   AND (SELECT count(*) FROM pg_trigger WHERE tgenabled<>'D' AND starts_with(tgname, 'taskmq_stamp_')
     AND tgrelid IN ({", ".join(f"to_regclass('{name}')" for name in PLACE_COLUMNS)}))={2 * len(PLACE_COLUMNS)}
-  AND to_regclass('{TABLE}') IS NOT NULL"""
+  AND {" AND ".join(f"to_regclass('{name}') IS NOT NULL" for name in TABLES)}"""
 """The condition that all of this exists."""
 IS_USABLE = f"""{IS_COMPLETE} AND NOT pg_is_in_recovery()
-  AND (SELECT bool_and(has_table_privilege(to_regclass('{TABLE}'), name))
-    FROM unnest('{{SELECT,INSERT,UPDATE,DELETE}}'::text[]) name)"""
+  AND (SELECT bool_and(has_table_privilege(to_regclass(name), privilege))
+    FROM unnest(ARRAY{list(TABLES)}) name, unnest('{{SELECT,INSERT,UPDATE,DELETE}}'::text[]) privilege)"""
