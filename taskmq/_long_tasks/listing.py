@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._long_tasks.child_outcomes import parse_child, parse_outcome
+from taskmq._long_tasks.child_outcomes import ChildOutcome, parse_child, parse_outcome
 from taskmq._long_tasks.entries import (
     BACKOFF,
     CHILD,
@@ -105,14 +105,26 @@ class _Listing:
                     self._entries[key] = parse_entry(text)
         self._awaited = set(awaited_keys(values, task.epoch) if task.state in _SUSPENDED_STATES else ())
         self._received_messages = {entry.message for entry in self._entries.values()}
-        self._finished_children: set[str] = set()
+        child_outcomes: list[ChildOutcome] = []
         self._child_deadlines: dict[int, int | None] = {}
         for key, entry in self._entries.items():
             with suppress(msgspec.DecodeError):
                 if key.startswith(MESSAGE) and topic_of(key) == OUTCOMES:
-                    self._finished_children.add(parse_outcome(entry.value).id)
+                    child_outcomes.append(parse_outcome(entry.value))
                 elif key.startswith(RESULTS) and key in self._awaited:
                     self._child_deadlines |= dict.fromkeys(parse_awaited(entry.value).children, entry.until)
+        self._finished_children = self._select_finished(child_outcomes, task.state)
+
+    def _select_finished(self, outcomes: Sequence[ChildOutcome], state: TaskState) -> set[str]:
+        """Return the ids of the finished children. If all have reported, a suspended task awaits a retried child."""
+        reported_ids, awaited_ids = {outcome.id for outcome in outcomes}, set()
+        for key, entry in self._entries.items():
+            with suppress(msgspec.DecodeError):
+                if key.startswith(CHILD) and entry.position in self._child_deadlines:
+                    awaited_ids.add(parse_child(entry.value).id)
+        if state is TaskState.RETRYING and awaited_ids <= reported_ids:
+            return {outcome.id for outcome in outcomes if outcome.state is not TaskState.FAILED}
+        return reported_ids
 
     def checkpoints(self) -> list[tuple[Checkpoint, int | None]]:
         def order(key: str) -> tuple[bool, int, str, int, str]:

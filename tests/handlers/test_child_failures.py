@@ -36,3 +36,20 @@ def test_parent_sees_the_second_failure_of_a_retried_child(records_ending, timeo
             fail_child(app, "expired card", records_ending)
             with pytest.raises(TaskFailed, match="expired card"):
                 handle.result(timeout)
+
+
+def test_parent_of_a_retried_child_is_shown_as_waiting_for_that_child():
+    with App("memory://") as app:
+
+        @app.task
+        def parent():
+            current().result(current().spawn("charge", app.ref("charge", queue="remote").message()))
+
+        handle = parent.enqueue()
+        with app.worker() as worker:
+            worker.drain()
+        fail_child(app, "declined", records_ending=True).retry()
+        with app.worker() as worker:
+            worker.drain()
+        assert handle.status().state == "RETRYING"
+        assert handle.status().waiting_for == ["charge"]
