@@ -84,7 +84,7 @@ def publish(app: PublishingApp, messages: Sequence[Message], connection: Any) ->
     def send(messages: Sequence[Message]) -> list[Receipt]:
         params = Publish(messages=messages)
         # The test of the raw body lets a single message without an external id skip this step.
-        if len(messages) > 1 or b'"external_id":' in messages[0].body:
+        if len(messages) > 1 or messages[0].body.find(b'"external_id":') >= 0:
             external_ids.clear_slots(store, messages, connection)
         if connection is None:
             return store.publish(params)

@@ -54,6 +54,7 @@ from taskmq.policy.checkpoints import (
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
 from taskmq.transport.endings import records_endings
+from taskmq.transport.queue_config import queues_with_rates
 
 if TYPE_CHECKING:
     from taskmq.handle import Handle
@@ -388,7 +389,7 @@ class ResultsWait(Wait):
         if queue not in rates or rates[queue][0] < time.monotonic():
             has_rate = False
             with suppress(TaskMQError):  # a worker's token may lack the scope
-                has_rate = any(stats.config.rate is not None for stats in self.journal.open_store().stats([queue]))
+                has_rate = bool(queues_with_rates(self.journal.open_store(), [queue]))
             rates[queue] = time.monotonic() + MAX_RECHECK / SECOND, has_rate
         return rates[queue][1]
 

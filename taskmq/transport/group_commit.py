@@ -22,6 +22,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Generic, TypeVar
 
+import msgspec
+
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import TaskMQError
 
@@ -29,22 +31,19 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-class GroupCall(Generic[T, R]):
+class GroupCall(msgspec.Struct, Generic[T, R], eq=False):
     """One caller's request and its result. The leader calls ``answer`` or sets ``error``."""
 
-    __slots__ = ("done", "error", "long", "request", "result", "settled", "wake")
-
-    def __init__(self, request: T, long: bool = False) -> None:
-        self.request = request
-        self.long = long
-        self.wake: threading.Lock | None = None
-        """The lock that the caller blocks on, if it has to wait."""
-        self.done = False
-        """Whether the caller may return. A caller that is woken without this has become the leader."""
-        self.settled = False
-        """Whether ``result`` is set."""
-        self.result: R
-        self.error: BaseException | None = None
+    request: T
+    long: bool = False
+    wake: threading.Lock | None = None
+    """The lock that the caller blocks on, if it has to wait."""
+    done: bool = False
+    """Whether the caller may return. A caller that is woken without this has become the leader."""
+    settled: bool = False
+    """Whether ``result`` is set."""
+    result: R = None  # type: ignore[assignment]
+    error: BaseException | None = None
 
     def answer(self, result: R) -> None:
         """Set the result of the call."""

@@ -7,7 +7,7 @@ are applied by force.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, NamedTuple, Protocol
 
@@ -63,6 +63,13 @@ def queue_names(store: Store) -> list[str]:
     if supports(store, NamesQueues):
         return store.queue_names()
     return [stats.name for stats in store.stats()]
+
+
+def queues_with_rates(store: Store, queues: Sequence[str]) -> set[str]:
+    """Return the queues among ``queues`` that have a rate. The stores that can do so count no tasks for this."""
+    read_configs = getattr(store, "_queue_configs", None)
+    configs = read_configs(queues) if read_configs else {stats.name: stats.config for stats in store.stats(queues)}
+    return {name for name, config in configs.items() if config.rate is not None}
 
 
 def delete_queue(store: Store, name: str) -> bool:

@@ -315,6 +315,10 @@ class MemoryInspect(MemoryWorkflows):
         with self._lock:
             return sorted(self._queues)
 
+    def _queue_configs(self, queues: Sequence[str]) -> dict[str, QueueConfig]:
+        with self._lock:
+            return {name: self._queues[name].settings() for name in queues if name in self._queues}
+
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
         with self._lock:
             now = self._now()

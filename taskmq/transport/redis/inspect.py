@@ -162,7 +162,7 @@ class RedisInspect:
     ) -> list[TaskInfo | None]:
         """Convert records to ``TaskInfo``, reading their queues' settings and their attempt histories."""
         queue_of = {i: record.queue for i, record in enumerate(stored) if record is not None}
-        queue_configs = self._configs(sorted(set(queue_of.values())))
+        queue_configs = self._queue_configs(sorted(set(queue_of.values())))
         tried = [  # head[1] is the epoch, which is 0 until the first claim
             i
             for i, record in enumerate(stored)
@@ -180,7 +180,7 @@ class RedisInspect:
     def _at_queue(self, queue: str) -> Keys:
         return self._keys_in(self._key_group(queue))
 
-    def _configs(self, queues: Sequence[str]) -> dict[str, QueueConfig]:
+    def _queue_configs(self, queues: Sequence[str]) -> dict[str, QueueConfig]:
         if not queues:
             return {}
         encoded_configs = self._commands([("GET", self._at_queue(queue).of_queue("conf", queue)) for queue in queues])
@@ -296,7 +296,7 @@ class RedisInspect:
     def _codes(self, queue: str) -> list[bytes]:
         """Return the sorted codes of all partitions of a queue."""
         codes, keys = set(self._special_codes(queue)), self._at_queue(queue)
-        aging = self._configs([queue])[queue].aging_us > 0
+        aging = self._queue_configs([queue])[queue].aging_us > 0
         for spec in range(1, self._state(queue).specs + 1):
             turns = self._all_members(keys.of_spec("turns", spec, queue))
             # In an aging queue, the code follows the priority (1 character) and seq (8) of the partition's head.

@@ -390,7 +390,7 @@ class RedisTransport(RedisEndings, RedisSchedules, RedisWorkflows, RedisTransfer
         if not queues:
             return {}
         mode = "overwrite" if overwrite else "seed"
-        stored = self._configs(list(queues))
+        stored = self._queue_configs(list(queues))
         reordered = {name: config for name, config in queues.items() if config.aging_us != stored[name].aging_us}
         allowed = {**queues, **reordering.allowed_settings(self, reordered, overwrite)}
         calls = [

@@ -125,6 +125,10 @@ class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEn
     def queue_names(self) -> list[str]:
         return self._engine.read(lambda queries: queries.queue_names())
 
+    def _queue_configs(self, queues: Sequence[str]) -> dict[str, QueueConfig]:
+        configs = self._engine.read(lambda queries: queue_admin.read_configs(queries, queues))
+        return {name: stored.config for name, stored in configs.items()}
+
     def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
         reordering.check_changes(self, queue, changes)
         config = self._engine.write(lambda session: queue_admin.change_queue(session, queue, changes))

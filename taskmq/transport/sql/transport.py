@@ -139,7 +139,9 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
             has_submit_quota = self._enforced and any(name in self._enforced for name in SUBMITS)
             if self._engine.publishes_unlocked and not has_submit_quota and self._fast_path.publish(write, messages):
                 return [Receipt(message.id, duplicate=False) for message in messages]
-            return write(lambda session: publish(session, messages, of_submits(session, self._enforced)))
+            if has_submit_quota:
+                return write(lambda session: publish(session, messages, of_submits(session, self._enforced)))
+            return write(lambda session: publish(session, messages))
 
         receipts = until_stored(store, messages, self._engine.restart)
         self._engine.signal(queues, notified=notice is not None)

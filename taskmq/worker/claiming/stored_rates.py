@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from taskmq._utils.clock import monotonic
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Store
+from taskmq.transport.queue_config import queues_with_rates
 from taskmq.worker.services.declarations import next_restore_time
 
 log = logging.getLogger("taskmq.worker")
@@ -27,7 +28,7 @@ class StoredRates:
         if not queues or began < self._next_read_at:
             return
         try:
-            self.queues = {stats.name for stats in self._store.stats(queues) if stats.config.rate is not None}
+            self.queues = queues_with_rates(self._store, queues)
         except TaskMQError as error:
             log.debug("cannot read the rates of the queues: %s", error)
         self._next_read_at = next_restore_time(began)

@@ -129,15 +129,8 @@ class SqliteSession(BaseSession):
         return [QueueRow(*row) for row in sorted(rows)]
 
     def insert_target(self, message: Message) -> InsertTarget | None:
-        parameters = {
-            "namespace": self.namespace,
-            "queue": message.queue,
-            "handler": message.handler,
-            "version": message.version,
-            "id": message.id,
-            "key": message.key or "",
-            "now": self._now,
-        }
+        target = (message.handler, message.version, self.namespace, message.queue)
+        parameters = (*target, self._now, self._now, message.id, message.id, message.key or "")
         row = self._run(statements.INSERT_TARGET, parameters).fetchone()
         return None if row is None else InsertTarget(*row)
 

@@ -57,12 +57,13 @@ FROM json_each(:names) j CROSS JOIN taskmq_queues q ON q.namespace=:namespace AN
 """
 INSERT_TARGET = f"""
 SELECT q.queue_id, aging_us, handler_id
-FROM taskmq_queues q CROSS JOIN taskmq_handlers h ON h.queue_id=q.queue_id AND h.name=:handler AND version=:version
-WHERE namespace=:namespace AND q.name=:queue AND keyed=0 AND max_queued IS NULL AND (flows=0 OR ulive=1)
-  AND NOT ({any_due(TASK, BLOCK)})
-  AND NOT EXISTS (SELECT 1 FROM taskmq_tasks WHERE id=:id) AND NOT EXISTS (SELECT 1 FROM taskmq_history WHERE id=:id)
-  AND NOT EXISTS (SELECT 1 FROM taskmq_keys k WHERE k.queue_id=q.queue_id AND idem_key=:key)
+FROM taskmq_queues q CROSS JOIN taskmq_handlers h ON h.queue_id=q.queue_id AND h.name=? AND version=?
+WHERE namespace=? AND q.name=? AND keyed=0 AND max_queued IS NULL AND (flows=0 OR ulive=1)
+  AND NOT ({any_due(TASK, BLOCK).replace(":now", "?")})
+  AND NOT EXISTS (SELECT 1 FROM taskmq_tasks WHERE id=?) AND NOT EXISTS (SELECT 1 FROM taskmq_history WHERE id=?)
+  AND NOT EXISTS (SELECT 1 FROM taskmq_keys k WHERE k.queue_id=q.queue_id AND idem_key=?)
 """
+"""Has positional parameters, because binding by name costs a tenth of the statement."""
 NEW_QUEUE = "INSERT INTO taskmq_queues(namespace, name) VALUES (?, ?) ON CONFLICT DO NOTHING"
 """One row per statement: from the second row on, SQLite 3.37 rejects the defaults of REAL columns in a STRICT table."""
 WRITE_QUEUE = """
