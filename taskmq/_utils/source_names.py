@@ -49,7 +49,10 @@ def names_encrypted_type(annotation: str, scope: Mapping[str, Any]) -> bool | No
     A class other than a TypedDict does not count, because its instances show their encrypted fields.
     """
     module = Module(scope.get("__file__") or "", scope.get("__package__") or "")
-    return _search(module, annotation)
+    try:
+        return _search(module, annotation)
+    except RecursionError:  # generated code can have very deep expressions
+        return None
 
 
 @lru_cache(1024)
@@ -79,7 +82,8 @@ def _follow(name: Name) -> list[Name] | None:
     if first not in definitions:
         if first in vars(sys.modules["builtins"]):
             return []
-        return [Name(None, f"{star.imported}.{name.text}") for star in definitions.get("*", ())] or None
+        candidates = (_in_modules(f"{star.imported}.{name.text}") or () for star in definitions.get("*", ()))
+        return [candidate for names in candidates for candidate in names if _may_be_defined(candidate)] or None
     names = []
     for imported, node in definitions[first]:
         if node is None:
@@ -89,15 +93,21 @@ def _follow(name: Name) -> list[Name] | None:
     return names
 
 
+def _may_be_defined(name: Name) -> bool:
+    definitions = _definitions_in(name.module) if name.module else {}
+    return name.text.partition(".")[0] in definitions or "*" in definitions
+
+
 def _parts_of(node: ast.AST, module: Module) -> Sequence[ast.AST]:
     """Return the expressions of a definition that can make a value encrypted although its class does not."""
     if not isinstance(node, ast.ClassDef):
         return [node]
     fields = [field.annotation for field in node.body if isinstance(field, ast.AnnAssign)]
-    return [*node.bases, *fields] if _is_typed_dict(node, module, set()) else []
+    return [*node.bases, *fields] if _is_typed_dict(node, module) else []
 
 
-def _is_typed_dict(node: ast.ClassDef, module: Module, visited: set[Name]) -> bool:
+def _is_typed_dict(node: ast.ClassDef, module: Module) -> bool:
+    visited: set[Name] = set()
     unvisited = [Name(module, text) for base in node.bases for text in _names_in(base)]
     while unvisited and len(visited) < MAX_NAMES:
         name = unvisited.pop()
@@ -106,7 +116,7 @@ def _is_typed_dict(node: ast.ClassDef, module: Module, visited: set[Name]) -> bo
         if name in visited:
             continue
         visited.add(name)
-        definitions = _definitions_in(name.module).get(name.text, ()) if name.module else ()
+        definitions = _definitions_in(name.module).get(name.text.partition(".")[0], ()) if name.module else ()
         classes = [definition.node for definition in definitions if isinstance(definition.node, ast.ClassDef)]
         if classes:
             unvisited += (Name(name.module, text) for cls in classes for base in cls.bases for text in _names_in(base))

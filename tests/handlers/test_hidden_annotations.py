@@ -32,6 +32,9 @@ class Numbered(TypedDict):
 class Form(Numbered):
     name: Secret
 
+class Shadow(Shadow.Base):
+    pass
+
 @dataclass
 class Patient:
     name: Secret
@@ -67,7 +70,7 @@ def load_handlers(tmp_path, monkeypatch):
         package = tmp_path / "clinic"
         (package / "shared").mkdir(parents=True)
         (package / "__init__.py").write_text("")
-        (package / "shared" / "__init__.py").write_text("from .kinds import *")
+        (package / "shared" / "__init__.py").write_text("from .kinds import *\nfrom keyword import *")
         (package / "shared" / "kinds.py").write_text(TYPES)
         (package / "tasks.py").write_text(
             HANDLERS.format(statement=statement, annotation=annotation, key=KEY, secret=SECRET)
@@ -92,7 +95,8 @@ def load_handlers(tmp_path, monkeypatch):
         ("Secret = Annotated[str, Encrypted]", "Secret", True),
         ("pass", "Sequence[Token]", True),
         ("pass", "Sequence[str]", False),
-        ("from .shared.kinds import Name, Mode", "Name | Mode", False),
+        ("from .shared.kinds import Shadow", "Shadow", False),
+        ("from .shared import Name, Mode", "Name | Mode", False),
         ("from .shared.kinds import Patient, Numbered", "Patient | Numbered", False),
     ],
 )
