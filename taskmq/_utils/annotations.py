@@ -57,7 +57,8 @@ def resolved_annotations(function: Callable[..., Any], scope: dict[str, Any] | N
         try:
             hints.update(typing.get_type_hints(holder, scope, include_extras=True))
         except Exception:  # evaluating an annotation may raise anything; the parameter is then an unannotated one
-            if _asks_for_encryption(annotation, scope):  # an unknown type is no reason to store plaintext
+            # An unknown type is no reason to store plaintext.
+            if _asks_for_encryption(annotation, scope, is_field=isinstance(function, type)):
                 hints[name] = typing.Annotated[Any, Encrypted]
     return hints
 
@@ -73,16 +74,18 @@ def unreadable_annotations(function: Callable[..., Any], hints: Mapping[str, Any
     ]
 
 
-def _asks_for_encryption(annotation: Any, scope: Mapping[str, Any]) -> bool | None:
+def _asks_for_encryption(annotation: Any, scope: Mapping[str, Any], *, is_field: bool = False) -> bool | None:
     """Return whether an annotation that cannot be evaluated has an encrypted part, or None if that is unknown."""
     if re.search(r"\bEncrypted\b", str(annotation)):
         return True
     references = [text for text in _forward_references(annotation) if "ClassVar" not in text]
     if not references:
         return False
-    from taskmq._utils.source_names import names_encrypted_type  # imported lazily: few programs need it
+    from taskmq._utils import source_names  # imported lazily: few programs need it
 
-    return names_encrypted_type(f"({', '.join(references)})", scope)
+    if is_field and source_names.is_unrelated_library(scope):  # every TypedDict of the process is inspected
+        return False
+    return source_names.names_encrypted_type(f"({', '.join(references)})", scope)
 
 
 def _forward_references(annotation: Any) -> list[str]:

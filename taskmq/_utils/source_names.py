@@ -9,15 +9,18 @@ from __future__ import annotations
 import ast
 import sys
 import tokenize
-import warnings
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from importlib.machinery import ModuleSpec
 from importlib.util import resolve_name
+from pathlib import Path
 from typing import Any, NamedTuple
 
 MARKER = "Encrypted"
+_INSTALL_FOLDERS = ("site-packages", "dist-packages")
+MAX_PARSE_RETRIES = 100
 MAX_NAMES = 500
 """The number of names after which a search gives up, because the imports may form a cycle."""
 
@@ -53,6 +56,23 @@ def names_encrypted_type(annotation: str, scope: Mapping[str, Any]) -> bool | No
         return _search(module, annotation)
     except RecursionError:  # generated code can have very deep expressions
         return None
+
+
+def is_unrelated_library(scope: Mapping[str, Any]) -> bool:
+    """Return whether a module belongs to an installed package whose source never mentions taskmq."""
+    path = Path(scope.get("__file__") or "")
+    package = next((part for part in (path, *path.parents) if part.parent.name in _INSTALL_FOLDERS), None)
+    return package is not None and not _mentions_taskmq(package)
+
+
+@lru_cache(256)
+def _mentions_taskmq(package: Path) -> bool:
+    try:
+        return any(
+            b"taskmq" in file.read_bytes() for file in (package.rglob("*.py") if package.is_dir() else [package])
+        )
+    except OSError:
+        return True
 
 
 @lru_cache(1024)
@@ -149,12 +169,12 @@ def _find_spec(name: str, search_path: Sequence[str] | None) -> ModuleSpec | Non
         return None
 
 
-@lru_cache(64)
+@lru_cache(16)
 def _definitions_in(module: Module) -> Mapping[str, list[Definition]]:
     """Return the imports, aliases and classes of a module by name, including those in functions and branches."""
     try:
-        with tokenize.open(module.path) as source, warnings.catch_warnings(action="ignore"):
-            tree = ast.parse(source.read())
+        with tokenize.open(module.path) as source:
+            tree = _parse(source.read(), "exec")
     except (OSError, SyntaxError, ValueError):
         return {}
     definitions = defaultdict(list)
@@ -162,6 +182,14 @@ def _definitions_in(module: Module) -> Mapping[str, list[Definition]]:
         for name, definition in _bindings_of(statement, module.package):
             definitions[name].append(definition)
     return dict(definitions)
+
+
+def _parse(source: str, mode: str) -> ast.AST:
+    """Parse source code. Python 3.11 raises SystemError if another thread has parsed something meanwhile."""
+    for _ in range(MAX_PARSE_RETRIES):
+        with suppress(SystemError):
+            return ast.parse(source, mode=mode)
+    return ast.parse(source, mode=mode)
 
 
 def _statements_in(node: ast.AST) -> Iterator[ast.AST]:
@@ -196,7 +224,7 @@ def _names_in(node: ast.AST) -> Iterator[str]:
         yield ast.unparse(node)
     elif isinstance(node, ast.Constant) and isinstance(node.value, str):
         try:
-            yield from _names_in(ast.parse(node.value, mode="eval"))
+            yield from _names_in(_parse(node.value, "eval"))
         except (SyntaxError, ValueError):  # the text is no annotation
             return
     elif not (isinstance(node, ast.Subscript) and ast.unparse(node.value).endswith("Literal")):

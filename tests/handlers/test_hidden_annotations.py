@@ -1,5 +1,6 @@
 """Encrypted annotations that taskmq cannot evaluate, or that belong to a function which a step only passes on."""
 
+import ast
 import asyncio
 import sys
 from functools import partial
@@ -9,6 +10,7 @@ from typing import Annotated, TypeVar
 import pytest
 
 from taskmq import App, Encrypted, current
+from taskmq._utils.source_names import is_unrelated_library
 from taskmq.testing import Sandbox
 
 T = TypeVar("T")
@@ -116,6 +118,30 @@ def test_a_type_without_source_is_reported(load_handlers, caplog):
     with Sandbox(tasks.app):
         assert tasks.echo.enqueue("text").result() == "text"
     assert "the annotation of 'value' in clinic.tasks.echo names a type whose definition cannot be found" in caplog.text
+
+
+def test_a_parse_that_another_thread_has_disturbed_is_repeated(load_handlers, monkeypatch):
+    errors, parse = [SystemError("AST constructor recursion depth mismatch")] * 3, ast.parse
+
+    def parse_after_errors(*args, **options):
+        if errors:
+            raise errors.pop()
+        return parse(*args, **options)
+
+    monkeypatch.setattr(ast, "parse", parse_after_errors)
+    tasks = load_handlers("from .shared.kinds import Secret", "Secret")
+    with Sandbox(tasks.app):
+        assert SECRET not in repr(tasks.echo.enqueue(SECRET).info().args)
+    assert errors == []
+
+
+@pytest.mark.parametrize(("source", "is_unrelated"), [("import json", True), ("from taskmq import Encrypted", False)])
+def test_only_libraries_that_mention_taskmq_are_searched(tmp_path, source, is_unrelated):
+    package = tmp_path / "site-packages" / "library"
+    package.mkdir(parents=True)
+    (package / "aliases.py").write_text(source)
+    assert is_unrelated_library({"__file__": str(package / "forms.py")}) is is_unrelated
+    assert not is_unrelated_library({"__file__": str(tmp_path / "forms.py")})
 
 
 def look_up(suffix: str = "") -> Annotated[str, Encrypted]:
