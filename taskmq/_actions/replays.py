@@ -73,8 +73,8 @@ def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None, 
                 kept_values = (
                     _discard_failures(values_by_task, try_again) if try_again else {key: {} for key in failed_ids}
                 )
-            for task_id, kept in kept_values.items():
-                _reject_unfinished_children(store, task_id, values_by_task[task_id], kept)
+            for task_id, kept_keys in kept_values.items():
+                _reject_unfinished_children(store, task_id, values_by_task[task_id], kept_keys)
             kept_by_task |= kept_values
     checkpoints.replace_checkpoints("", kept_by_task)
 
@@ -107,9 +107,11 @@ def _discard_failures(values_by_task: _Values, names: Sequence[str]) -> _Values:
     return {task_id: without_failures(values, names) for task_id, values in values_by_task.items()}
 
 
-def _reject_unfinished_children(store: Store, task_id: str, values: Mapping[str, str], kept: Container[str]) -> None:
-    """Raise InvalidArgument if a child that is to be discarded could still run beside its replacement."""
-    child_ids = child_ids_in({key: text for key, text in values.items() if key not in kept})
+def _reject_unfinished_children(
+    store: Store, task_id: str, values: Mapping[str, str], kept_keys: Container[str]
+) -> None:
+    """Raise InvalidArgument if a child that is to be discarded could still run at the same time as its replacement."""
+    child_ids = child_ids_in({key: text for key, text in values.items() if key not in kept_keys})
     for child in store.get(child_ids) if child_ids else ():
         if child is not None and not child.state.terminal:
             raise InvalidArgument(

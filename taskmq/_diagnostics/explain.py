@@ -108,7 +108,7 @@ def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
 
 def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     if task.state.terminal:
-        yield Reason("state", _describe_end(task) + _warning(store, task), "ended")
+        yield Reason("state", _describe_end(task) + _describe_warning(store, task), "ended")
         return
     checkpoints = list_checkpoints(store, task) if task.epoch else []
     finished = finished_text(checkpoints)
@@ -128,7 +128,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         errors = [item.value for item in checkpoints if (item.kind, item.name) == ("failure", suspension.name)]
         details = f"; {IN_DEADLOCK}: {describe_deadlock(cycle)}" if cycle else ""
         details += f"; its last try has raised {errors[-1]}" if errors and suspension.kind == "backoff" else ""
-        yield _suspension_reason(task, suspension, details + finished + _warning(store, task))
+        yield _suspension_reason(task, suspension, details + finished + _describe_warning(store, task))
     elif task.state is TaskState.SCHEDULED:
         yield Reason("due", f"it is not due before {due}", "not_due", task.available_at)
     elif task.state is TaskState.QUEUED:
@@ -206,7 +206,7 @@ def _hidden_partition(
     return Reason("turn", text, "behind")
 
 
-def _warning(store: Store, task: TaskInfo) -> str:
+def _describe_warning(store: Store, task: TaskInfo) -> str:
     text = warning_of(store, task)
     return "" if text is None else f"; warning: {text}"
 

@@ -30,7 +30,7 @@ class Heritage(NamedTuple):
     tags: Sequence[str] = ()
     headers: Mapping[str, str] = {}
     is_customer: bool = False
-    """Whether the task has an order within ``partition``. Heirs with orders of their own then stay within it too."""
+    """Whether the task has an order within ``partition``, which ordered steps and children then inherit."""
 
     @classmethod
     def of(cls, store: Store, delivery: Delivery, envelope: Envelope) -> Heritage:
@@ -66,10 +66,12 @@ def has_own_priority(priority: int, default_priority: int, *, in_call: bool, in_
     return in_call or priority != default_priority or (in_handler and not default_priority)
 
 
-def _merge_headers(inherited: Mapping[str, str], own: Mapping[str, str], tags: list[str]) -> dict[str, str]:
+def _merge_headers(inherited: Mapping[str, str], own_headers: Mapping[str, str], tags: list[str]) -> dict[str, str]:
     """Return a task's own and inherited headers, without the longest inherited ones if they exceed the size limit."""
-    headers = {**inherited, **own}
-    for name in sorted(inherited.keys() - own.keys(), key=lambda name: (-len(name) - len(inherited[name]), name)):
+    headers = {**inherited, **own_headers}
+    for name in sorted(
+        inherited.keys() - own_headers.keys(), key=lambda name: (-len(name) - len(inherited[name]), name)
+    ):
         with suppress(PayloadTooLarge):
             check_labels({"headers": headers, "tags": tags})
             return headers

@@ -44,7 +44,7 @@ CHILD, RESULTS = "child:", "results:"
 OWN_PREFIXES = (STEP, CURSOR, SLEEP, RECEIVE, FAILURE, BACKOFF, CHILD, RESULTS)
 """The prefixes of the entries that only the handler writes, and that count towards the limits on checkpoints."""
 BEGUN = "begun:"
-"""The beginning of a step or spawn that runs beside other calls. Its value counts the earlier failures of its name."""
+"""The beginning of a step or spawn that overlaps other calls. Its value counts the earlier failures of its name."""
 EVENTS, LOG = "events:", "log:"
 """A chunk of the task's stream (streams.py), and the log of one attempt (task_log.py)."""
 LAST_PROGRESS = "task:progress"

@@ -103,7 +103,7 @@ class StoredError(msgspec.Struct, omit_defaults=True):
 
 
 class Partial:
-    """Stands for an attribute of a stored exception, with those of its own attributes that are stored."""
+    """Stands for an attribute of a stored exception, with the stored attributes of that value."""
 
     def __init__(self, path: str, fields: dict[str, Any], original: Any, on_unstored: OnUnstored) -> None:
         vars(self).update(fields, _path=path, _original=original, _on_unstored=on_unstored)

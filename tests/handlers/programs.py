@@ -182,7 +182,7 @@ class Observer:
         self.faults.setdefault(kind, text)
 
     def crash(self, run):
-        """Allow the repetition of what nobody has seen."""
+        """Allow the repetition of calls whose outcomes the handler has not seen."""
         run.is_over = True
         self.returned &= self.known
         self.failures -= run.failures

@@ -90,7 +90,7 @@ feature("NewHandler", "handler")(_use_handler("new_work"))
 
 @feature("Batch", "handler", "context")
 def _batch(spec: TaskSpec, random: Random) -> None:
-    """The items of a batch share one context, so features that use the context of their own task are excluded."""
+    """The items of a batch share one context, so features that need a separate context for each task are excluded."""
     spec.handler, spec.seconds = "batch_work", min(spec.seconds, 1.0)
 
 

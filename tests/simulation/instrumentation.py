@@ -48,7 +48,7 @@ def _with_preemption(statement: ast.stmt) -> list[ast.stmt]:
 
 
 def _compile_with_preemption(source: str, path: str) -> CodeType:
-    """Compile a module, or read the result from a cache beside Python's own."""
+    """Compile a module, or read the result from a cache next to Python's."""
     cache = Path(cache_from_source(path, optimization="preempted"))
     key = hashlib.sha256(f"{path}{source}".encode() + Path(__file__).read_bytes()).digest()
     with suppress(OSError):

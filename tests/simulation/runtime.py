@@ -158,7 +158,7 @@ class World:
         return {ident: _first_foreign_frame(frame) for ident, frame in frames.items() if frame is not None}
 
     def abandon_threads(self) -> list[SimulatedThread]:
-        """Stop all remaining threads for good, and return them."""
+        """Stop all remaining threads permanently, and return them."""
         threads = list(self._threads.values())
         _abandoned_threads.extend(threads)
         for thread in threads:

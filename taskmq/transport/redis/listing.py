@@ -415,8 +415,8 @@ class _Queue:
         line = self._keys.partition(self._name, code)
         (first,) = self._store._commands([("ZRANGEBYSCORE", line, "-inf", "(0", "WITHSCORES")])
         started = [(int(float(first[1])) + STARTED_OFFSET, first[0])] if first else []
-        others = self._store._members_after(line, after or (0, b""))
-        return merge([entry for entry in started if after is None or entry > after], others)
+        waiting_entries = self._store._members_after(line, after or (0, b""))
+        return merge([entry for entry in started if after is None or entry > after], waiting_entries)
 
     def _head(self, code: bytes) -> bytes:
         """Return the head of a partition that only a delay has stopped, or ``b""`` otherwise."""

@@ -300,10 +300,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
             reserved = _empty_claim if claim is None else reserve(session, claim, queue_states, now, unopened=unopened)
             self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)
         if self._engine.has_fast_statements:
-            taken = {name: state.row.served - served[name] for name, state in queue_states.items()}
-            is_busy = claim is None or sum(taken.values()) >= claim.limit
+            claim_counts = {name: state.row.served - served[name] for name, state in queue_states.items()}
+            is_busy = claim is None or sum(claim_counts.values()) >= claim.limit
             for name, state in queue_states.items():
-                self._fast_path.observe(state, now, claimed=bool(taken[name]), is_busy=is_busy)
+                self._fast_path.observe(state, now, claimed=bool(claim_counts[name]), is_busy=is_busy)
             if is_busy:
                 self._fast_path.avoid(item.delivery.queue for item in items if isinstance(item.outcome, (Retry, Defer)))
             if claim is not None and len(claim.queues) == 1:

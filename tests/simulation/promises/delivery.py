@@ -36,7 +36,7 @@ def every_task_finishes(history: History) -> Iterator[str]:
 
 
 def a_task_ends_as_its_handler_decides(history: History) -> Iterator[str]:
-    """A task fails, expires or is cancelled only for a cause of its own, or because its workers were lost."""
+    """A task fails, expires or is cancelled only for a cause in that task, or because its workers were lost."""
     for spec in history.specs.values():
         for task in history.records_of(spec):
             was_lost = task.state is TaskState.FAILED and any(item.outcome == "lease expired" for item in task.attempts)
@@ -170,7 +170,7 @@ def a_tick_is_one_task(history: History) -> Iterator[str]:
 
 
 def _attempts_by_task(history: History) -> dict[str, list[Attempt]]:
-    """Group the attempts in the order of their claims. A batch's items have no context of their own, so omit them."""
+    """Group the attempts in the order of their claims. A batch's items share one context, so omit them."""
     attempts_by_task = defaultdict(list)
     for attempt in sorted(history.attempts, key=lambda attempt: attempt.context.epoch):
         if not attempt.is_batched:

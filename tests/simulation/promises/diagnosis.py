@@ -21,7 +21,7 @@ def a_long_wait_has_a_named_cause(history: History) -> Iterator[str]:
         text, findings, records = item.value
         task = records[item.subject]
         if not _is_true_cause(history, task, text, records, item.time) and task.id not in findings:
-            yield f"{task.id} ({task.handler}) is {task.state} beside idle workers, and why says: {text}"
+            yield f"{task.id} ({task.handler}) is {task.state} although workers are idle, and why says: {text}"
 
 
 def _is_true_cause(history: History, task: TaskInfo, text: str, records: dict[str, TaskInfo], now: float) -> bool:

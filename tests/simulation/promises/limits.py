@@ -52,4 +52,4 @@ def _excess(history: History, name: str, attempts: list[Attempt], limit: int) ->
         time = attempt.started_at
         running = [other for other in attempts if other.started_at <= time < other.held_until]
         if len(running) > limit:
-            yield f"{name} allows {limit} tasks, but {attempt} has started beside {running[0]}"
+            yield f"{name} allows {limit} tasks, but {attempt} has started alongside {running[0]}"

@@ -31,7 +31,7 @@ def an_ordered_partition_runs_one_task(history: History) -> Iterator[str]:
     for first, second in permutations(attempts, 2):
         is_same_partition = first.context.queue == second.context.queue
         if is_same_partition and first.started_at <= second.started_at < min(first.held_until, second.held_until):
-            yield f"{second} has started beside {first}"
+            yield f"{second} has started alongside {first}"
 
 
 def a_failure_holds_its_partition(history: History) -> Iterator[str]:

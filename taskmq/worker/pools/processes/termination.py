@@ -42,7 +42,7 @@ UNRESPONSIVE_TIMEOUT = 20.0
 """Seconds after which a child that has a job but does not start it is killed."""
 SUSPENSION_CHECK_INTERVAL = 5.0
 MAX_SUSPENDED_CHECKS = 4
-"""A child that so many consecutive checks find suspended during a job is killed."""
+"""The number of consecutive checks that must find a child suspended during a job before it is killed."""
 CLEANUP_TIME = 10.0
 CLEANUP_TIME_AFTER_TIMEOUT = 1.0
 """Seconds between SIGTERM and SIGKILL, for a handler that exits on SIGTERM."""
