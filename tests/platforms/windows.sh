@@ -31,7 +31,7 @@ fi
 [[ -e $folder/uv/bin/uv ]] || "$python" -m pip install -q --disable-pip-version-check --target "$folder/uv" uv
 "$folder/uv/bin/uv" pip install -q --python "$python" --python-platform windows --python-version "$version" \
   --only-binary :all: --target "$packages" -r pyproject.toml --extra redis,postgres,mysql,web,server,client,reload,testing \
-  pytest-timeout pytest-xdist
+  pytest-timeout pytest-xdist greenlet
 
 # Register the pytest plugin. The code is imported from the checkout.
 mkdir -p "$packages/fairturn-0.dist-info"
