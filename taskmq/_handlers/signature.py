@@ -52,6 +52,8 @@ from taskmq.errors import InvalidArgument
 _decode_list = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _decode_dict = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
+_COMPUTED_LIMIT = b',"computed_limit":true}'
+"""The end of a body whose limit has come from a function, which does not affect the call."""
 _ATOMS = frozenset({str, int, bool, type(None)})
 _JSON = (str, int, float, bool, type(None), list, tuple, dict)
 _ARRIVES_EQUAL = (str, int)  # a StrEnum or IntEnum arrives as its value, which is equal to it
@@ -405,7 +407,7 @@ class Signature:
         """Decode a body that has only a full set of positional arguments. Return None if ``decode`` is needed."""
         # Rule out other fields first: failing on one would cost an exception and decode the arguments twice.
         if self._decode_positional_body is None or body[-2:] not in (b"]}", b"{}") or body.find(b'],"') >= 0:
-            return None
+            return self.plain_args(body[: -len(_COMPUTED_LIMIT)] + b"}") if body.endswith(_COMPUTED_LIMIT) else None
         try:
             return self._decode_positional_body(body).args  # type: ignore[no-any-return]
         except Exception:  # the slow path produces a proper error
