@@ -24,6 +24,8 @@ from taskmq.transport.sql.networked.user_connection import repeated_message
 CONFLICTS = frozenset({"40001", "40P01"})
 """Serialization failure and deadlock. The transaction was rolled back and can be retried."""
 READ_ONLY = "25006"
+_SKIPPED_ROW = "21000"
+"""A cardinality violation, with which statements.py reports that another session has changed a row."""
 _LOCKED = "55P03"
 """A lock timeout."""
 RETRYABLE_CONSTRAINTS = ("ix_taskmq_tasks_id", "taskmq_keys_pkey")
@@ -53,7 +55,7 @@ def is_retryable(error: psycopg.Error) -> bool:
     """Return whether the transaction was aborted by a conflict and can be retried."""
     if error.sqlstate == "23505":  # unique violation
         return error.diag.constraint_name in RETRYABLE_CONSTRAINTS
-    return error.sqlstate in CONFLICTS or error.sqlstate == _LOCKED
+    return error.sqlstate in CONFLICTS or error.sqlstate in (_LOCKED, _SKIPPED_ROW)
 
 
 def _pooler_lost_server(error: psycopg.Error) -> bool:

@@ -13,8 +13,9 @@ The statements are written to prevent these bad plans:
 * A join with the given rows may be reversed if the table was analyzed while empty, and then scans the whole table. The
   given rows therefore look up the ``ctid`` of their targets first (``_with_rows``), and the join uses the ``ctid``.
 
-A row that another transaction updates gets a new ``ctid`` and is silently skipped. Every row joined by ``ctid`` must
-therefore be locked by an earlier statement or protected by its queue's lock.
+A row that another transaction updates gets a new ``ctid`` and is silently skipped. taskmq's own transactions are
+kept apart by their locks, but an operator's UPDATE takes none of these. A statement that has skipped a row therefore
+fails (``_skips_no_row``), and its transaction is retried.
 
 schema/tables.py explains the short column names, and ../session.py documents the method that runs each statement.
 """
@@ -90,6 +91,20 @@ def given_tasks(rows: str, condition: str = "") -> str:
     """
     ctid_query = f"SELECT g.ctid FROM taskmq_tasks g WHERE g.seq=r.seq{condition}"
     return f"WITH r AS MATERIALIZED (SELECT r.*, ({ctid_query}) AS place FROM {rows})"
+
+
+def _skips_no_row(*changes: str) -> str:
+    """Return a condition that raises a cardinality violation unless these CTEs have changed each row of ``r``."""
+    changed_count = "-".join(f"(SELECT count(*) FROM {name})" for name in changes)
+    return f"(SELECT true FROM generate_series(0, (SELECT count(place) FROM r)-{changed_count}))"
+
+
+def _update_all(given_rows: str, update: str, returned: str = "true") -> str:
+    """Return a statement that runs an UPDATE of the rows of the CTE ``r``, and fails if it has skipped one."""
+    return f"""{given_rows},
+updated AS ({update} RETURNING {returned})
+SELECT {"" if returned == "true" else "* FROM updated"} WHERE {_skips_no_row("updated")}
+"""
 
 
 def _page(kind: ListKind, columns: str) -> str:
@@ -196,11 +211,12 @@ INSERT INTO taskmq_flows({_PARTITION_COLUMNS}) SELECT {_PARTITION_COLUMNS} FROM 
 _STAMP_IF_MOVED = with_stamp(
     "/* stamp if moved */", f"tx=CASE WHEN {has_moved('taskmq_flows', 'r', 'f')} THEN txid_current() ELSE f.tx END,"
 )
-UPDATE_PARTITIONS = f"""
-WITH r AS MATERIALIZED (SELECT r.*, {partition_by_id("r.flow_id", "ctid")} AS place FROM {records(PartitionValues)})
-UPDATE taskmq_flows f SET {_STAMP_IF_MOVED} {", ".join(f"{name}=r.{name}" for name in _PARTITION_FIELDS[3:])}
-FROM r WHERE f.ctid=r.place
-"""
+UPDATE_PARTITIONS = _update_all(
+    f"""WITH r AS MATERIALIZED (SELECT r.*, {partition_by_id("r.flow_id", "ctid")} AS place
+  FROM {records(PartitionValues)})""",
+    f"""UPDATE taskmq_flows f SET {_STAMP_IF_MOVED} {", ".join(f"{name}=r.{name}" for name in _PARTITION_FIELDS[3:])}
+  FROM r WHERE f.ctid=r.place""",
+)
 _LINE = "s1, s2, seq, handler_id"
 LINE = _page(READY_TASKS, _LINE)
 HEADS = f"""
@@ -229,18 +245,17 @@ DUE_TASKS = f"""
 SELECT due_task.* FROM (SELECT %s::bigint AS owner_id, %s::bigint AS due_by, %s::bigint AS page_size) request
 CROSS JOIN LATERAL ({first_entries(DELAYED_TASKS, "owner_id", _DUE, "page_size", until="due_by")}) due_task
 """
-MAKE_READY = f"""
-{given_tasks("unnest(%s::bigint[], %s::bigint[], %s::bigint[]) r(seq, lane, state)")}
-UPDATE taskmq_tasks t SET {STAMP} state=r.state, due_at=NULL, lane=r.lane FROM r WHERE t.ctid=r.place
-"""
+MAKE_READY = _update_all(
+    given_tasks("unnest(%s::bigint[], %s::bigint[], %s::bigint[]) r(seq, lane, state)"),
+    f"UPDATE taskmq_tasks t SET {STAMP} state=r.state, due_at=NULL, lane=r.lane FROM r WHERE t.ctid=r.place",
+)
 CLAIMED = ClaimedTask.__struct_fields__
-CLAIM = f"""
-{given_tasks("unnest(%s::bigint[], %s::boolean[]) WITH ORDINALITY r(seq, run, n)", f" AND g.state+0={READY}")}
-UPDATE taskmq_tasks t SET {STAMP} state={RUNNING}, due_at=%s, epoch=epoch+1, worker=%s, batch=%s, position=r.n-1,
-  started=0, run_lane=CASE WHEN r.run THEN lane END, progress=NULL
-FROM r WHERE t.ctid=r.place
-RETURNING {columns(*CLAIMED, prefix="t.")}
-"""
+CLAIM = _update_all(
+    given_tasks("unnest(%s::bigint[], %s::boolean[]) WITH ORDINALITY r(seq, run, n)", f" AND g.state+0={READY}"),
+    f"""UPDATE taskmq_tasks t SET {STAMP} state={RUNNING}, due_at=%s, epoch=epoch+1, worker=%s, batch=%s,
+  position=r.n-1, started=0, run_lane=CASE WHEN r.run THEN lane END, progress=NULL FROM r WHERE t.ctid=r.place""",
+    columns(*CLAIMED, prefix="t."),
+)
 BY_SEQ = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE seq = ANY(%s::bigint[])
   AND {namespace_of("t.queue_id")}=%s
@@ -265,12 +280,13 @@ SELECT {TASK_ROW} FROM taskmq_tasks t WHERE queue_id=%s AND expires_at IS NOT NU
   AND expires_at<=%s ORDER BY expires_at, seq LIMIT %s
 """
 ATTEMPT_LOGS = "SELECT seq, attempt_log FROM taskmq_tasks WHERE seq = ANY(%s::bigint[])"
-UPDATE_TASKS = f"""
-{given_tasks(records(TaskUpdate))}
-UPDATE taskmq_tasks t SET {STAMP} {", ".join(f"{name}=r.{name}" for name in TaskUpdate.__struct_fields__[:-2])},
+UPDATE_TASKS = _update_all(
+    given_tasks(records(TaskUpdate)),
+    f"""UPDATE taskmq_tasks t
+  SET {STAMP} {", ".join(f"{name}=r.{name}" for name in TaskUpdate.__struct_fields__[:-2])},
   attempt_log=coalesce(r.attempt_log, t.attempt_log), worker=NULL, started_at=NULL, batch=NULL, position=NULL,
-  run_lane=NULL, started=0 FROM r WHERE t.ctid=r.place
-"""
+  run_lane=NULL, started=0 FROM r WHERE t.ctid=r.place""",
+)
 RENEW = f"""
 {given_tasks(records(Renewal))}
 UPDATE taskmq_tasks t SET {STAMP} due_at=r.due_at,
@@ -298,7 +314,8 @@ def _into_history(struct: type[msgspec.Struct], values: str, retention_condition
 INSERT INTO taskmq_history({columns(*HISTORY_COLUMNS)},
   finished_at, started_at, state, attempts, attempt_log, delete_at,
   reason, error, traceback, result)
-SELECT {columns(*HISTORY_COLUMNS)}, %s, coalesce(r_started_at, started_at), {values} FROM d WHERE {retention_condition}
+SELECT {columns(*HISTORY_COLUMNS)}, %s, coalesce(r_started_at, started_at), {values} FROM d
+WHERE {retention_condition} AND {_skips_no_row("d")}
 """
 
 
@@ -338,10 +355,10 @@ CROSS JOIN LATERAL {row_of("taskmq_limits", "limit_key, running, line", _LIMIT_K
 """
 LIMITS_PARKED = _of_limits("limit_key, handler_id, n, parked, owed, v, j", "parked")
 LIMITS_RATES = _of_limits("limit_key, n, moment, handler_id, terms, opens_at", "rates")
-WRITE_TURNS = f"""
-{given_tasks("unnest(%s::bigint[], %s::bigint[]) r(seq, tag)")}
-UPDATE taskmq_tasks t SET rtag=r.tag FROM r WHERE t.ctid=r.place
-"""
+WRITE_TURNS = _update_all(
+    given_tasks("unnest(%s::bigint[], %s::bigint[]) r(seq, tag)"),
+    "UPDATE taskmq_tasks t SET rtag=r.tag FROM r WHERE t.ctid=r.place",
+)
 _DELETE_OF_KEYS = """
 DELETE FROM taskmq_{0} WHERE ctid = ANY(ARRAY(SELECT k.ctid FROM unnest(%s::text[]) r(key)
   CROSS JOIN LATERAL (SELECT ctid FROM taskmq_{0} WHERE namespace=%s AND limit_key=r.key OFFSET 0) k))
@@ -355,10 +372,11 @@ WRITE_LIMITS = f"""
 WITH r AS MATERIALIZED (SELECT r.*, {row_of("taskmq_limits", "ctid", _LIMIT_KEY)} AS place
     FROM unnest(%s::text[], %s::bigint[], %s::text[], %s::int[]::bool[]) r(key, running, line, is_active)),
   updated AS (UPDATE taskmq_limits l SET {_NEW_KEY} running=r.running, line=r.line
-    FROM r WHERE l.ctid=r.place AND {_KEEPS_ROW}),
-  deleted AS (DELETE FROM taskmq_limits WHERE ctid = ANY(ARRAY(SELECT place FROM r WHERE NOT {_KEEPS_ROW})))
+    FROM r WHERE l.ctid=r.place AND {_KEEPS_ROW} RETURNING true),
+  deleted AS (DELETE FROM taskmq_limits WHERE ctid = ANY(ARRAY(SELECT place FROM r WHERE NOT {_KEEPS_ROW}))
+    RETURNING true)
 INSERT INTO taskmq_limits(namespace, limit_key, running, line)
-SELECT %s, key, running, line FROM r WHERE place IS NULL AND is_active
+SELECT %s, key, running, line FROM r WHERE place IS NULL AND is_active AND {_skips_no_row("updated", "deleted")}
 """
 DELETE_IDLE_LIMITS = f"DELETE FROM taskmq_limits l WHERE namespace=%s AND NOT {IS_ACTIVE_KEY}"
 """Needs ``LOCK_LIMITS``."""
