@@ -624,6 +624,8 @@ class KeyLine:
                 continue
             if waiter.priority > priority:
                 reserved.free_slots = min(reserved.free_slots, slots)
+                if slots <= len(grants):  # saving slots for another queue counts towards its hold
+                    reserved.waiters[name] = waiter
             if count > 0 and (waiter.queue not in first_lists or waiter.rank < first_lists[waiter.queue][0]):
                 first_lists[waiter.queue] = waiter.rank, other.id, count, fits_at
         for _, other_id, count, fits_at in first_lists.values():

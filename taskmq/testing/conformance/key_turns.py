@@ -120,14 +120,14 @@ def key_goes_to_the_most_urgent_queue(kit: Kit) -> None:
     assert kit.claim(9, "b") == ["urgent"]
 
 
-def _drain_for_an_urgent_task(kit: Kit, queue: str) -> None:
+def _drain_for_an_urgent_task(kit: Kit, queue: str, seconds: float) -> None:
     """Let an urgent task with one slot wait in this queue, and finish the running tasks of a backlog with two."""
     kit.publish(*names("t", 6), queue="a", limit=Limit("k", 2))
     assert kit.claim(2, "a") == ["t1", "t2"]
     kit.publish("urgent", queue=queue, limit=ONE_SLOT, priority=9)
     kit.ack("t1")
     assert kit.claim(2, "a") == []
-    kit.advance(5)
+    kit.advance(seconds)
     assert kit.claim(2, "a") == []
     kit.ack("t2")
 
@@ -135,17 +135,28 @@ def _drain_for_an_urgent_task(kit: Kit, queue: str) -> None:
 @needs("fairness")
 def key_saves_slots_for_an_urgent_task_with_fewer_slots(kit: Kit) -> None:
     """A backlog with a larger ``n`` does not keep a more urgent task waiting (§10)."""
-    _drain_for_an_urgent_task(kit, "a")
+    _drain_for_an_urgent_task(kit, "a", 5)
     assert kit.claim(2, "a") == ["urgent", "t3"]
 
 
 @needs("fairness")
 def key_saves_slots_for_an_urgent_task_in_another_queue(kit: Kit) -> None:
     """A claim leaves room for a more urgent task of another queue by that task's own ``n`` (§8, §10)."""
-    _drain_for_an_urgent_task(kit, "b")
+    _drain_for_an_urgent_task(kit, "b", 0.5)
     assert kit.claim(2, "a") == []
     assert kit.claim(2, "b") == ["urgent"]
     assert kit.claim(2, "a") == ["t3"]
+
+
+@needs("fairness")
+def key_saves_slots_once_for_an_urgent_task_without_workers(kit: Kit) -> None:
+    """An urgent task with a smaller ``n`` delays the other queues by only a second if no worker claims it (§8)."""
+    kit.publish(*names("t", 3), queue="a", limit=Limit("k", 3))
+    assert kit.claim(1, "a") == ["t1"]
+    kit.publish("urgent", queue="b", limit=ONE_SLOT, priority=9)
+    claimed = kit.claim(2, "a")
+    kit.advance(1.1)
+    assert claimed + kit.claim(2, "a") == ["t2", "t3"]
 
 
 @needs("fairness")

@@ -226,7 +226,10 @@ local function reserved_room(key, list, priority, cost, is_own, front)
       local count = min(demand - #grants, slots - #grants, other.parked)
       local fits_at = demand > #grants and competitor_fits_at(key, other.terms, waiter.cost, list.terms) or NEVER
       local first = first_lists[waiter.queue]
-      if fits_at ~= NEVER and waiter.priority > priority then reserved.free_slots = min(reserved.free_slots, slots) end
+      if fits_at ~= NEVER and waiter.priority > priority then
+        reserved.free_slots = min(reserved.free_slots, slots)
+        if slots <= #grants then reserved.waiters[name] = waiter end
+      end
       if fits_at ~= NEVER and count > 0 and (not first or ranks_before(waiter, first.waiter)) then
         first_lists[waiter.queue] = {list = other, waiter = waiter, count = count, fits_at = fits_at}
       end
