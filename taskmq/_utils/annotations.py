@@ -85,14 +85,17 @@ def _asks_for_encryption(annotation: Any, scope: Mapping[str, Any], *, is_field:
 
     if is_field and source_names.is_unrelated_library(scope):  # every TypedDict of the process is inspected
         return False
-    return source_names.names_encrypted_type(f"({', '.join(references)})", scope)
+    answers = {source_names.names_encrypted_type(text, scope) for text in references}
+    return True if True in answers else None if None in answers else False
 
 
 def _forward_references(annotation: Any) -> list[str]:
     text = getattr(annotation, "__forward_arg__", annotation)
     if isinstance(text, str):
         return [text]
-    return [text for argument in typing.get_args(annotation) for text in _forward_references(argument)]
+    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    type_arguments = () if origin is typing.Literal else arguments[:1] if origin is typing.Annotated else arguments
+    return [text for argument in type_arguments for text in _forward_references(argument)]
 
 
 def innermost(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -5,11 +5,12 @@ import asyncio
 import sys
 from functools import partial
 from importlib import import_module
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, Literal, TypeVar, Union
 
 import pytest
 
 from taskmq import App, Encrypted, current
+from taskmq._utils.annotations import resolved_annotations
 from taskmq._utils.source_names import is_unrelated_library
 from taskmq.testing import Sandbox
 
@@ -173,3 +174,14 @@ def test_a_function_that_a_step_passes_on_has_its_result_encrypted():
         assert handle.result() == 5
         assert SECRET not in repr(handle.checkpoints())
         assert "public" in repr(handle.checkpoints())
+
+
+@pytest.mark.parametrize("annotation", [Annotated["Secret", "the card number"], Union["Secret", Literal["n/a?"]]])  # noqa: F821
+def test_text_that_is_no_type_does_not_hide_an_encrypted_alias(tmp_path, annotation):
+    path = tmp_path / "cards.py"
+    path.write_text("if TYPE_CHECKING:\n    Secret = Annotated[str, Encrypted]\n")
+
+    def charge(card): ...
+
+    charge.__annotations__["card"] = annotation
+    assert resolved_annotations(charge, {"__file__": str(path)}) == {"card": Annotated[Any, Encrypted]}
