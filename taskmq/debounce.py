@@ -13,7 +13,7 @@ from dataclasses import KW_ONLY, dataclass
 from msgspec.structs import replace
 
 from taskmq._utils.durations import TEN_YEARS, Duration, Moment, microseconds
-from taskmq._utils.envelope import decode
+from taskmq._utils.envelope import decode, may_have_external_id
 from taskmq._utils.validation import MAX_CODE_BYTES, Key, as_text, check_key, short
 from taskmq.errors import InvalidArgument
 from taskmq.message import Debouncing, Message
@@ -98,7 +98,7 @@ def for_store(message: Message) -> Message:
     for name, reason in _EXCLUDED.items():
         if getattr(message, name) is not None:
             raise InvalidArgument(f"{message.handler} has both debounce and {name}, but {reason}: remove one of them")
-    if b'"external_id":' in message.body and decode(message.body).external_id is not None:
+    if may_have_external_id(message.body) and decode(message.body).external_id is not None:
         raise InvalidArgument("debounce and external_id are mutually exclusive, because several calls share one task")
     if partition is not None and not partition.ordered:
         raise InvalidArgument(

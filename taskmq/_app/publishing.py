@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from taskmq._handlers.hooks import Hooks
+from taskmq._utils.envelope import may_have_external_id
 from taskmq._utils.validation import short
 from taskmq.debounce import for_store
 from taskmq.errors import InvalidArgument, TaskMQError
@@ -84,7 +85,7 @@ def publish(app: PublishingApp, messages: Sequence[Message], connection: Any) ->
     def send(messages: Sequence[Message]) -> list[Receipt]:
         params = Publish(messages=messages)
         # The test of the raw body lets a single message without an external id skip this step.
-        if len(messages) > 1 or messages[0].body.find(b'"external_id":') >= 0:
+        if len(messages) > 1 or may_have_external_id(messages[0].body):
             external_ids.clear_slots(store, messages, connection)
         if connection is None:
             return store.publish(params)

@@ -36,6 +36,7 @@ from taskmq._utils.clock import SECOND
 from taskmq._utils.durations import Duration
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
+from taskmq._utils.envelope import may_have_external_id
 from taskmq._utils.ids import new_id
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument, ResultTimeout, TaskFailed, TaskMQError, TaskNotFound
@@ -141,7 +142,7 @@ class Children:
         has_room = len(replay.child_batch) < child_batches.MAX_SIZE and len(self.positions) < MAX_CHILDREN
         if not (is_plain and has_room and message.queue in self._accepting_queues) or call.entry is not None:
             return False
-        if journal.may_block or b'"external_id":' in message.body or call.scope is not replay.root:
+        if journal.may_block or may_have_external_id(message.body) or call.scope is not replay.root:
             return False
         with permanent_errors():
             message = self._prepare(name_of(call.key), message, None)

@@ -15,7 +15,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from taskmq._utils.envelope import decode as decode_envelope
-from taskmq._utils.envelope import decode_value
+from taskmq._utils.envelope import decode_value, may_have_external_id
 from taskmq._utils.ids import is_step, new_id
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
@@ -63,7 +63,7 @@ def clear_slots(store: object, messages: Sequence[Message], connection: Any) -> 
 
 
 def _may_reuse_id(message: Message) -> bool:
-    external_id = decode_envelope(message.body).external_id if b'"external_id":' in message.body else None
+    external_id = decode_envelope(message.body).external_id if may_have_external_id(message.body) else None
     return external_id is not None and (message.retention == 0 or _as_uuid(external_id) is None)
 
 
@@ -78,7 +78,7 @@ def ids_of(messages: Sequence[Message]) -> list[str]:
     return [
         message.id
         for message in messages
-        if b'"external_id":' in message.body and decode_envelope(message.body).external_id is not None
+        if may_have_external_id(message.body) and decode_envelope(message.body).external_id is not None
     ]
 
 

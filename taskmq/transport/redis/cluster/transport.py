@@ -57,6 +57,7 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq._utils.clock import Clock
+from taskmq._utils.envelope import may_have_external_id
 from taskmq.errors import ConfigError, IdempotencyConflict, OutcomeUnknown, TaskMQError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.state import TaskState
@@ -342,7 +343,7 @@ class RedisClusterTransport(ClusterWorkflows):
         messages, has_external_id = params.messages, False
         for message in messages:
             self._key_group(message.queue)
-            if b'"external_id":' in message.body:
+            if may_have_external_id(message.body):
                 has_external_id = True
         if has_external_id:
             return self._publish_with_unique_ids(messages)
