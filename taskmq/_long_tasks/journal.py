@@ -154,8 +154,10 @@ class Journal:
         """For each step that belongs to a transaction, a function that returns whether the transaction is open."""
         self._uncommitted_cursors: dict[str, list[tuple[Entry, Callable[[], bool]]]] = {}
         """For each cursor, the values set in transactions, each with such a function."""
-        self._cursor_marks: set[str] = set()
-        """The marks (streams.py) of the events that were emitted since a cursor last moved."""
+        self._cursor_marks: dict[str, str] = {}
+        """The marks (streams.py) of the events that were emitted since a cursor last moved, with their cursors."""
+        self._cursor_ranks: dict[str, int] = {}
+        """The order in which this run has first used its cursors."""
         self._initial_cursors: str | None = None
         """A digest of the positions from which this run started, or None until a cursor moves."""
         self._write_lock = threading.Lock()
@@ -594,6 +596,7 @@ class Journal:
 
     def cursor(self, key: str) -> Entry | None:
         """Return a cursor's entry, as the handler's transaction sees it."""
+        self._cursor_ranks.setdefault(key, len(self._cursor_ranks))
         advances = self._uncommitted_cursors.get(key, [])
         while advances and not advances[-1][1]():  # drop the values whose transactions have ended
             advances.pop()
@@ -603,6 +606,7 @@ class Journal:
 
     def advance(self, key: str, entry: Entry) -> None:
         """Set a cursor in memory, and have it stored soon, or soon after the open transaction commits."""
+        self._cursor_ranks.setdefault(key, len(self._cursor_ranks))
         transaction = self.runtime.transaction()
         if transaction is None or isinstance(transaction, ConnectionTransaction):
             self._move_cursor(key, entry)
@@ -620,13 +624,24 @@ class Journal:
                 is_first_move = self._initial_cursors is None
                 self._initial_cursors = self._initial_cursors or self._cursor_digest()
                 self.defer(key, entry)
-                while self._cursor_marks:
-                    self.stream.discard_unsealed(self._cursor_marks.pop())
-                self.stream.seal()
+                self._seal_at_move(key)
                 # If the last renewed run came back to its initial positions, this run may do the same. A renewal
                 # cannot be undone, so ``settle_cursors`` decides when the run ends.
                 if is_first_move and self._initial_cursors != renewal_in(self.load()).cursors:
                     self.note_progress(self._initial_cursors)
+
+    def _seal_at_move(self, key: str) -> None:
+        """Seal the events that a later run emits again although this cursor has moved.
+
+        The move leaves behind the events of this cursor, and those of later cursors, which may belong to an inner loop.
+        """
+        self.stream.leave_position(key)
+        while self._cursor_marks:
+            mark, cursor_key = self._cursor_marks.popitem()
+            if self._cursor_ranks.get(cursor_key, 0) < self._cursor_ranks[key]:
+                self.stream.seal_until_move(mark, cursor_key)
+            self.stream.discard_unsealed(mark)
+        self.stream.seal()
 
     def _cursor_digest(self) -> str:
         positions = {key: entry.value for key, entry in sorted(self.entries(CURSOR).items())}
@@ -642,17 +657,18 @@ class Journal:
 
     def emit(self, value: msgspec.Raw, location: Location) -> None:
         """Add an event, which is encoded for this location, to the stream, and have it stored soon."""
-        mark = None
+        mark, is_before_move = None, False
         if self.running.isdisjoint(enclosing_steps.get()):
             journal_id, call_key, position = _last_ended_call.get()
             if journal_id == id(self) and call_key.startswith(CURSOR):
                 # A resumed run reaches this position from another place in the handler, so only equal events match.
                 content = self.runtime.keyring.comparable_form(value, location)
                 mark = mark_of(f"{call_key} {bytes(position or b'')!r} {content!r}")
-                self._cursor_marks.add(mark)
+                self._cursor_marks[mark] = call_key
+                is_before_move = self._initial_cursors is None and not self._uncommitted_cursors
             else:
                 mark = mark_of(call_key if journal_id == id(self) else "") + self.last_failure_id
-        if self.stream.append(value, mark):
+        if self.stream.append(value, mark, is_before_move=is_before_move):
             self.runtime.flush_within(0.0, self)
 
     # ── suspending ──

@@ -6,6 +6,9 @@ A resumed handler runs again from the top, and must not repeat its earlier event
 function therefore has a *mark*: a hash of the key of the preceding call, such as a checkpoint or a sleep, followed
 by the id of the last failure that the handler has seen. When the handler stores progress, the number of events with
 each mark is *sealed*, that is, saved in ``Chunk.sealed``. A later run drops that many events with the same mark.
+
+A cursor can return to a position, and an equal event is then new. The move of another cursor therefore seals an event
+only *until a move*: a later run drops the event only before that run moves any cursor.
 """
 
 from __future__ import annotations
@@ -34,6 +37,8 @@ POLL_INTERVAL = 0.025
 MAX_POLL_INTERVAL = 0.25
 MARK_LENGTH = 16
 """The length of a mark before the id of a failure."""
+UNTIL_MOVE = "~"
+"""The suffix of a mark that is sealed only until a run moves a cursor."""
 IDLE_AFTER = 30.0
 """Seconds without an event after which a reader polls at the longer interval."""
 
@@ -101,32 +106,37 @@ class StreamWriter:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        # Each unsaved event's mark, its number among the events with that mark, and its value.
-        self._buffer: list[tuple[str | None, int, msgspec.Raw]] = []
+        # For each unsaved event, the seals that apply to it, its number among the events with its mark, and its value.
+        self._buffer: list[tuple[tuple[str, ...], int, msgspec.Raw]] = []
         # Event counts by mark: in this run, not sealed yet, sealed but not written, and sealed by earlier runs.
         self._counts_by_mark = Counter[str]()
         self._unsealed: dict[str, int] = {}
         self._newly_sealed: dict[str, int] = {}
         self._sealed_earlier: dict[str, int] = {}
+        self._sealed_until_move: dict[str, dict[str, int]] = {}
+        """For each cursor, the unwritten seals of the events at its position."""
         self._has_resumed = False
         self._next_chunk = self._offset = self._event_count = self._total_bytes = 0
 
     @property
     def has_unsaved(self) -> bool:
         """Whether ``take_chunks`` may return anything."""
-        return bool(self._buffer or self._newly_sealed)
+        return bool(self._buffer or self._newly_sealed or self._sealed_until_move)
 
-    def append(self, value: msgspec.Raw, mark: str | None) -> bool:
+    def append(self, value: msgspec.Raw, mark: str | None, *, is_before_move: bool = False) -> bool:
         """Add an event, and return whether it is the first since the last write. Raise InvalidArgument at a limit.
 
-        Events with the same ``mark`` are numbered, and those that an earlier attempt has sealed are skipped.
+        Events with the same ``mark`` are numbered, and those that an earlier attempt has sealed are skipped. An event
+        ``is_before_move`` if it follows a cursor, and the run has not moved any cursor.
         """
         with self._lock:
             number = 0
+            seals: tuple[str, ...] = ()
             if mark is not None:
                 self._counts_by_mark[mark] += 1
                 number = self._counts_by_mark[mark]
-                if number <= self._sealed_earlier.get(mark, 0):
+                seals = (mark, mark + UNTIL_MOVE) if is_before_move else (mark,)
+                if self._is_repeated(seals, number):
                     return False
             if self._event_count >= MAX_EVENTS or self._total_bytes + len(value) > MAX_TOTAL_BYTES:
                 raise InvalidArgument(
@@ -136,8 +146,11 @@ class StreamWriter:
             if mark is not None:
                 self._unsealed[mark] = number
             self._event_count, self._total_bytes = self._event_count + 1, self._total_bytes + len(value)
-            self._buffer.append((mark, number, value))
+            self._buffer.append((seals, number, value))
             return len(self._buffer) == 1
+
+    def _is_repeated(self, seals: tuple[str, ...], number: int) -> bool:
+        return any(number <= self._sealed_earlier.get(seal, 0) for seal in seals)
 
     def seal(self) -> None:
         """Record with the next write that later runs must not repeat the events so far."""
@@ -145,6 +158,18 @@ class StreamWriter:
             with self._lock:
                 self._newly_sealed |= self._unsealed
                 self._unsealed = {}
+
+    def seal_until_move(self, mark: str, cursor_key: str) -> None:
+        """Seal the events at a cursor's position for the later runs that have not yet moved any cursor."""
+        with self._lock:
+            if (count := self._unsealed.get(mark)) is not None:
+                self._sealed_until_move.setdefault(cursor_key, {})[mark + UNTIL_MOVE] = count
+
+    def leave_position(self, cursor_key: str) -> None:
+        """Forget the unwritten seals at the position from which a cursor has moved."""
+        if cursor_key in self._sealed_until_move:
+            with self._lock:
+                self._sealed_until_move.pop(cursor_key, None)
 
     def discard_unsealed(self, mark: str) -> None:
         """Forget a mark that no later run reaches, because a cursor has moved past it."""
@@ -165,6 +190,8 @@ class StreamWriter:
                     size = 0
                 groups[-1].append(value)
                 size += len(value) + 1
+            while self._sealed_until_move:
+                self._newly_sealed |= self._sealed_until_move.popitem()[1]
             sealed = {
                 mark: count for mark, count in self._newly_sealed.items() if count > self._sealed_earlier.get(mark, 0)
             }
@@ -182,9 +209,7 @@ class StreamWriter:
         for chunk in chunks:
             self._sealed_earlier |= chunk.sealed
         self._buffer = [
-            (mark, number, value)
-            for mark, number, value in self._buffer
-            if mark is None or number > self._sealed_earlier.get(mark, 0)
+            (seals, number, value) for seals, number, value in self._buffer if not self._is_repeated(seals, number)
         ]
         stored_values = [value for chunk in chunks for value in chunk.values]
         self._offset = len(stored_values)

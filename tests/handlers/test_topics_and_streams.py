@@ -97,6 +97,71 @@ def test_resumed_run_does_not_repeat_events(app, replay):
         assert [event.value for event in handle.events(after=6)] == expected[6:]
 
 
+@pytest.mark.parametrize("replay", [False, True])
+def test_move_of_a_later_cursor_repeats_no_event(app, replay):
+    @app.task
+    def export():
+        task = current()
+        for table in ("users", "orders"):
+            for row in range(task.cursor(table, 0), 2):
+                task.advance(table, row + 1)
+            task.emit(f"{table} done")
+        task.sleep("pause", "1h")
+
+    with Sandbox(app, replay=replay) as tasks:
+        handle = export.enqueue()
+        tasks.run("2h")
+        assert [event.value for event in handle.events()] == ["users done", "orders done"]
+
+
+@pytest.mark.parametrize("failing_page", range(4))
+def test_nested_cursors_neither_repeat_nor_lose_equal_events(app, failing_page):
+    row_counts, failures = [2, 0, 0, 2], {(failing_page, 0), (3, 1)}
+
+    def fail_once(page, row):
+        if (page, row) in failures:
+            failures.remove((page, row))
+            raise OSError
+
+    @app.task
+    def export():
+        task = current()
+        for page in range(task.cursor("page", 0), len(row_counts)):
+            fail_once(page, 0)
+            task.emit("page")
+            for row in range(task.cursor("row", 0), row_counts[page]):
+                fail_once(page, row)
+                task.emit("row")
+                task.advance("row", row + 1)
+            task.advance("row", 0)
+            task.emit("done")
+            task.advance("page", page + 1)
+
+    with Sandbox(app) as tasks:
+        handle = export.enqueue()
+        tasks.run("1h", raise_errors=False)
+        expected = [value for count in row_counts for value in ["page", *["row"] * count, "done"]]
+        assert [event.value for event in handle.events()] == expected
+
+
+def test_cursor_that_returns_to_a_position_emits_an_equal_event_again(app):
+    @app.task
+    def export():
+        task = current()
+        task.cursor("row", 0)
+        for page in range(task.cursor("page", 0), 3):
+            task.advance("row", 1)
+            task.advance("row", 0)
+            task.emit("done")
+            task.advance("page", page + 1)
+            task.sleep(f"pause-{page}", "1m")
+
+    with Sandbox(app) as tasks:
+        handle = export.enqueue()
+        tasks.run("1h")
+        assert [event.value for event in handle.events()] == ["done"] * 3
+
+
 def test_sandbox_yields_the_events_of_a_task_that_then_waits(app):
     handler = app.task(name="handler")(lambda: [current().emit("asking"), current().receive("approval")])
     with Sandbox(app):
