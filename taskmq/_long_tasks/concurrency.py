@@ -18,7 +18,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import Any, TypeVar
+from operator import methodcaller
+from typing import Any, NamedTuple, TypeVar
 
 from taskmq._handlers.control_flow import Aborted, Suspended, permanent
 from taskmq._long_tasks.asyncio_timeouts import is_inside_timeout
@@ -26,7 +27,7 @@ from taskmq._long_tasks.branches import Task, find_branches, is_busy, location_o
 from taskmq._long_tasks.entries import CHILD, name_of
 from taskmq._long_tasks.journal import HAND_BACK, Pending, log
 from taskmq._long_tasks.order import Mark
-from taskmq._long_tasks.replay import Call, Replay, Scope
+from taskmq._long_tasks.replay import WORK, Call, Replay, Scope
 from taskmq._long_tasks.runtime import in_own_thread
 from taskmq._long_tasks.waits import Wait
 from taskmq.errors import InvalidArgument, TaskMQError
@@ -46,6 +47,8 @@ MIN_TICK, MAX_TICK = 0.002, 0.1
 LOOP_TURNS = 10
 """Iterations of the event loop in which one outcome reaches the code that awaits it."""
 
+_count_cancel_requests = methodcaller("cancelling")
+
 
 @dataclass(eq=False)
 class _Parked:
@@ -57,6 +60,14 @@ class _Parked:
     pending: Pending | None = None
     task: Task | None = field(default_factory=asyncio.current_task)
     future: asyncio.Future[None] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
+
+
+class _Caller(NamedTuple):
+    """The task that makes a call, the time at which the call began, and the task's requests to cancel until then."""
+
+    task: Task | None
+    began_at: float
+    cancel_requests: int
 
 
 class _Making:
@@ -103,6 +114,8 @@ class Coordinator:
         self._arrivals = count()
         self._callers: dict[object, int] = {}
         """The tasks that are inside calls, each with the number of those calls."""
+        self._open_calls: dict[Call, _Caller] = {}
+        """The calls that have not ended, and whose cancellations have not been recorded."""
         self._parked: set[_Parked] = set()
         self._marked: dict[Scope, _Heap] = {}
         """The outcomes that wait for their turn, by mark."""
@@ -180,6 +193,8 @@ class Coordinator:
         """Begin a call. Make it inside ``making``."""
         await self.load(stores_children=not key.startswith(CHILD))
         await self.reach_stopping_point(partial(self._journal.check_call, key))
+        if self._open_calls and key.startswith(WORK):
+            self.record_requested_cancellations()
         call = self.replay.begin(key, kind, is_ordered=is_ordered)
         self.note_activity()
         return call
@@ -188,13 +203,28 @@ class Coordinator:
         """Return a context manager that tracks a call until it returns or raises, and records its cancellation."""
         task = asyncio.current_task(self.loop)
         self._callers[task] = self._callers.get(task, 0) + 1
-        return _Making(partial(self._end_call, call, task, self.loop.time()))
+        self._open_calls[call] = _Caller(task, self.loop.time(), 0 if task is None else task.cancelling())
+        return _Making(partial(self._end_call, call, task))
 
-    def _end_call(self, call: Call, task: Task | None, began_at: float, error: BaseException | None) -> None:
+    def record_requested_cancellations(self) -> None:
+        """Record the cancellations that the calling scope has requested, before it starts new work.
+
+        ``Task.cancel`` raises in a call only later, but the work that follows the request must make it final.
+        """
+        if not (any(map(_count_cancel_requests, filter(None, self._callers))) and self._journal.is_active):
+            return
+        scope = self.replay.scope()
+        for call, (task, began_at, cancel_requests) in list(self._open_calls.items()):
+            if call in scope.pending and task is not None and task.cancelling() > cancel_requests:
+                del self._open_calls[call]
+                self._record_cancellation(call, self.loop.time() - began_at)
+
+    def _end_call(self, call: Call, task: Task | None, error: BaseException | None) -> None:
+        caller = self._open_calls.pop(call, None)
         try:
-            if error is not None:
+            if error is not None and caller is not None:
                 if isinstance(error, asyncio.CancelledError) and self._journal.is_active and not call.scope.is_over:
-                    self._record_cancellation(call, self.loop.time() - began_at)
+                    self._record_cancellation(call, self.loop.time() - caller.began_at)
                 self._journal.release(call.key)
                 self.failure_count += isinstance(error, Exception)
         finally:

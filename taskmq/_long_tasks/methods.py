@@ -251,6 +251,7 @@ class LongTaskMethods:
         """Async variant of ``advance``."""
         journal, coordinator = self._open_journal(), self._open_coordinator()
         await coordinator.load()
+        coordinator.record_requested_cancellations()
         advance_cursor(self._replay, name, value)
         await coordinator.reach_stopping_point(journal.stop_if_asked)
         await coordinator.hand_back_if_due()

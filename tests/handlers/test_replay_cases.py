@@ -55,6 +55,37 @@ def run(app, handler, duration="12h", **options):
 # ── failures ──
 
 
+@pytest.mark.parametrize("work", ["step", "child", "cursor"])
+@pytest.mark.parametrize("cleanup", [0, 5])
+def test_work_directly_after_cancel_makes_the_cancellation_final(app, work, cleanup):
+    calls, child = [], app.task(name="child")(lambda: None)
+
+    async def pay():
+        calls.append("pay")
+        try:
+            await asyncio.sleep(20)
+        finally:
+            await asyncio.sleep(cleanup / 100)
+
+    async def handler():
+        task = current()
+        payment = asyncio.ensure_future(task.acheckpoint("pay", pay))
+        await task.acheckpoint("deadline", asyncio.sleep, 0.05)
+        payment.cancel()
+        if work == "step":
+            await task.acheckpoint("fallback", str)
+        elif work == "child":
+            await task.aspawn("fallback", child.message())
+        else:
+            await task.aadvance("fallback", 1)
+        await asyncio.wait([payment])
+        calls.append("end")
+        if calls.count("end") == 1:
+            raise OSError
+
+    assert (run(app, handler).state, calls) == (TaskState.SUCCEEDED, ["pay", "end", "end"])
+
+
 @pytest.mark.parametrize(("defaults", "tries", "warns"), [("1.0", 2, False), ("1.1", 2, True), ("1.2", 1, False)])
 def test_compensated_failure_is_final_from_1_2_on(defaults, tries, warns, caplog):
     calls = []
