@@ -4,6 +4,7 @@ A *program* is a tree of nodes, each a list that starts with its kind. An ``Obse
 runs. It reads only what the handler and its functions observe, never the stored values, and reports these faults:
 
 history   What a handler had seen when it called a step that ran, every later run sees too, in that order.
+          A resumed run in which a branch has failed outside a step omits that branch's outcomes, so it sets no order.
 twice     A function that has returned is not called again, unless the worker died before anybody saw its result.
 undone    A step does not start after the compensation or fallback for it, and no run takes both sides of a decision.
 policy    A step's function is not called after it has failed ``max_attempts`` times, until an operator retries.
@@ -187,6 +188,18 @@ class Observer:
         self.returned &= self.known
         self.failures -= run.failures
 
+    def replace_code(self, body):
+        """Use new code in later runs.
+
+        The outcomes that follow a removed step wait until no branch can move, because that step may only be postponed.
+        A plain ``await`` ends first, so the following ``done()`` may have another result (known-limits.md).
+        """
+        if {node[1] for node in nodes_of(self.body)} - {node[1] for node in nodes_of(body)}:
+            for node in nodes_of(body):
+                if node[0] == "background" and node[3][-1][0] == "plain":
+                    self.sides.pop(node[1], None)
+        self.body, self.has_new_code = body, True
+
     def start(self, scope, name, history, bars=()):
         """Judge the start of a step's function or of a child."""
         self.trace.append(f"call {name}")
@@ -210,6 +223,7 @@ class Run:
         self.observer, self.is_async = observer, observer.program.is_async
         self.seen, self.emitted, self.branches, self.failures = {}, [], [], Counter()
         self.is_over = self.has_glitched = False
+        self.is_resumed = observer.run_count > 0
         observer.run_count += 1
         observer.trace.append(f"\nrun {observer.run_count}:")
 
@@ -252,6 +266,11 @@ class Run:
         if is_comparable and seen[-1] != history[len(seen) - 1]:
             observer.fault("history", f"{seen} after {history}")
 
+    def history_of(self, scope):
+        """Return the outcomes that later runs must see first, if a step starts now."""
+        may_omit_outcomes = self.has_glitched and self.is_resumed
+        return [] if may_omit_outcomes else list(self.seen.get(scope, []))
+
     def check_value(self, name, value):
         if value is not None and not self.is_over and self.observer.values.setdefault(name, value) != value:
             self.observer.fault("value", f"{name} is {value} after {self.observer.values[name]}")
@@ -268,7 +287,7 @@ class Run:
     # ── calls ──
 
     async def checkpoint(self, scope, name, failure_count=0, seconds=0, tries=0, bars=(), inner=None):
-        observer, history = self.observer, list(self.seen.get(scope, []))
+        observer, history = self.observer, self.history_of(scope)
         is_late = not observer.known.isdisjoint(observer.returned_after_request)
 
         async def function() -> Annotated[str, Encrypted]:
@@ -336,7 +355,7 @@ class Run:
         await self.emit(scope, name)
 
     async def child(self, scope, name, fails, child_count):
-        history, children = list(self.seen.get(scope, [])), []
+        history, children = self.history_of(scope), []
         for number in range(child_count):
             message = self.observer.child_message(scope, f"{name}-{number}", history, fails and not number)
             children.append(

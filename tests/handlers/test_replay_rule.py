@@ -50,6 +50,7 @@ class Execution(Observer):
         self.harness, self.interruption, self.target = harness, interruption, target
         self.number, self.point_count, self.run, self.delivery = next(harness.numbers), 0, None, None
         self.is_interrupted = self.is_due = False
+        self.previous_error = ""
         self.children, self.sent, self.commits = {}, set(), set()
 
     def point(self):
@@ -137,6 +138,7 @@ class Execution(Observer):
 
     def attempt(self, delivery):
         harness = self.harness
+        self.previous_error = self.handle.info().error or ""
         harness.store.extend(Extend(items=[Renewal(delivery, started=True)]))
         self.executor, self.is_interrupted, self.run = Executor(harness.app, harness.loop), False, None
         self.delivery = delivery if delivery.id == self.handle.id else None
@@ -149,13 +151,14 @@ class Execution(Observer):
         if self.is_interrupted and self.interruption == "cancel":
             self.handle.cancel()
         if self.is_interrupted and self.interruption == "deploy":
-            self.body, self.has_new_code = deploy(self.body, Random(self.point_count)), True
+            self.replace_code(deploy(self.body, Random(self.point_count)))
         harness.store.settle(Settle(items=[Settlement(delivery, outcome, 0)]))
         harness.react(delivery.id)
 
     def judge(self):
         task, harness = self.handle.info(), self.harness
-        if task.state is TaskState.FAILED and not self.program.catches and "try_again" not in task.error:
+        errors = f"{task.error} {self.previous_error * self.is_interrupted}"  # an interruption replaces the last error
+        if task.state is TaskState.FAILED and not self.program.catches and "try_again" not in errors:
             self.fault("gives up", task.error)
         is_own_error = (task.error or "").startswith(("StepError", "TaskFailed", "Glitch", "Dead", "Halt"))
         if task.state is TaskState.FAILED and not is_own_error and self.interruption not in ("crash", "timeout"):
@@ -270,6 +273,28 @@ def _quiet(caplog):
 )
 def test_interrupted_handler_follows_the_rule(store, seeds, tmp_path):
     assert find_faults(store, tmp_path, seeds, size(1, 3)) is None
+
+
+@pytest.mark.parametrize(
+    ("store", "seed", "interruption", "target"),
+    [
+        pytest.param("memory", 79, "retry", 20, id="branch fails before its stored step"),
+        pytest.param("memory", 274, "operator", 26, id="operator retries after a branch has failed early"),
+        pytest.param("sqlite", 220, None, 0, id="event between two cursors"),
+        pytest.param("memory", 362, "retry", 11, id="retry after the loser of a race is cancelled"),
+        pytest.param("memory", 362, "timeout", 15, id="timeout after the loser of a race is cancelled"),
+        pytest.param("memory", 377, "crash", 16, id="crash after a step is cancelled in its backoff"),
+        pytest.param("memory", 424, "crash", 60, id="crash in the last attempt"),
+        pytest.param("memory", 424, "timeout", 60, id="timeout in the last attempt"),
+        pytest.param("memory", 508, "deploy", 73, id="removed step changes a decision after a plain await"),
+    ],
+)
+def test_rare_situation_follows_the_rule(store, seed, interruption, target, tmp_path):
+    with simulate(seed=0), closing(Harness(store, tmp_path)) as harness:
+        execution = harness.execution = Execution(harness, generate(seed), interruption, target)
+        execution.execute()
+    assert execution.faults == {}
+    assert interruption is None or interruption.upper() in execution.trace
 
 
 @pytest.mark.parametrize(
