@@ -23,6 +23,11 @@ REGRESSION_SEEDS = {
 }
 
 
+def _groups(seed_count: int, group_size: int) -> list[str]:
+    """Divide the first seeds into ranges that each fit into the timeout of one test."""
+    return [f"{first}-{first + group_size - 1}" for first in range(0, seed_count, group_size)]
+
+
 def simulate(store: str, *arguments: str) -> str:
     """Run the simulation's command, and return its output. It needs its own process to instrument taskmq."""
     SERVERS.get(store, bool)()  # skips the test if the server is not installed
@@ -38,7 +43,7 @@ def simulate(store: str, *arguments: str) -> str:
         ("memory", "0-49"),
         ("memory", "50-99"),
         ("memory", ",".join(map(str, REGRESSION_SEEDS))),
-        *((store, size("0-9", "0-59")) for store in ("sqlite", "redis", "postgresql")),
+        *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(10, 60), 10)),
     ],
 )
 def test_promises_hold(store: str, seeds: str) -> None:
@@ -47,7 +52,11 @@ def test_promises_hold(store: str, seeds: str) -> None:
 
 @pytest.mark.parametrize(
     ("store", "seeds"),
-    [("memory", size("0-19", "0-199")), ("sqlite", size("0-5", "0-59")), ("postgresql", size("0-2", "0-29"))],
+    [
+        *(("memory", seeds) for seeds in _groups(size(20, 200), 20)),
+        *(("sqlite", seeds) for seeds in _groups(size(6, 60), 6)),
+        *(("postgresql", seeds) for seeds in _groups(size(3, 30), 3)),
+    ],
 )
 def test_generated_handlers_follow_the_replay_rule(store: str, seeds: str) -> None:
     simulate(store, "--programs", "--seeds", seeds)
