@@ -518,14 +518,20 @@ class KeyLine:
             self.prune()
         self._refresh()
 
-    def advance_lane(self, list_id: ListId, first: WaitingTask, weight: int, removed: Iterable[WaitingTask]) -> int:
+    def advance_lane(
+        self, list_id: ListId, first: WaitingTask, weight: int, removed: Iterable[WaitingTask | None]
+    ) -> int:
         """Return the tag of a lane's first task, after other tasks of the lane have been removed without a turn.
 
-        ``removed`` has those that were parked. The lane keeps the time that they have waited.
+        The lane keeps the time that the ``removed`` tasks have waited. None stands for a ready task, whose turn had
+        already come.
         """
         waiting_since, limit = self._turns(list_id.queue, first.priority).clock, self.limit_of(list_id)
+        due_since = waiting_since - self._turn_length(limit, first.cost, weight)
         for task in removed:
-            if task.priority == first.priority:
+            if task is None:
+                waiting_since = min(waiting_since, due_since)
+            elif task.priority == first.priority:
                 waiting_since = min(waiting_since, task.tag - self._turn_length(limit, task.cost, weight))
         tag = max(FRONT_TAG + 1, waiting_since + self._turn_length(limit, first.cost, weight))
         if tag >= first.tag:
@@ -605,7 +611,9 @@ class KeyLine:
     ) -> _Reserved:
         """Return the room that the ``front`` of a list must leave for others, or with None that of a new task."""
         reserved, limit = _Reserved(cost), self.limit_of(list_id)
-        first_lists: dict[str, tuple[tuple[int, int, int], ListId, int, int]] = {}
+        # The lists of a queue that have the same priority share its turns, and the first of them represents all.
+        first_lists: dict[tuple[str, int], tuple[tuple[int, int, int], ListId, int, int]] = {}
+        parked_counts: dict[tuple[str, int], int] = {}
         for name, waiter, demand in self._competitors(list_id, is_own):
             grants = waiter.active_grants(priority, self.usage.now)[:demand]
             if grants:
@@ -618,7 +626,7 @@ class KeyLine:
             other = self.lists[name]
             other_limit = self.limit_of(other.id)
             slots = ALL if other_limit.n is None else other_limit.n - self.usage.running
-            count = min(demand - len(grants), slots - len(grants), other.parked)
+            max_count = min(demand, slots) - len(grants)
             fits_at = self._competitor_fits_at(other_limit, waiter.cost, limit) if demand > len(grants) else NEVER
             if fits_at == NEVER:
                 continue
@@ -626,11 +634,15 @@ class KeyLine:
                 reserved.free_slots = min(reserved.free_slots, slots)
                 if slots <= len(grants):  # saving slots for another queue counts towards its hold
                     reserved.waiters[name] = waiter
-            if count > 0 and (waiter.queue not in first_lists or waiter.rank < first_lists[waiter.queue][0]):
-                first_lists[waiter.queue] = waiter.rank, other.id, count, fits_at
-        for _, other_id, count, fits_at in first_lists.values():
+            if max_count > 0:
+                group = waiter.queue, waiter.priority
+                parked_counts[group] = parked_counts.get(group, 0) + other.parked
+                if group not in first_lists or waiter.rank < first_lists[group][0]:
+                    first_lists[group] = waiter.rank, other.id, max_count, fits_at
+        for group, (_, other_id, max_count, fits_at) in first_lists.items():
             waiter = self.state.waiters[other_id.name]
-            turn_count = min(count, ALL if front is None else self._turns_ahead(other_id, list_id))
+            turns_ahead = ALL if front is None else self._turns_ahead(other_id, list_id)
+            turn_count = min(max_count, parked_counts[group], turns_ahead)
             if turn_count > 0:
                 reserved.blocked_until = max(reserved.blocked_until, fits_at)
                 reserved.task_count += turn_count

@@ -112,6 +112,8 @@ class Workload:
     had_function: bool = False
     """Whether the limit came from a function before the deployment, whatever it comes from afterwards."""
     length: int = 260
+    began_at: float = 0
+    """A time before the claim of the first recorded start."""
     starts: list[Start] = field(default_factory=list)
     waiting: dict[str, Task] = field(default_factory=dict)
     """The tasks that have not started, by id."""
@@ -279,6 +281,7 @@ class _Run:
         self._start_workers(stack, self.app)
         time.sleep(2)
         self.workload.starts.clear()
+        self.workload.began_at = time.monotonic()
 
     def run(self) -> None:
         workload = self.workload
@@ -292,6 +295,7 @@ class _Run:
                 self.app.partition(source.queue, source.name).configure(max_running=source.operator_cap)
         with self.app, ExitStack() as stack:
             self._start_workers(stack, self.former_app if workload.deployment else self.app)
+            workload.began_at = time.monotonic()
             if workload.key:
                 self.app.limit(workload.key.key).resume()
             if workload.deployment:

@@ -141,7 +141,7 @@ def the_current_limit_is_not_exceeded(workload: Workload) -> Iterator[str]:
     else:
         used = sum(start.source.cost // (1 + start.source.reports_half) for start in starts)
         per_second = key.budget.amount
-    if used > (allowed := per_second * (starts[-1].time - starts[0].time) + room_of(key)):
+    if used > (allowed := per_second * (starts[-1].time - workload.began_at) + room_of(key)):
         yield f"the tasks have used {used:.0f} of {allowed:.0f}"
 
 

@@ -68,6 +68,32 @@ def key_keeps_the_turn_of_a_partition_whose_task_is_cancelled(kit: Kit) -> None:
     assert _take_turns(kit, 4) == "cabc"
 
 
+@needs("fairness")
+def key_keeps_the_turn_of_a_partition_whose_granted_task_is_cancelled(kit: Kit) -> None:
+    """When a task is cancelled between its turn at the key and its start, the next task takes over the turn (§10)."""
+    occupy(kit, ONE_SLOT)
+    for code in "abc":
+        kit.publish(*names(code, 3), partition=code, limit=ONE_SLOT)
+    kit.publish("urgent", priority=9)
+    kit.ack("running")
+    assert kit.claim(1) == ["urgent"]
+    kit.cancel("a1")
+    assert _take_turns(kit, 3) == "abc"
+
+
+@needs("fairness")
+def key_leaves_room_for_all_handlers_of_another_queue(kit: Kit) -> None:
+    """A queue gets its share of a key although the handler with its next turn has only one task (§10)."""
+    limit = Limit("k", 6)
+    kit.publish(*names("running", 6), queue="b", limit=limit)
+    running = kit.claim(6, "b")
+    kit.publish("single", queue="a", handler="rare", limit=limit)
+    kit.publish(*names("a", 9), queue="a", limit=limit)
+    kit.publish(*names("b", 9), queue="b", limit=limit)
+    kit.ack(*running)
+    assert len(kit.claim(6, "b")) == len(kit.claim(6, "a")) == 3
+
+
 @needs("fairness", "budgets")
 def key_saves_no_budget_for_a_paused_partition(kit: Kit) -> None:
     """A task whose partition cannot start holds back no other task (§10)."""

@@ -214,7 +214,7 @@ class Limits:
         """Return the first parked task of a lane, or None if the lane is empty."""
         return self.parked_tasks[list_id].first_of_lane(lane) if list_id in self.parked_tasks else None
 
-    def advance_lane(self, list_id: ListId, lane: str, weight: int, removed: list[WaitingTask]) -> None:
+    def advance_lane(self, list_id: ListId, lane: str, weight: int, removed: list[WaitingTask | None]) -> None:
         """Give a lane's first task a tag in the current round, after another task of the lane has been removed."""
         if (first := self.first_of_lane(list_id, lane)) is not None:
             with self.change(list_id.limit.key) as line:

@@ -656,12 +656,12 @@ class QueueRecord:
     def drop(self, task: TaskRecord) -> None:
         """Permanently remove a waiting task that is cancelled, expired or skipped."""
         location, partition = task.location, task.partition
-        removed = [self.limits.parked_tasks[task.in_line()[0]].get(task.seq)] if location == task.PARKED else []
+        removed = self.limits.parked_tasks[task.in_line()[0]].get(task.seq) if location == task.PARKED else None
         self.leave(task)
         if location == task.WAITING:
             self._release_missed_slot(task)
         if task.limit is not None and partition is not None and location != task.DUE and not self.aging_us:
-            self.limits.advance_lane(task.in_line()[0], task.lane, partition.weight, removed)
+            self.limits.advance_lane(task.in_line()[0], task.lane, partition.weight, [removed])
         if task.is_lent:
             self.partitions[task.code].lent, self._changed_orders[task.code] = None, None
         if (

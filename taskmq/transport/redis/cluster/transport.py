@@ -135,6 +135,7 @@ class RedisClusterTransport(ClusterWorkflows):
                 "budget_is_not_held_by_a_paused_queue",
                 "key_is_shared_by_queues_with_separate_workers",
                 "key_goes_to_the_most_urgent_queue",
+                "key_leaves_room_for_all_handlers_of_another_queue",
                 "key_saves_slots_for_an_urgent_task_in_another_queue",
                 "key_waits_once_for_a_queue_without_workers",
             ),

@@ -18,6 +18,7 @@ from taskmq.policy.limits import MAX_PARKED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
 from taskmq.queue import Limit
 from taskmq.transport.limit_rules import Rules, rules_in
+from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.operations import budgets, limit_rows
 from taskmq.transport.sql.rows import (
@@ -270,13 +271,13 @@ class LimitState:
         self._unwritten_tags.pop(task.seq, None)
         self.change(limit).unpark(limit_rows.list_id_of(queue.name, task.handler_id, limit))
 
-    def advance_lanes(self, queue: QueueRow, weights: dict[ParkedLane, int], parked: Iterable[TaskRow]) -> None:
-        """Give the first tasks of these lanes new tags, after tasks have been removed, including the ``parked``."""
-        removed: defaultdict[ParkedLane, list[WaitingTask]] = defaultdict(list)
-        for task in parked:
+    def advance_lanes(self, queue: QueueRow, weights: dict[ParkedLane, int], tasks: Iterable[TaskRow]) -> None:
+        """Give the first tasks of these lanes new tags, after these ready or parked tasks have been removed."""
+        removed: defaultdict[ParkedLane, list[WaitingTask | None]] = defaultdict(list)
+        for task in tasks:
             assert task.limit is not None
             entry = waiting_task(task.lane, task.key, task.limit, task.rtag or 0)
-            removed[task.lane, task.handler_id, list_limit(task.limit)].append(entry)
+            removed[task.lane, task.handler_id, list_limit(task.limit)].append(entry if task.state == PARKED else None)
         list_ids = {lane: limit_rows.list_id_of(queue.name, *lane[1:]) for lane in weights}
         self.firsts.update(dict.fromkeys(weights))
         self.flush_tags()

@@ -557,7 +557,7 @@ class QueueState:
             self.revoke(customer.flow_id, task.key, limit)
         if limit is not None and not self.row.aging_us:
             weights = {(task.lane, task.handler_id, list_limit(limit)): customer.weight}
-            self.limits.advance_lanes(self.row, weights, [task] if task.state == PARKED else [])
+            self.limits.advance_lanes(self.row, weights, [task])
         self.reread_heads([customer])
 
     def end_loan(self, order: PartitionRow) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from copy import copy
 
 from taskmq.policy.limits import list_limit
 from taskmq.transport.sql.constants import COUNT_READY, COUNT_RETRYING, COUNT_SCHEDULED, DUE, PARKED, READY
@@ -16,8 +17,7 @@ def remove_from_queue(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iter
     """Update a queue for the removal of these waiting tasks, whose rows the block must delete."""
     queue_state.load_ids(sorted({task.lane for task in tasks}))
     queue_state.limits.load(task.limit for task in tasks)
-    changed_heads, lane_weights = {}, {}
-    parked = [task for task in tasks if task.state == PARKED]
+    changed_heads, lane_weights, limited_tasks = {}, {}, []
     for task in tasks:
         # ``lane`` is the id of the task's ready list, or 0 for a scheduled task that has never been in one.
         if task.lane:
@@ -26,13 +26,14 @@ def remove_from_queue(queue_state: QueueState, tasks: Sequence[TaskRow]) -> Iter
             changed_heads[partition.flow_id] = partition
             if task.limit is not None and task.state != DUE and not queue_state.row.aging_us:
                 lane_weights[task.lane, task.handler_id, list_limit(task.limit)] = partition.weight
+                limited_tasks.append(copy(task))  # the caller changes its state
         else:
             queue_state.count(task.handler_id, task.priority, out=COUNT_SCHEDULED)
     lent_codes = [task.code or "" for task in tasks if queue_state.is_lent(task)]
     queue_state.load_codes(lent_codes)
     yield
     if lane_weights:
-        queue_state.limits.advance_lanes(queue_state.row, lane_weights, parked)
+        queue_state.limits.advance_lanes(queue_state.row, lane_weights, limited_tasks)
     # An ordered partition with a running task caches no head (queue_state.py).
     queue_state.reread_heads(
         [partition for partition in changed_heads.values() if not (partition.ordered and partition.n_run)]

@@ -212,7 +212,8 @@ end
 local function reserved_room(key, list, priority, cost, is_own, front)
   local reserved =
     {task_count = 1, cost = cost, free_slots = ALL, blocked_until = NOW, expires_at = NEVER, waiters = {}}
-  local first_lists = {}
+  -- The lists of a queue that have the same priority share its turns, and the first of them represents all.
+  local first_lists, parked_counts = {}, {}
   for name, waiter in pairs(key.waiters) do
     local demand, other = demand_against(list, name, waiter, is_own) or 0, key.lists[name]
     local grants = active_grants(waiter, priority, demand)
@@ -223,20 +224,23 @@ local function reserved_room(key, list, priority, cost, is_own, front)
     end
     if other and waiter ~= front and waiter.priority >= priority then
       local slots = other.terms.n and other.terms.n - key.running or ALL
-      local count = min(demand - #grants, slots - #grants, other.parked)
+      local max_count, group = min(demand, slots) - #grants, waiter.priority .. " " .. waiter.queue
       local fits_at = demand > #grants and competitor_fits_at(key, other.terms, waiter.cost, list.terms) or NEVER
-      local first = first_lists[waiter.queue]
+      local first = first_lists[group]
       if fits_at ~= NEVER and waiter.priority > priority then
         reserved.free_slots = min(reserved.free_slots, slots)
         if slots <= #grants then reserved.waiters[name] = waiter end
       end
-      if fits_at ~= NEVER and count > 0 and (not first or ranks_before(waiter, first.waiter)) then
-        first_lists[waiter.queue] = {list = other, waiter = waiter, count = count, fits_at = fits_at}
+      if fits_at ~= NEVER and max_count > 0 then
+        parked_counts[group] = (parked_counts[group] or 0) + other.parked
+        if not first or ranks_before(waiter, first.waiter) then
+          first_lists[group] = {list = other, waiter = waiter, max_count = max_count, fits_at = fits_at}
+        end
       end
     end
   end
-  for _, first in pairs(first_lists) do
-    local turn_count = min(first.count, front and turns_ahead(key, first.list, list) or ALL)
+  for group, first in pairs(first_lists) do
+    local turn_count = min(first.max_count, parked_counts[group], front and turns_ahead(key, first.list, list) or ALL)
     if turn_count > 0 then
       reserved.blocked_until, reserved.waiters[first.list.name] =
         max(reserved.blocked_until, first.fits_at), first.waiter
@@ -424,10 +428,12 @@ function line.unpark(key, list)
 end
 
 -- Return the tag of a lane's first task, after another task of the lane has been removed without a turn.
--- `removed` is that task if it was parked. The lane keeps the time that it has waited.
+-- `removed` is that task if it was parked. The lane keeps the time that it has waited. A ready task's turn had come.
 function line.advance_lane(key, list, first, weight, removed)
   local waiting_since = turns_of(key, list.queue, first.priority).clock
-  if removed and removed.priority == first.priority then
+  if not removed then
+    waiting_since = waiting_since - turn_length(key, list.terms, first.cost, weight)
+  elseif removed.priority == first.priority then
     waiting_since = min(waiting_since, removed.tag - turn_length(key, list.terms, removed.cost, weight))
   end
   local tag = max(FRONT_TAG + 1, waiting_since + turn_length(key, list.terms, first.cost, weight))
