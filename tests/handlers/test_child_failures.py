@@ -1,5 +1,7 @@
 """A parent reads the latest failure of a child that another program has run."""
 
+import time
+
 import pytest
 
 from taskmq import App, Retry, TaskFailed, current
@@ -48,7 +50,10 @@ def test_parent_of_a_retried_child_is_shown_as_waiting_for_that_child():
         handle = parent.enqueue()
         with app.worker() as worker:
             worker.drain()
-        fail_child(app, "declined", records_ending=True).retry()
+        child = fail_child(app, "declined", records_ending=True)
+        with app.worker(queues=["other"]):  # reports the failure, but does not run the parent
+            time.sleep(30)
+        child.retry()
         with app.worker() as worker:
             worker.drain()
         assert handle.status().state == "RETRYING"

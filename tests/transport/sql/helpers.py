@@ -15,9 +15,9 @@ from taskmq.transport.base import Publish, Receipt, Reserve, Settle, Settlement,
 
 
 def message(
-    queue: str = "q", partition: str | None = None, limit: Limit | None = None, key: str | None = None
+    queue: str = "q", partition: str | Partition | None = None, limit: Limit | None = None, key: str | None = None
 ) -> Message:
-    task_partition = None if partition is None else Partition(partition)
+    task_partition = Partition(partition) if isinstance(partition, str) else partition
     return Message(
         id=new_id(), queue=queue, handler="h", body=encode(Envelope()), partition=task_partition, limit=limit, key=key
     )

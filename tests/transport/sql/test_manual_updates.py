@@ -6,7 +6,7 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from taskmq import Limit
+from taskmq import Limit, Partition
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.postgresql.variants import Mode
 from tests.support.sql_servers import postgres_server
@@ -16,7 +16,7 @@ from tests.transport.sql.helpers import acknowledge, claim, message, publish_all
 
 CASES = {
     "limit key": ("UPDATE taskmq_limits SET running=running", {"limit": Limit("key", 1)}),
-    "partition": ("UPDATE taskmq_flows SET weight=weight", {"partition": "shop"}),
+    "partition": ("UPDATE taskmq_flows SET weight=weight", {"partition": Partition("shop", max_running=1)}),
     "tasks": ("UPDATE taskmq_tasks SET max_attempts=9 WHERE worker IS NULL", {"partition": "shop"}),
 }
 
