@@ -21,6 +21,11 @@ from tests.transport.sql.bookmark_kit import use_mode
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all, work_off
 
 PAGES = "SELECT sum(heap_blks_hit+heap_blks_read+idx_blks_hit+idx_blks_read) FROM pg_statio_user_tables"
+UNDO_MIGRATION = (
+    "DROP TABLE taskmq_bookmarks, taskmq_deleted_flows; ALTER TABLE taskmq_tasks DROP tx CASCADE; "
+    "ALTER TABLE taskmq_flows DROP tx CASCADE; "
+    "ALTER TABLE taskmq_limits DROP tx, ADD PRIMARY KEY (namespace, limit_key)"
+)
 SHAPES = {
     "plain": lambda number: {},
     "customers": lambda number: {"partition": f"customer-{number % 20}"},
@@ -133,6 +138,30 @@ def test_snapshot_of_a_replica_is_noticed_and_a_failover_hides_no_task(stack):
     assert set(work_off(use_mode(connect(stack, replica.url()), Mode.VARIANTS))) == ids
 
 
+def test_slot_that_was_taken_before_the_migration_is_freed_on_a_lagging_logical_replica(stack):
+    publisher, subscriber = start_server(stack), start_server(stack)
+    publisher.execute("ALTER SYSTEM SET wal_level=logical")
+    publisher.halt()
+    publisher.start()
+    for server in (publisher, subscriber):
+        open_schema(server.url()).up()
+        server.execute(UNDO_MIGRATION)
+    publisher.execute("CREATE PUBLICATION limits FOR TABLE taskmq_limits")
+    subscriber.execute(
+        f"CREATE SUBSCRIPTION limits CONNECTION '{publisher.dsn()}' PUBLICATION limits "
+        "WITH (enabled=false, copy_data=false)"
+    )
+    store, task = connect(stack, publisher.url()), message(limit=Limit("key", 1))
+    publish_all(store, task)
+    deliveries = claim(store, 1)
+    for server in (publisher, subscriber):
+        open_schema(server.url()).up()
+    subscriber.execute("ALTER SUBSCRIPTION limits ENABLE")
+    until(lambda: subscriber.execute("SELECT running FROM taskmq_limits") == [(1,)])
+    acknowledge(store, deliveries)
+    until(lambda: not subscriber.execute("SELECT 1 FROM taskmq_limits"))
+
+
 def test_restore_on_a_server_with_lower_transaction_ids_hides_no_task(stack):
     source, target = start_server(stack), start_server(stack)
     open_schema(source.url()).up()
@@ -174,11 +203,7 @@ def test_wraparound_of_transaction_ids_hides_no_task(stack):
 @pytest.mark.parametrize(
     "damage",
     [
-        (
-            "DROP TABLE taskmq_bookmarks, taskmq_deleted_flows; ALTER TABLE taskmq_tasks DROP tx CASCADE; "
-            "ALTER TABLE taskmq_flows DROP tx CASCADE; "
-            "ALTER TABLE taskmq_limits DROP tx, ADD PRIMARY KEY (namespace, limit_key)"
-        ),
+        UNDO_MIGRATION,
         "DROP TABLE taskmq_deleted_flows",
         "DROP INDEX ix_taskmq_tasks_written",
         "ALTER TABLE taskmq_tasks DISABLE TRIGGER taskmq_stamp_update",

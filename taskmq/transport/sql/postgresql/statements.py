@@ -368,6 +368,7 @@ DELETE_PARKED, DELETE_RATES = map(_DELETE_OF_KEYS.format, ("parked", "rates"))
 _KEEPS_ROW = with_variant("/* keeps its row */ r.is_active", "true")
 # Each version then also has its own primary key, so that no write checks the old versions.
 _NEW_KEY = with_variant("/* new key */", "tx=txid_current(),")
+_KEY_COLUMN, _KEY_VALUE = with_variant("/* key column */", "tx,"), with_variant("/* key value */", "txid_current(),")
 WRITE_LIMITS = f"""
 WITH r AS MATERIALIZED (SELECT r.*, {row_of("taskmq_limits", "ctid", _LIMIT_KEY)} AS place
     FROM unnest(%s::text[], %s::bigint[], %s::text[], %s::int[]::bool[]) r(key, running, line, is_active)),
@@ -375,8 +376,8 @@ WITH r AS MATERIALIZED (SELECT r.*, {row_of("taskmq_limits", "ctid", _LIMIT_KEY)
     FROM r WHERE l.ctid=r.place AND {_KEEPS_ROW} RETURNING true),
   deleted AS (DELETE FROM taskmq_limits WHERE ctid = ANY(ARRAY(SELECT place FROM r WHERE NOT {_KEEPS_ROW}))
     RETURNING true)
-INSERT INTO taskmq_limits(namespace, limit_key, running, line)
-SELECT %s, key, running, line FROM r WHERE place IS NULL AND is_active AND {_skips_no_row("updated", "deleted")}
+INSERT INTO taskmq_limits({_KEY_COLUMN} namespace, limit_key, running, line) SELECT {_KEY_VALUE} %s, key, running, line
+FROM r WHERE place IS NULL AND is_active AND {_skips_no_row("updated", "deleted")}
 """
 DELETE_IDLE_LIMITS = f"DELETE FROM taskmq_limits l WHERE namespace=%s AND NOT {IS_ACTIVE_KEY}"
 """Needs ``LOCK_LIMITS``."""

@@ -84,9 +84,8 @@ _DELETED_PARTITIONS = (
     "DROP INDEX IF EXISTS ix_taskmq_flows_code",
     "CREATE INDEX ix_taskmq_flows_code ON taskmq_flows (queue_id, code, tx) WITH (deduplicate_items=off)",
     "ALTER TABLE taskmq_flows DROP CONSTRAINT IF EXISTS uq_taskmq_flows_code",
-    # Existing rows get the same key on a logical replica.
+    # The default is a constant, so that a row from before the migration has the same key on a logical replica.
     "ALTER TABLE taskmq_limits ADD COLUMN IF NOT EXISTS tx BIGINT DEFAULT 0 NOT NULL",
-    "ALTER TABLE taskmq_limits ALTER COLUMN tx SET DEFAULT txid_current()",
     (
         "ALTER TABLE taskmq_limits DROP CONSTRAINT IF EXISTS taskmq_limits_pkey, "
         "ADD PRIMARY KEY (namespace, limit_key, tx) WITH (deduplicate_items=off)"
