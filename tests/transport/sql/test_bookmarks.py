@@ -34,7 +34,7 @@ FAULTS = {
     "transactions that commit late are forgotten": ("running || since", "ARRAY[since]"),
     "stragglers are forgotten": ("seq = ANY(stragglers)", "false"),
     "rows written after the bookmark are forgotten": ("THEN last_writer ELSE", "THEN since-1 ELSE"),
-    "partitions that return are forgotten": ("coalesce(since, 0) || running", "coalesce(running, '{0}')"),
+    "partitions that return are forgotten": ("CASE WHEN writer<since", "CASE WHEN since IS NOT NULL"),
     "the deletion of another partition counts": ("AND code=wanted.code ORDER BY since", "ORDER BY since"),
 }
 """Replacements in the text of the variants."""
