@@ -143,7 +143,8 @@ LIMITS = """\
   created between them. It inspects every queue while dozens of them hold tasks that are more urgent than the claimed
   ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
 * PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
-* PostgreSQL: customers and limit keys get slower while [a transaction stays open](capacity.md#open-transactions).
+* PostgreSQL: a partition that always has a backlog, and a limit key with a rate or with waiting tasks, get slower
+  while [a transaction stays open](capacity.md#open-transactions).
 * MariaDB plans every statement again and has no notifications, so an idle worker polls every 40 ms.
 * Redis: when hundreds of thousands of tasks become due together, single scripts block the server for up to 10 ms.
 * Redis with `?lua=off`: concurrent claims from one queue conflict, so several processes are no faster than one.
