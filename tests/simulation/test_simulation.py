@@ -20,6 +20,7 @@ SERVERS = {"redis": redis_server, "postgresql": postgres_server}
 REGRESSION_SEEDS = {
     159939179: "with prefetch=0, a batch takes the slot for which an urgent task was claimed",
     68028332: "an interrupted Celery task finishes while the store does not respond",
+    996433155: "an outage delays the last write of a long task until its worker's grace period has ended",
 }
 
 

@@ -8,8 +8,9 @@ from itertools import pairwise
 from math import inf
 
 from taskmq import TaskInfo, TaskState
+from taskmq._long_tasks.journal import MAX_RETRY_DELAY
 from tests.simulation.application import RETRY, TICK_INTERVAL
-from tests.simulation.history import PROMPT_START_DELAY, Attempt, History, seconds_of, spec_name
+from tests.simulation.history import PROMPT_START_DELAY, STORE, Attempt, History, seconds_of, spec_name
 
 LONG_TASK_FEATURES = ("Checkpoints", "Cursor", "Sleep", "Messages", "SlowMessage", "Topics")
 
@@ -85,7 +86,23 @@ def a_success_is_repeated_only_after_a_crash(history: History) -> Iterator[str]:
             if not history.may_have_lost_leases(worker) and not _is_stale(later):
                 yield f"{later} repeats {earlier}, although that worker kept its lease"
             elif later.started_at < earlier.lease_until and not _is_stale(later):
+                if _was_writing_after_grace(history, earlier):  # the worker has handed the task back
+                    continue
                 yield f"{later} has started before the lease of {earlier} had ended"
+
+
+def _was_writing_after_grace(history: History, attempt: Attempt) -> bool:
+    """Return whether an outage kept a long task from storing its last values before the grace period ended."""
+    worker, context = attempt.worker, attempt.context
+    grace_end = worker.stop_requested_at + history.grace
+    if not (attempt.spec.has(*LONG_TASK_FEATURES) and grace_end < worker.ended_at):
+        return False
+    has_finished = any(
+        item.value == context.epoch and item.time < grace_end for item in history.observed("after_run", context.task_id)
+    )
+    return not has_finished and history.had_incident(
+        grace_end - MAX_RETRY_DELAY, grace_end, STORE, worker.name, kinds=("outage", "cut")
+    )
 
 
 def a_lease_expires_only_with_its_worker(history: History) -> Iterator[str]:
