@@ -448,6 +448,8 @@ def _task_ahead(store: Store, task: TaskInfo, partition: PartitionInfo, aging_us
         waiting = store.line(Line(queue=task.queue, state=TaskState.QUEUED, partition=partition.code, limit=1)).tasks
     else:
         waiting = [head for head in store.get([partition.head or ""]) if head is not None]
+        if any(head.epoch for head in waiting):  # a more urgent task does not pass a head that has started
+            return partition.head
     if partition.customer is not None and not partition.running:  # the head may have started before
         return partition.head
     return next((first.id for first in waiting if _key(first, aging_us) < _key(task, aging_us)), None)

@@ -143,6 +143,13 @@ def misfit(app: App) -> str:
     return task
 
 
+def urgent_behind_started_head(app: App) -> str:
+    subscribe(app, "h")
+    put(app, ordered_by="x")
+    end(app, Defer(0))
+    return put(app, ordered_by="x", priority=9)
+
+
 def behind_others(app: App) -> str:
     subscribe(app, "h")
     put(app, priority=9)
@@ -169,6 +176,7 @@ def behind_others(app: App) -> str:
         (handler_unknown, "knows the handler h: w9; they do know shop.h"),
         (handler_unknown_once_claimed, "knows the handler h: w9"),
         (misfit, r"w7 cannot call h with its arguments; .* until 2100-01-01T12:00:00.000Z, .*: h\(n\) cannot"),
+        (urgent_behind_started_head, r"it is behind task \w+ in its ordered partition !x"),
         (
             behind_others,
             "1 ready task of higher .* 1 other of the same; 1 worker subscribes, with 0 of 1 slot busy",
