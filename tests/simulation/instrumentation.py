@@ -22,6 +22,8 @@ from tests.simulation.runtime import World
 PREEMPTED_MODULES = ("taskmq.worker.", "taskmq._long_tasks.journal", "taskmq._long_tasks.runtime")
 """The modules in which a thread can lose the CPU before any statement."""
 NEVER_PREEMPTED_MODULES = ("taskmq.worker.pools.processes", "taskmq.worker.lifecycle")
+AUDIT_HOOKS = ("reject_spawn",)
+"""Never preempted, because Python also calls them while a thread holds a lock of a real database."""
 
 
 class _PreemptionPoints(ast.NodeTransformer):
@@ -30,6 +32,8 @@ class _PreemptionPoints(ast.NodeTransformer):
 
     def generic_visit(self, node: ast.AST) -> ast.AST:
         is_function = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        if isinstance(node, ast.FunctionDef) and node.name in AUDIT_HOOKS:
+            return node
         self._function_depth += is_function
         super().generic_visit(node)
         for field in ("body", "orelse"):

@@ -21,6 +21,7 @@ REGRESSION_SEEDS = {
     159939179: "with prefetch=0, a batch takes the slot for which an urgent task was claimed",
     68028332: "an interrupted Celery task finishes while the store does not respond",
     996433155: "an outage delays the last write of a long task until its worker's grace period has ended",
+    996435336: "an urgent task waits behind a suspended head whose limit key is paused",
 }
 
 
@@ -44,6 +45,7 @@ def simulate(store: str, *arguments: str) -> str:
         ("memory", "0-49"),
         ("memory", "50-99"),
         ("memory", ",".join(map(str, REGRESSION_SEEDS))),
+        ("sqlite", "853582000"),  # a worker's audit hook runs inside a transaction of the store
         *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(10, 60), 10)),
     ],
 )
