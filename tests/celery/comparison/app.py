@@ -122,7 +122,13 @@ def cancel_coroutine():
 @task
 def terminate_own_process():
     has_started = billiard.Event()
-    process = billiard.Process(target=lambda: (has_started.set(), time.sleep(60)))
+
+    def wait_for_signal():
+        has_started.set()
+        for _ in range(600):  # Python handles a signal that arrives just before a sleep only after that sleep
+            time.sleep(0.1)
+
+    process = billiard.Process(target=wait_for_signal)
     process.start()
     has_started.wait()
     process.terminate()
