@@ -74,6 +74,7 @@ class Runtime:
     """The services that a worker provides to the journals of its attempts. A framework may replace the functions.
 
     * ``draining``: Whether the worker has begun to shut down.
+    * ``has_abandoned_attempts``: Whether the worker has handed back its running tasks, and discards their outcomes.
     * ``grace``: The seconds for which an attempt that has ended waits for its running steps.
     * ``replays``: Whether attempts are handed back after every stored value, for tests.
     * ``replayed_states``: For each task, the states of its cursors and values at which it was handed back for that.
@@ -100,7 +101,7 @@ class Runtime:
         """Stops an attempt as a heartbeat does when it finds a request to cancel the task."""
         self.on_reported_cost: Callable[[Delivery], None] | None = None
         """Saves a reported cost where it survives the death of this process."""
-        self.draining = self.replays = False
+        self.draining = self.has_abandoned_attempts = self.replays = False
         self.replayed_states: dict[str, set[tuple[str, int]]] = {}
         self.grace = DEFAULT_GRACE
         self.parents: set[str] = set()

@@ -209,33 +209,54 @@ def test_outage_longer_than_the_lease_costs_no_attempt_and_no_event(app, monkeyp
         assert calls == ["ship"] * (last_call == "checkpoint")
 
 
+def interrupt_journal_writes(monkeypatch, store, seconds):
+    """Make the store unreachable for long tasks during the next seconds."""
+    outage_end = time.monotonic() + seconds
+
+    def fail_during_outage(method):
+        def call(*args):
+            if time.monotonic() < outage_end:
+                raise TransportUnavailable("restarting")
+            return method(*args)
+
+        return call
+
+    for name in ("save_checkpoints", "workers"):
+        monkeypatch.setattr(store, name, fail_during_outage(getattr(store, name)))
+
+
 @pytest.mark.simulated
 def test_timeout_during_an_outage_does_not_lose_the_last_cursor_position(monkeypatch):
-    rows, outage_end = [], []
+    rows = []
     with App("memory://", lease=9) as app:
-
-        def fail_during_outage(method):
-            def call(*args):
-                if outage_end and time.monotonic() < outage_end[0]:
-                    raise TransportUnavailable("restarting")
-                return method(*args)
-
-            return call
-
-        for name in ("save_checkpoints", "workers"):
-            monkeypatch.setattr(app.store, name, fail_during_outage(getattr(app.store, name)))
 
         @app.task(timeout=3)
         def export():
             rows.append(current().cursor("rows", 0))
-            if not outage_end:
-                outage_end.append(time.monotonic() + 14)
+            if len(rows) == 1:
+                interrupt_journal_writes(monkeypatch, app.store, 14)
                 current().advance("rows", 1)
                 raise Defer(0)
 
         with app.worker():
             export.enqueue().result(60)
     assert rows == [0, 1]
+
+
+@pytest.mark.simulated
+def test_request_to_cancel_during_an_outage_does_not_lose_the_events_of_a_success(monkeypatch):
+    with App("memory://", lease=9) as app:
+
+        @app.task
+        def export():
+            app.handle(current().task_id).cancel()
+            interrupt_journal_writes(monkeypatch, app.store, 14)
+            current().emit("exported")
+
+        with app.worker():
+            handle = export.enqueue()
+            handle.result(60)
+        assert [event.value for event in handle.events()] == ["exported"]
 
 
 def test_wait_for_the_end_of_an_outage_ends_when_the_attempt_must_stop(app, monkeypatch):

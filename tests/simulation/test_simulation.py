@@ -22,6 +22,7 @@ REGRESSION_SEEDS = {
     68028332: "an interrupted Celery task finishes while the store does not respond",
     996433155: "an outage delays the last write of a long task until its worker's grace period has ended",
     996435336: "an urgent task waits behind a suspended head whose limit key is paused",
+    746457262: "a task that was asked to cancel returns during a long outage, and its events are not stored yet",
 }
 
 

@@ -138,6 +138,7 @@ class Shutdown:
         running = [job for job in self._outcome_buffer.ledger if job.started and job.outcome is None]
         self._pool.abandon()
         self._outcome_buffer.give_up(running)
+        self._runtime.has_abandoned_attempts = True
         if running and self.owns_process and self._pool.runs_in_process:
             # The handlers and their subprocesses would otherwise keep running alongside the next attempts.
             self._pool.stop_threads()

@@ -139,8 +139,8 @@ class Ending(NamedTuple):
 
 def end_attempt(attempt: Execution, journal: Journal, result: Any, error: BaseException | None) -> Steps[Ending]:
     """Wait for the steps of a long task, store its last values, and find out whether it has suspended itself."""
-    # The timeout does not limit the last write: the outcome cannot be stored during an outage either.
-    journal.begin_ending(lambda: attempt.stop_requested)
+    # No timeout or request to stop limits the last write: the outcome cannot be stored during an outage either.
+    journal.begin_ending(lambda: journal.runtime.has_abandoned_attempts)
     if not _needs_loop(attempt, journal, error):
         return close(attempt, journal, result, error, grace=journal.runtime.grace)
     ending: Ending
