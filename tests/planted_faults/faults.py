@@ -44,6 +44,12 @@ FAULTS = {
         "FOREVER, True)",
         seeds("attempts_are_bounded", "crashes", "SingleAttempt"),
     ),
+    "worker: a repeated claim behind a last attempt starts without a mark": PlantedFault(
+        "worker/claiming/fetch.py",
+        "require_marks(heads, self._batcher.sizes)",
+        "pass",
+        tests("worker/test_recovery.py", "repeated_claim"),
+    ),
     "worker: a job starts after its lease or its expiry": PlantedFault(
         "worker/core/jobs.py",
         "return now < self.usable_until",

@@ -47,6 +47,7 @@ def simulate(store: str, *arguments: str) -> str:
         ("memory", "50-99"),
         ("memory", ",".join(map(str, REGRESSION_SEEDS))),
         ("sqlite", "853582000"),  # a worker's audit hook runs inside a transaction of the store
+        ("sqlite", "97954718"),  # a task that kills its worker is claimed behind one that waits to run alone
         *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(10, 60), 10)),
     ],
 )

@@ -12,10 +12,11 @@ from contextlib import closing
 import pytest
 
 from taskmq import App, QueueConfig, RequestRejected, Retry, TaskMQError, TaskState, TransportError, current
-from taskmq.outcome import Ack, Dead
+from taskmq.outcome import Ack, Dead, Yield
 from taskmq.outcome import Retry as RetryOutcome
+from taskmq.policy.lease import MAX_BLAMED
 from taskmq.schedules import list_schedules
-from taskmq.transport.base import Extend, Renewal, Reserve
+from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement
 from taskmq.worker.claiming import isolation
 from taskmq.worker.core import problems
 from taskmq.worker.execution import loop
@@ -64,6 +65,35 @@ def test_tasks_with_attempts_to_spare_run_together_after_crash(site, clock):
     with app.worker(concurrency=3) as worker:
         assert worker.drain(3)
     assert [(handle.state(), handle.info().attempt) for handle in handles] == [(TaskState.SUCCEEDED, 2)] * 3
+
+
+def test_task_behind_an_isolated_task_starts_after_that_task(site, clock):
+    """The store assumes that the first task has started, so a crash of the second would count against the first."""
+    app, started_names = site(clock).app, []
+    work = app.task(name="work", retry=Retry(max_attempts=20))(lambda name: started_names.append(name))
+    work.enqueue("suspect")
+    for _ in range(MAX_BLAMED - 1):
+        crash(app, clock, 1)
+    work.enqueue("fresh")
+    with app.worker(concurrency=2) as worker:
+        assert worker.drain(3)
+    assert started_names == ["suspect", "fresh"]
+
+
+@pytest.mark.parametrize("pool", ["threads", "asyncio", "solo"])
+@pytest.mark.parametrize("first_task", ["last attempt", "has crashed", "ordinary"])
+def test_repeated_claim_is_marked_if_another_task_could_take_the_blame(site, clock, pool, first_task):
+    app = site(clock).app
+    first = app.task(name="first", retry=Retry(max_attempts=1 if first_task == "last attempt" else 5))(lambda: None)
+    second = app.task(name="second")(lambda: app.store.get([current().task_id])[0].started_at is not None)
+    first.enqueue()
+    if first_task == "has crashed":
+        crash(app, clock, 1)
+    handle = second.enqueue()
+    deliveries = app.store.reserve(Reserve(queues=["default"], limit=2, worker="stopped")).deliveries
+    app.store.settle(Settle(items=[Settlement(delivery, Yield()) for delivery in reversed(deliveries)]))
+    with app.worker(concurrency=1 if pool == "solo" else 2, prefetch=2, pool=pool):
+        assert handle.result(timeout=3) is (first_task != "ordinary")
 
 
 def test_long_isolated_task_does_not_stop_other_tasks(site, clock):

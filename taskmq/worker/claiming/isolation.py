@@ -6,13 +6,17 @@ it has finished itself. Only the fetch loop calls this module.
 
 Both waits end after ``QUIET_PERIOD``, so that one long task cannot keep the other worker slots empty. Isolated tasks
 never run alongside each other, however long they take.
+
+Isolation needs the crashes to be counted. The store assumes that the first task of a claim has started, which counts
+nothing for a last attempt, and repeatedly counts the wrong task if a later one kills the worker. ``require_marks``
+therefore makes the other tasks of such a claim report their starts.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from taskmq.policy.lease import must_run_alone
 from taskmq.worker.core.jobs import Job
@@ -32,9 +36,11 @@ class Isolation:
         self._current: Job | None = None
         self._quiet_until = 0.0
 
-    def take(self, jobs: list[Job], now: float) -> list[Job]:
-        """Keep the jobs that must run alone, and return the others."""
-        ordinary_jobs = []
+    def take(self, jobs: list[Job], now: float) -> tuple[list[Job], list[Job]]:
+        """Keep the jobs that must run alone. Return the other jobs ahead of the first kept job, and those behind it."""
+        jobs_ahead: list[Job] = []
+        jobs_behind: list[Job] = []
+        ordinary_jobs = jobs_ahead
         for job in jobs:
             task = job.delivery
             if must_run_alone(crashes=task.crashes, attempt=task.attempt, max_attempts=task.max_attempts):
@@ -42,9 +48,10 @@ class Isolation:
                 if not self.is_active:
                     self.is_active, self._quiet_until = True, now + QUIET_PERIOD
                 self.waiting.append(job)
+                ordinary_jobs = jobs_behind
             else:
                 ordinary_jobs.append(job)
-        return ordinary_jobs
+        return jobs_ahead, jobs_behind
 
     def blocks_claims(self, now: float) -> bool:
         """Return whether the worker must not claim tasks now."""
@@ -75,6 +82,19 @@ class Isolation:
         jobs = list(reversed(self.waiting))
         self.waiting.clear()
         return jobs
+
+
+def require_marks(jobs: list[Job], batch_sizes: Sequence[tuple[str, int]]) -> None:
+    """Make a claim's repeated jobs wait for a mark if the claim has a last attempt or a task that was in a crash.
+
+    A job is repeated if one of its earlier claims consumed no attempt. The batcher marks the jobs of batch handlers.
+    """
+    repeated_jobs = [job for job in jobs if job.delivery.epoch > job.delivery.attempt]
+    if repeated_jobs and any(job.delivery.crashes or job.delivery.attempt >= job.delivery.max_attempts for job in jobs):
+        batch_handlers = dict(batch_sizes)
+        for job in repeated_jobs:
+            if not job.is_never_marked and job.delivery.handler not in batch_handlers:
+                job.cleared = False
 
 
 def _has_run_long(job: Job, now: float) -> bool:

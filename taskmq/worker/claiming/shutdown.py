@@ -122,7 +122,7 @@ class Shutdown:
         return sum(job is not None for job in self._queue.running)
 
     def _reject_unmarked(self) -> None:
-        """Prevent last attempts that wait for their mark from starting. Their threads hand them back."""
+        """Prevent jobs that wait for their mark from starting. Their threads hand them back."""
         while self._queue.marks:
             job = self._queue.marks.popleft()
             job.usable_until = NEVER

@@ -45,7 +45,8 @@ class Job(msgspec.Struct, eq=False, gc=False):
     * ``usable_until``: The latest start, after which the lease or the task's ``expires`` has passed.
     * ``start_by``: The part of ``usable_until`` that a heartbeat cannot extend.
     * ``started``, ``ended``: When the handler started and finished, or 0.0 until then.
-    * ``cleared``: Whether it may start. A last attempt is cleared only once the store has marked it as started.
+    * ``cleared``: Whether it may start. A last attempt is cleared only once the store has marked it as started, as is
+      a job that ``isolation.require_marks`` selects.
     * ``is_never_marked``: Whether it is a last attempt that only collects returned steps, so a crash must not count.
     * ``mark_sent``: When its mark was requested, or 0.0. Its slot is occupied from then on.
     * ``gate``: The waiter to release when it is cleared.

@@ -49,7 +49,7 @@ class LocalQueue:
         self.running: list[Job | None] = [None] * handlers
         self.outcomes: deque[Job] = deque()
         self.marks: deque[Job] = deque()
-        """Jobs on their last attempt, which the store must mark as started before they run."""
+        """Jobs that the store must mark as started before they run, such as last attempts."""
         self.cleared: deque[Job] = deque()
         """Marked jobs that no thread is waiting for. They are taken before all others."""
         self.closed = False

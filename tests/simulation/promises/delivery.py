@@ -128,6 +128,20 @@ def attempts_are_bounded(history: History) -> Iterator[str]:
             yield f"{spec.name} has started {len(attempts)} times with max_attempts={limit}"
 
 
+def a_crashing_task_uses_its_attempts(history: History) -> Iterator[str]:
+    """A task kills workers once per attempt, once unnoticed, and once for each task that is blamed in its place."""
+    lost_tasks = [
+        task for task in history.records.values() if any(entry.outcome == "lease expired" for entry in task.attempts)
+    ]
+    for task_id, attempts in _attempts_by_task(history).items():
+        spec = attempts[0].spec
+        if spec.has("CrashesWorker") and not history.observed("retry"):
+            crash_count = len({attempt.worker.name for attempt in attempts if attempt.worker.ended_at < inf})
+            blamed_count = sum(task.id != task_id for task in lost_tasks)
+            if crash_count > spec.options["retry"].max_attempts + 1 + blamed_count:
+                yield f"{spec.name} has killed {crash_count} workers, and {blamed_count} other tasks were blamed"
+
+
 def no_task_starts_early(history: History) -> Iterator[str]:
     """Delays, the delays of retries, schedules and sleeps are never cut short."""
     for attempts in _attempts_by_task(history).values():
