@@ -12,6 +12,7 @@ and so has every task of a run that was claimed for a batch handler.
 Those tasks consume an attempt and the rest do not, so a task that kills its worker does not use up the attempts of
 others. A last attempt is never assumed to have started. Workers mark it in the store before they start it, so an
 unmarked one has not run its handler. A last attempt that only collects returned steps is never marked.
+Workers also mark a task whose crashes the assumption could keep missing (worker/claiming/isolation.py).
 
 Poison. A task normally fails when its retry budget is used up. With a budget above ten, it also fails after ten
 expiries that consumed an attempt, or after a hundred expiries of any kind. A task that kills its worker before being

@@ -50,6 +50,12 @@ FAULTS = {
         "pass",
         tests("worker/test_recovery.py", "repeated_claim"),
     ),
+    "worker: a job starts behind an isolated one that the store assumes to run": PlantedFault(
+        "worker/claiming/isolation.py",
+        "ordinary_jobs = jobs_behind",
+        "pass",
+        tests("worker/test_recovery.py", "behind_an_isolated_task"),
+    ),
     "worker: a job starts after its lease or its expiry": PlantedFault(
         "worker/core/jobs.py",
         "return now < self.usable_until",

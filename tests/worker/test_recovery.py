@@ -80,6 +80,17 @@ def test_task_behind_an_isolated_task_starts_after_that_task(site, clock):
     assert started_names == ["suspect", "fresh"]
 
 
+def test_task_behind_an_isolated_last_attempt_does_not_wait(site, clock):
+    app, started_names = site(clock).app, []
+    work = app.task(name="work", retry=Retry(max_attempts=2))(lambda name: started_names.append(name))
+    work.enqueue("suspect")
+    crash(app, clock, 1)
+    work.enqueue("fresh")
+    with app.worker(concurrency=2) as worker:
+        assert worker.drain(3)
+    assert started_names == ["fresh", "suspect"]
+
+
 @pytest.mark.parametrize("pool", ["threads", "asyncio", "solo"])
 @pytest.mark.parametrize("first_task", ["last attempt", "has crashed", "ordinary"])
 def test_repeated_claim_is_marked_if_another_task_could_take_the_blame(site, clock, pool, first_task):

@@ -37,7 +37,11 @@ class Isolation:
         self._quiet_until = 0.0
 
     def take(self, jobs: list[Job], now: float) -> tuple[list[Job], list[Job]]:
-        """Keep the jobs that must run alone. Return the other jobs ahead of the first kept job, and those behind it."""
+        """Keep the jobs that must run alone. Return the other jobs that may start, and those that must not.
+
+        The store assumes that a kept job has started if it is not a last attempt. The jobs behind such a job must not
+        start, because their crash would make it fail.
+        """
         jobs_ahead: list[Job] = []
         jobs_behind: list[Job] = []
         ordinary_jobs = jobs_ahead
@@ -48,7 +52,8 @@ class Isolation:
                 if not self.is_active:
                     self.is_active, self._quiet_until = True, now + QUIET_PERIOD
                 self.waiting.append(job)
-                ordinary_jobs = jobs_behind
+                if task.attempt < task.max_attempts:
+                    ordinary_jobs = jobs_behind
             else:
                 ordinary_jobs.append(job)
         return jobs_ahead, jobs_behind

@@ -188,9 +188,9 @@ class LocalQueue:
                         job.refuse()
 
     def request_mark(self, job: Job, thread_lock: Lock) -> None:
-        """Wait until the store has marked a last attempt as started. The job is then cleared or no longer startable.
+        """Wait until the store has marked a job as started. The job is then cleared or no longer startable.
 
-        The thread must not run another job in the meantime: a job that is marked but not running would lose its last
+        The thread must not run another job in the meantime: a job that is marked but not running would lose an
         attempt to a crash that it did not cause.
         """
         self.send_mark(job, thread_lock)

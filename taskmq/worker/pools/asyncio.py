@@ -147,7 +147,7 @@ class AsyncioPool(Pool):
         if not job.startable(now):  # includes jobs that the store refused to mark
             self._end(slot_index, job, YIELD)
             return None
-        # A last attempt comes back through the mailbox once the store has marked it as started.
+        # A job that needs a mark comes back through the mailbox once the store has marked it as started.
         if not job.cleared:
             self._queue.send_mark(job, self._mail.gate((slot_index, job)))
             return None

@@ -75,7 +75,7 @@ class SoloPool(Pool):
                 return
 
     def _next(self) -> Job | None:
-        """Return the next job to run, or None. A last attempt is first sent to be marked, and returns once cleared."""
+        """Return the next job to run, or None. A job that needs a mark is returned only once it is cleared."""
         if self._queue.closed:
             return None
         job = self._queue.take_nowait()

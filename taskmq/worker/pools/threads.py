@@ -31,7 +31,7 @@ class ThreadsPool(Pool):
         thread_lock.acquire()  # the thread sleeps by acquiring it again, and the queue releases it to wake the thread
         queue, executor = self._queue, self._executor
         while (job := queue.take(thread_lock)) is not None:
-            if not job.cleared:  # a last attempt waits until the store has marked it as started
+            if not job.cleared:  # wait until the store has marked the job as started
                 queue.request_mark(job, thread_lock)
             run(job, queue, executor, slot_index)
 

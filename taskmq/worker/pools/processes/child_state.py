@@ -47,7 +47,7 @@ class ChildState:
     * ``flush_requested``: Whether it has been asked to send its buffered outcomes since its last message.
     * ``revoking``: Whether it has been asked to return its unstarted jobs and has not replied.
     * ``recently_revoked``: Whether that was asked since its last outcome.
-    * ``marking``: The last attempt for which it is reserved while the store marks that job as started.
+    * ``marking``: The job for which it is reserved while the store marks that job as started.
     """
 
     def __init__(self, process: Process) -> None:

@@ -3,7 +3,7 @@
 ``room`` is a pure function, like those in ``prefetch.py``, and everything else runs on the children thread. ``pool.py``
 explains why a child holds at most two batches.
 
-A job on its last attempt is not ``cleared`` to start until the store has *marked* it as started. Such a job goes only
+Some jobs, such as last attempts, are not ``cleared`` until the store has *marked* them as started. Such a job goes only
 to an idle child, so that it is not lost to the crash of another job.
 """
 
@@ -134,10 +134,10 @@ class Dispatch:
         if child.process.stuck:
             self._supervisor.watch(slot, child)
 
-    # ── last attempts ──
+    # ── marks ──
 
     def _request_mark(self, slot: Slot, child: ChildState, job: Job) -> None:
-        """Have the store mark a last attempt as started. The child is reserved for it, since a marked job must run."""
+        """Have the store mark a job as started. The child is reserved for it, since a marked job must run."""
         child.marking = job
         self._queue.send_mark(job, self._mail.gate(lambda: self._start_marked(slot, child, job)))
 
