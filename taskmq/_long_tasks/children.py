@@ -259,14 +259,18 @@ class Children:
         """Return whether a child is known to have succeeded."""
         return child_id in self.outcomes and self.outcomes[child_id].state is TaskState.SUCCEEDED
 
-    def unfinished(self, child_ids: Sequence[str]) -> list[TaskInfo]:
-        """Return the records of the children that have not finished, and copy the outcomes of the others."""
+    def unfinished(self, child_ids: Sequence[str]) -> tuple[list[TaskInfo], int]:
+        """Copy the outcomes of the children that have finished, and return the records of the others.
+
+        Also return the number of reported outcomes at which all these children may have finished.
+        """
         self.add_outcomes(self.journal.load())
         if not all(map(self.has_succeeded, child_ids)):
             self.refresh()
         open_ids = [child_id for child_id in dict.fromkeys(child_ids) if not self.has_succeeded(child_id)]
         if not open_ids:
-            return []
+            return [], self.reported
+        earlier_outcomes = {child_id: self.outcomes.get(child_id) for child_id in open_ids}
         tasks = dict(zip(open_ids, self.records(open_ids), strict=True))
         self.refresh()  # a child's record is deleted only after its outcome has been reported
         unreported = [child_id for child_id, task in tasks.items() if self._is_unreported(child_id, task)]
@@ -274,7 +278,11 @@ class Children:
             self._copy(child_id, tasks[child_id])
         if unreported:
             self.refresh()
-        return [task for task in tasks.values() if task is not None and not self._has_finished(task)]
+        with self.journal.lock:
+            unfinished = [task for task in tasks.values() if task is not None and not self._has_finished(task)]
+            # A child that has reported since its record was read may never report again.
+            due_count = sum(self.outcomes.get(task.id) is earlier_outcomes[task.id] for task in unfinished)
+            return unfinished, self.reported + due_count
 
     def _is_unreported(self, child_id: str, task: TaskInfo | None) -> bool:
         outcome = self.outcomes.get(child_id)
@@ -363,17 +371,14 @@ class ResultsWait(Wait):
             self._remaining_time(
                 values.Awaited([children.positions[child_id] for child_id in self._child_ids], self._now())
             )
-        unfinished = children.unfinished(self._child_ids)
+        unfinished, report_count = children.unfinished(self._child_ids)
         remaining = (self._remaining_time() or self._time_after_retry()) if unfinished else 0
         self._is_late = bool(unfinished)
         if not remaining:
             return None
         waited = 0 if entry is None else self._now() - values.parse_awaited(entry.value).since
         recheck = min(max(MIN_RECHECK, waited // 4), MAX_RECHECK) if self._needs_rechecks(unfinished) else FOREVER
-        # Wake at the message that arrives when each unfinished child has reported once more.
-        return Pending(
-            (self.key, topic_key(OUTCOMES, children.reported + len(unfinished) - 1)), min(remaining, recheck)
-        )
+        return Pending((self.key, topic_key(OUTCOMES, report_count - 1)), min(remaining, recheck))
 
     def _needs_rechecks(self, unfinished: Sequence[TaskInfo]) -> bool:
         """Return whether to check the children's records from time to time. Each check takes a token of a rate."""

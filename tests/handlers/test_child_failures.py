@@ -4,7 +4,8 @@ import time
 
 import pytest
 
-from taskmq import App, Retry, TaskFailed, current
+from taskmq import App, Limit, Retry, TaskFailed, current
+from taskmq._actions.endings import react_to
 from taskmq.outcome import Dead
 from taskmq.transport.base import Reserve, Settle, Settlement
 
@@ -58,3 +59,35 @@ def test_parent_of_a_retried_child_is_shown_as_waiting_for_that_child():
             worker.drain()
         assert handle.status().state == "RETRYING"
         assert handle.status().waiting_for == ["charge"]
+
+
+@pytest.mark.parametrize("limit", [None, Limit("api", rate="100/s")], ids=["with rechecks", "without rechecks"])
+@pytest.mark.parametrize("state", ["CANCELLED", "FAILED"])
+def test_parent_wakes_if_its_child_ends_just_after_the_read_of_its_record(monkeypatch, state, limit):
+    with App("memory://") as app:
+        child_ids, get = [], app.store.get
+
+        def get_and_end_child(task_ids):
+            tasks = get(task_ids)
+            if child_ids and list(task_ids) == child_ids:
+                child = app.handle(child_ids.pop())
+                if state == "CANCELLED":
+                    child.cancel()
+                else:
+                    fail_child(app, "declined", records_ending=True)
+                    react_to(app.store, [child.id])
+            return tasks
+
+        @app.task(limit=limit)
+        def parent():
+            child = current().spawn("charge", app.ref("charge", queue="remote").message())
+            if current().epoch == 1:
+                child_ids.append(child.id)
+            with pytest.raises(TaskFailed):
+                current().result(child)
+            return child.state().name
+
+        monkeypatch.setattr(app.store, "get", get_and_end_child)
+        handle = parent.enqueue()
+        with app.worker():
+            assert handle.result(timeout=2) == state

@@ -148,6 +148,12 @@ FAULTS = {
         "outcome is None",
         tests("handlers/test_child_failures.py", "test_"),
     ),
+    "worker: a parent waits for a report that has already arrived": PlantedFault(
+        "_long_tasks/children.py",
+        "self.reported + due_count",
+        "self.reported + len(unfinished)",
+        tests("handlers/test_child_failures.py", "just_after_the_read"),
+    ),
     # ── endings ──
     "endings: a parent is not told": PlantedFault(
         "_actions/endings.py",

@@ -23,6 +23,7 @@ REGRESSION_SEEDS = {
     996433155: "an outage delays the last write of a long task until its worker's grace period has ended",
     996435336: "an urgent task waits behind a suspended head whose limit key is paused",
     746457262: "a task that was asked to cancel returns during a long outage, and its events are not stored yet",
+    137267472: "a child is cancelled between its parent's reads of its record and of the reported outcomes",
 }
 
 
