@@ -16,7 +16,8 @@ Grants
     A list is *due* when the key may have room for its *front*, which is the task with the next turn. The next claim on
     its queue *serves* the list: while there is room, the front returns to its ready list, and its lane gets a *grant*.
     A grant reserves the room until a task of the lane starts. It belongs to the lane, so that an older task that was
-    never parked still goes first. A front whose partition cannot start returns without a grant.
+    never parked still goes first. A front returns without a grant if its partition cannot start, or is hidden from the
+    claim because an earlier task has a handler that the claim cannot run.
 
     A task leaves room for a more urgent front by that front's own ``n``, so a backlog with a larger ``n`` cannot keep
     the front waiting. At the same priority, a list whose own ``n`` is reached is passed over.
@@ -100,6 +101,7 @@ class Front(NamedTuple):
 
     The two are the same task, except in a list that an earlier version has filled or after a lane has got a new first
     task. ``weight`` is the partition's, or None in an aging queue, where ``tag`` is the task's sort key.
+    ``handler_ahead`` is that of the partition's first ready task, if that task precedes the front's.
     """
 
     tag: int
@@ -108,6 +110,13 @@ class Front(NamedTuple):
     weight: int | None
     can_start: bool
     has_max_running: bool
+    handler_ahead: str | None
+
+    def is_hidden(self, list_id: ListId, is_own: IsOwn) -> bool:
+        """Return whether the current claim can run the front's task, but not the task that is ahead of it."""
+        if self.handler_ahead is None:
+            return False
+        return is_own(list_id.queue, list_id.handler) and not is_own(list_id.queue, self.handler_ahead)
 
 
 class ParkedTasks(Protocol):
@@ -716,12 +725,13 @@ class KeyLine:
             capped_fronts[name] = front.has_max_running
             is_changed = self._record_front(waiter, front)
             turns = self._turns(queue, waiter.priority)  # an earlier version may have discarded them
+            can_start = front.can_start and not front.is_hidden(list_id, is_own)
             if front.weight is not None and FRONT_TAG < front.tag < turns.clock < front.task.tag:
                 # The clock has passed a distant tag while the list was not served. Its lane gets no turn for that.
                 tasks.set_tag(list_id, front.seq, self._distant_tag(list_id, front.task.priority))
                 waiter.is_stale = True
                 returned_count += 1
-            elif not front.can_start and (limit.budget or self.usage.room_at(limit, 1, 0) == NOW):
+            elif not can_start and (limit.budget or self.usage.room_at(limit, 1, 0) == NOW):
                 tasks.make_front_ready(list_id)
                 returned_count += 1
             elif limit._budget and front.task.cost > limit._budget.amount:
@@ -761,9 +771,7 @@ class KeyLine:
         fits_at = NEVER if len(waiter.active_grants(0, now)) >= MAX_PARKED else self._fits_at(list_id, reserved)
         if fits_at == NOW:
             return False
-        # A task that waits only for slots within its queue needs no timer, because every change there is an event.
-        is_local = not limit._has_timers and all(at.queue == waiter.queue for at in reserved.waiters.values())
-        retry_at = fits_at if is_local else min(fits_at, reserved.expires_at)
+        retry_at = min(fits_at, reserved.expires_at)
         for other in reserved.waiters.values() if reserved.blocked_until == NOW else ():
             if other.queue != waiter.queue:
                 if not other.held_until and not is_own(other.queue, other.handler):

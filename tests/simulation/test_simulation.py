@@ -24,6 +24,7 @@ REGRESSION_SEEDS = {
     996435336: "an urgent task waits behind a suspended head whose limit key is paused",
     746457262: "a task that was asked to cancel returns during a long outage, and its events are not stored yet",
     137267472: "a child is cancelled between its parent's reads of its record and of the reported outcomes",
+    783154172: "a partition whose head has an unknown handler gets all turns at a limit key",
 }
 
 

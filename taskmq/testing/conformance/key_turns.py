@@ -222,6 +222,36 @@ def partition_saves_no_turns_while_its_handler_has_no_worker(kit: Kit) -> None:
 
 
 @needs("fairness")
+def key_leaves_no_room_for_a_partition_behind_an_unknown_handler(kit: Kit) -> None:
+    """A partition whose head a claim cannot run takes no turn at a key (§8)."""
+    occupy(kit, ONE_SLOT)
+    kit.publish("head", handler="new", partition="a")
+    kit.publish(*names("a", 3), partition="a", limit=ONE_SLOT)
+    kit.publish(*names("b", 3), partition="b", limit=ONE_SLOT)
+    kit.ack("running")
+    for name in names("b", 3):
+        assert kit.claim(9, handlers=[("handler", "")]) == [name]
+        kit.ack(name)
+    assert kit.work_off() == ["head", *names("a", 3)]
+
+
+@needs("fairness")
+def key_leaves_room_for_an_unused_turn_for_a_minute(kit: Kit) -> None:
+    """A partition that has got its turn, and whose head is then handed back, delays the key once (§8)."""
+    occupy(kit, ONE_SLOT)
+    kit.publish("head", handler="new", partition="a")
+    kit.publish(*names("a", 3), partition="a", limit=ONE_SLOT)
+    kit.publish(*names("b", 3), partition="b", limit=ONE_SLOT)
+    kit.ack("running")
+    assert kit.claim(1) == ["head"]
+    kit.hand_back("head")
+    kit.advance(60)
+    for name in names("b", 3):
+        assert kit.claim(9, handlers=[("handler", "")]) == [name]
+        kit.ack(name)
+
+
+@needs("fairness")
 def key_is_paused_by_its_handler(kit: Kit) -> None:
     """``DeferLimit`` pauses a key with slots or a rate, also in a store without budgets (§8)."""
     for key, limit in (("a", Limit("a", 2)), ("b", Limit("b", rate="100/m"))):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from taskmq.policy.key_line import Front, IsOwn, ListId, WaitingTask
+from taskmq.policy.order import SEQ
+from taskmq.transport.memory.limits import handler_name
 from taskmq.transport.memory.records import QueueRecord, TaskRecord
 
 
@@ -38,6 +40,7 @@ class Fronts:
         task = self._front_task = queue.tasks[first.seq]
         partition = task.partition
         assert partition is not None
+        head = None if partition is queue.unpartitioned else partition.head()
         return Front(
             tag=task.key()[0] if queue.aging_us else entry.tag,
             seq=entry.seq,
@@ -45,6 +48,7 @@ class Fronts:
             weight=None if queue.aging_us else partition.weight,
             can_start=partition.could_start(task.key()),
             has_max_running=partition.max_running is not None,
+            handler_ahead=handler_name(queue.tasks[head[SEQ]].spec) if head and head < task.key() else None,
         )
 
     def make_front_ready(self, list_id: ListId) -> WaitingTask | None:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from taskmq.policy.key_line import Front, IsOwn, KeyLine, ListId, WaitingTask
 from taskmq.policy.key_usage import NOW
 from taskmq.policy.limits import MAX_PARKED
+from taskmq.policy.order import HANDLER_ID
 from taskmq.transport.sql.constants import COUNT_READY, COUNT_RETRYING, DUE, RATED, READY
 from taskmq.transport.sql.operations.limit_state import waiting_task
 from taskmq.transport.sql.operations.queue_state import QueueState
@@ -111,6 +112,7 @@ class Fronts:
         start, turn = self._first_turn(list_id, 1)
         task, partition = start.lanes[turn.lane][0], self._queue_state.lane(turn.lane)
         is_aging, self._lane_of_front = bool(self._queue_state.row.aging_us), turn.lane
+        head = None if partition is self._queue_state.unpartitioned else partition.head
         return Front(
             tag=turn.s1 if is_aging else turn.tag,
             seq=turn.seq,
@@ -118,6 +120,7 @@ class Fronts:
             weight=None if is_aging else partition.weight,
             can_start=partition.could_start(task.seq),
             has_max_running=partition.max_running is not None,
+            handler_ahead=str(head[HANDLER_ID]) if head and head < task.key else None,
         )
 
     def make_front_ready(self, list_id: ListId) -> WaitingTask | None:

@@ -475,9 +475,7 @@ local function defer(key, list, is_own)
   local reserved = reserved_room(key, list, waiter.priority, waiter.cost, is_own, waiter)
   local retry_at = #active_grants(waiter, 0, ALL) >= MAX_PARKED and NEVER or fits_at(key, list, reserved)
   if retry_at == NOW then return false end
-  local is_local = not (list.terms.rate or list.terms.budget)
-  for _, other in pairs(reserved.waiters) do is_local = is_local and other.queue == waiter.queue end
-  if not is_local then retry_at = min(retry_at, reserved.expires_at) end
+  retry_at = min(retry_at, reserved.expires_at)
   for _, other in pairs(reserved.blocked_until == NOW and reserved.waiters or NONE) do
     if other.queue ~= waiter.queue then
       if other.held_until == 0 and not is_own(other.queue, other.spec) then other.held_until = now + other.hold end
@@ -548,12 +546,13 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
       capped_fronts[list.name] = front.has_max_running
       local is_changed = record_front(key, waiter, front)
       local clock = turns_of(key, list.queue, waiter.priority).clock -- an earlier version may have discarded them
+      local is_hidden = front.spec_ahead and is_own(list.queue, list.spec) and not is_own(list.queue, front.spec_ahead)
       if front.weight and FRONT_TAG < front.tag and front.tag < clock and clock < front.task.tag then
         -- The clock has passed a distant tag while the list was not served. Its lane gets no turn for that.
         parked_tasks.set_tag(list, front.entry, distant_tag(key, list, front.task.priority))
         waiter.is_stale = true
         returned_count = returned_count + 1
-      elseif not front.can_start and (budget or usage.room_at(key, list.terms, 1, 0) == NOW) then
+      elseif (is_hidden or not front.can_start) and (budget or usage.room_at(key, list.terms, 1, 0) == NOW) then
         parked_tasks.make_ready(list, front)
         returned_count = returned_count + 1
       elseif budget and front.task.cost > budget.amount then

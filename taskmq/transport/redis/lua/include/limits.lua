@@ -471,17 +471,18 @@ function limits.advance_lane(queue, task, weight, removed)
 end
 
 -- Serve the due lists of a queue, and return how many tasks have left them. `describe(task)` returns the weight of a
--- parked task's partition, whether the task could start, and whether the partition has a max_running.
+-- parked task's partition, whether the task could start, whether the partition has a max_running, and the spec of the
+-- partition's first ready task if that task is ahead.
 -- `move(task)` moves it to its ready list, and `move(task, time)` delays it.
 function limits.serve(queue, maximum, describe, move)
   local parked_tasks, moved_count = {set_tag = set_tag}, 0
   function parked_tasks.front(list)
     local entry = parked_task(queue, list, (zfirst(parked_set(list), 2)))
     local task = queue.aging > 0 and entry or first_of_lane(queue, list, entry.lane)
-    local weight, can_start, has_max_running = describe(load_task(id_in(task.member)))
+    local weight, can_start, has_max_running, spec_ahead = describe(load_task(id_in(task.member)))
     return {
       tag = entry.tag, seq = entry.seq, entry = entry, task = task, weight = queue.aging == 0 and weight or nil,
-      can_start = can_start, has_max_running = has_max_running
+      can_start = can_start, has_max_running = has_max_running, spec_ahead = spec_ahead
     }
   end
   function parked_tasks.make_ready(list, front, postponed_until)

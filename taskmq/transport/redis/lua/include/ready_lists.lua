@@ -243,6 +243,13 @@ local function could_start(partition, task)
   return not member or sorts_before(partition.parked_score, partition.parked, score, member)
 end
 
+-- Return the spec of the partition's first ready task, if that task precedes this parked one.
+local function spec_ahead(queue, partition, task)
+  if partition.plain then return nil end
+  local member, score = zfirst(partition.line)
+  return member and sorts_before(score, member, ready_score(queue, task), ready_member(task)) and spec_in(member) or nil
+end
+
 -- Delay a task that has left its parked list. This blocks its order, if it has one.
 local function postpone(queue, task, partition, time)
   set(task, 'retry_at', time)
@@ -262,7 +269,7 @@ function return_parked(queue, maximum)
   if not queue.limited then return 0 end
   local function describe(task)
     local partition = get_partition(queue, partition_code(task))
-    return partition.weight, could_start(partition, task), partition.max_running ~= nil
+    return partition.weight, could_start(partition, task), partition.max_running ~= nil, spec_ahead(queue, partition, task)
   end
   local function move(task, postponed_until)
     local partition = get_partition(queue, partition_code(task))
