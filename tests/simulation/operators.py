@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from taskmq import App, TaskFinished, TaskInfo, TaskNotFound, TaskState, TransportError
+from taskmq import App, InvalidArgument, TaskFinished, TaskInfo, TaskNotFound, TaskState, TransportError
 from tests.simulation.application import Item, item_of, task_of
 from tests.simulation.history import Incident, TaskSpec
 from tests.simulation.network import operation
@@ -21,6 +21,8 @@ T = TypeVar("T")
 
 APPROVAL = "approved"
 SCHEDULE_WAIT = 3
+SCHEDULE_GRACE = 60
+"""The seconds after its time at which a new schedule is rejected."""
 PASSWORD = "open-sesame"
 
 
@@ -75,7 +77,18 @@ class Producer:
         if spec.route == "enqueue":
             return lambda connection: app.enqueue_many([message], connection=connection)[0].id
         at = datetime.fromtimestamp(time.time() + SCHEDULE_WAIT, UTC)
-        return lambda connection: app.schedule(spec.name, message, at=at, connection=connection) and None
+
+        def create_schedule(connection: Any) -> None:
+            nonlocal at
+            try:
+                app.schedule(spec.name, message, at=at, connection=connection)
+            except InvalidArgument:
+                if time.time() < at.timestamp() + SCHEDULE_GRACE:
+                    raise
+                at = datetime.fromtimestamp(time.time() + SCHEDULE_WAIT, UTC)  # an outage has outlasted the time
+                app.schedule(spec.name, message, at=at, connection=connection)
+
+        return create_schedule
 
     def keep_backlog(self, queue: str, size: int, seconds: float, until: float, **options: Any) -> None:
         """Enqueue fillers of this duration, so that ``size`` of them are waiting until the given time."""
