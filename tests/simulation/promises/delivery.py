@@ -95,7 +95,7 @@ def _was_writing_after_grace(history: History, attempt: Attempt) -> bool:
     """Return whether an outage kept a long task from storing its last values before the grace period ended."""
     worker, context = attempt.worker, attempt.context
     grace_end = worker.stop_requested_at + history.grace
-    if not (attempt.spec.has(*LONG_TASK_FEATURES) and grace_end < worker.ended_at):
+    if not (attempt.spec.has("Stream", *LONG_TASK_FEATURES) and grace_end < worker.ended_at):
         return False
     has_finished = any(
         item.value == context.epoch and item.time < grace_end for item in history.observed("after_run", context.task_id)
