@@ -279,6 +279,8 @@ class Run:
             self._release += 1
             self._queues.append(UNSERVED_QUEUE)
             self._start_worker()
+            if not any(map(self._can_finish, self._unfinished_tasks())):
+                self.wait_for_listing()  # the new worker may have hooks to call for the tasks of its queue
         deadline = history.now + MAX_PHASE_TIME
         has_waited = False
         while history.now < deadline and any(map(self._can_finish, self._unfinished_tasks())):

@@ -51,6 +51,7 @@ def simulate(store: str, *arguments: str) -> str:
         ("memory", "50-99"),
         ("memory", ",".join(map(str, REGRESSION_SEEDS))),
         ("sqlite", "853582000"),  # a worker's audit hook runs inside a transaction of the store
+        ("redis", "276290237"),  # the only task of a queue without workers has expired, and awaits its hook
         ("sqlite", "97954718"),  # a task that kills its worker is claimed behind one that waits to run alone
         *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(10, 60), 10)),
     ],
