@@ -144,12 +144,13 @@ IsOwn = Callable[[str, str], bool]
 
 
 class Grant(msgspec.Struct, array_like=True):
-    """A lane's right to start one task."""
+    """A lane's right to start one task. It is doubtful if a task of another handler, perhaps unknown, is ahead."""
 
     lane: str
     priority: int
     cost: int
     expires_at: int
+    is_doubtful: bool = False
 
 
 class Waiter(msgspec.Struct, array_like=True):
@@ -771,7 +772,12 @@ class KeyLine:
         fits_at = NEVER if len(waiter.active_grants(0, now)) >= MAX_PARKED else self._fits_at(list_id, reserved)
         if fits_at == NOW:
             return False
-        retry_at = min(fits_at, reserved.expires_at)
+        # A timer costs round trips. A wait for slots within the queue needs none, unless a grant may stay unused.
+        needs_timer = limit._has_timers or any(
+            other.queue != waiter.queue or any(grant.is_doubtful for grant in other.grants)
+            for other in reserved.waiters.values()
+        )
+        retry_at = min(fits_at, reserved.expires_at) if needs_timer else fits_at
         for other in reserved.waiters.values() if reserved.blocked_until == NOW else ():
             if other.queue != waiter.queue:
                 if not other.held_until and not is_own(other.queue, other.handler):
@@ -789,7 +795,8 @@ class KeyLine:
         """Give the front its turn, and stamp the next task of its lane."""
         list_id, task = parked_list.id, front.task
         grants = self.state.waiters[list_id.name].grants
-        grants.append(Grant(task.lane, task.priority, task.cost, self.usage.now + GRANT_LIFETIME))
+        is_doubtful = front.handler_ahead not in (None, list_id.handler)
+        grants.append(Grant(task.lane, task.priority, task.cost, self.usage.now + GRANT_LIFETIME, is_doubtful))
         del grants[:-MAX_GRANTS]
         turns = self._turns(list_id.queue, task.priority)
         if front.weight is not None:

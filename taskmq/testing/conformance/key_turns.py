@@ -252,6 +252,23 @@ def key_leaves_room_for_an_unused_turn_for_a_minute(kit: Kit) -> None:
 
 
 @needs("fairness")
+def key_ends_an_unused_turn_after_a_change_to_its_backlog(kit: Kit) -> None:
+    """A change at the key does not prolong the wait for a turn that a hidden partition cannot use (§8)."""
+    occupy(kit, ONE_SLOT)
+    kit.publish("head", handler="new", partition="a")
+    kit.publish("a", partition="a", limit=ONE_SLOT)
+    kit.publish("b", "cancelled", partition="b", limit=ONE_SLOT)
+    kit.ack("running")
+    assert kit.claim(1) == ["head"]
+    kit.hand_back("head")
+    kit.advance(1)
+    kit.cancel("cancelled")
+    assert kit.claim(9, handlers=[("handler", "")]) == []
+    kit.advance(59)
+    assert kit.claim(9, handlers=[("handler", "")]) == ["b"]
+
+
+@needs("fairness")
 def key_is_paused_by_its_handler(kit: Kit) -> None:
     """``DeferLimit`` pauses a key with slots or a rate, also in a store without budgets (§8)."""
     for key, limit in (("a", Limit("a", 2)), ("b", Limit("b", rate="100/m"))):

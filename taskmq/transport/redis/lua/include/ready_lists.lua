@@ -269,7 +269,8 @@ function return_parked(queue, maximum)
   if not queue.limited then return 0 end
   local function describe(task)
     local partition = get_partition(queue, partition_code(task))
-    return partition.weight, could_start(partition, task), partition.max_running ~= nil, spec_ahead(queue, partition, task)
+    local has_max_running = partition.max_running ~= nil
+    return partition.weight, could_start(partition, task), has_max_running, spec_ahead(queue, partition, task)
   end
   local function move(task, postponed_until)
     local partition = get_partition(queue, partition_code(task))
