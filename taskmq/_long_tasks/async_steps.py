@@ -17,7 +17,7 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
 from taskmq._app.async_variants import run_in_thread, under_async_to_sync
-from taskmq._long_tasks.concurrency import Coordinator
+from taskmq._long_tasks.concurrency import Coordinator, WatchedFuture
 from taskmq._long_tasks.journal import enclosing_steps
 from taskmq._long_tasks.replay import Scope
 from taskmq._long_tasks.runtime import in_own_thread
@@ -84,10 +84,10 @@ class AsyncStep:
             failures_before, scope = coordinator.failure_count, Scope(coordinator.replay, step.key)
             journal.running.add(scope)
             task = coordinator.step_tasks[step.key] = coordinator.loop.create_task(self._call_and_record(scope))
-            finished = coordinator.loop.create_future()  # the caller's cancellation cancels this, and not the task
+            finished = WatchedFuture()  # the caller's cancellation cancels this, and not the task
             task.add_done_callback(partial(self._forget, scope, finished))
             try:
-                await finished
+                await coordinator.callers.block_on(finished)
                 error = task.result()
             except asyncio.CancelledError:
                 await self._leave(task, scope, sibling_failed=coordinator.failure_count > failures_before)

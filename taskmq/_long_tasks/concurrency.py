@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -50,6 +51,94 @@ LOOP_TURNS = 10
 _count_cancel_requests = methodcaller("cancelling")
 
 
+class WatchedFuture(asyncio.Future[None]):
+    """Reports a request to cancel the task that awaits it: ``Task.cancel`` calls ``cancel``, even on a done future."""
+
+    on_cancel: Callable[[], None] | None = None
+
+    def cancel(self, msg: Any = None) -> bool:
+        """Call ``on_cancel`` immediately, and cancel the future."""
+        if self.on_cancel is not None:
+            self.on_cancel()
+        return super().cancel(msg)
+
+
+class _Callers:
+    """The tasks that are inside calls.
+
+    Each new step checks them for requests to cancel. Thousands may be blocked, so the check skips the tasks that await
+    a ``WatchedFuture``.
+    """
+
+    def __init__(self) -> None:
+        self._call_counts: dict[Task | None, int] = {}
+        self._unwatched: set[Task | None] = set()
+
+    def __contains__(self, task: object) -> bool:
+        return task in self._call_counts
+
+    def add(self, task: Task | None) -> None:
+        """Record that a task has begun a call."""
+        self._call_counts[task] = self._call_counts.get(task, 0) + 1
+        self._unwatched.add(task)
+
+    def remove(self, task: Task | None) -> None:
+        """Record that a task has ended a call."""
+        if remaining_count := self._call_counts.pop(task) - 1:
+            self._call_counts[task] = remaining_count
+        else:
+            self._unwatched.discard(task)
+
+    def has_cancel_request(self) -> bool:
+        """Return whether any of the tasks has been asked to cancel."""
+        return any(map(_count_cancel_requests, filter(None, self._unwatched)))
+
+    async def block_on(self, future: WatchedFuture) -> None:
+        """Await a future. Meanwhile, the current task is checked only after a request to cancel."""
+        task = asyncio.current_task()
+        if task is None or task not in self._call_counts or task.cancelling():
+            return await future
+        future.on_cancel = partial(self._unwatched.add, task)
+        self._unwatched.discard(task)
+        try:
+            return await future
+        finally:
+            future.on_cancel = None
+            self._unwatched.add(task)
+
+
+class _Slots:
+    """A semaphore whose waiters block on a ``WatchedFuture``."""
+
+    def __init__(self, size: int, callers: _Callers) -> None:
+        self._free_count = size
+        self._callers = callers
+        self._waiters: deque[WatchedFuture] = deque()
+
+    async def __aenter__(self) -> None:
+        if self._free_count:
+            self._free_count -= 1
+            return
+        self._waiters.append(waiter := WatchedFuture())
+        try:
+            await self._callers.block_on(waiter)
+        except asyncio.CancelledError:
+            waiter.cancel()
+            if not waiter.cancelled():  # the slot was granted before the cancellation
+                self._release()
+            raise
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        self._release()
+
+    def _release(self) -> None:
+        while self._waiters:
+            if not (waiter := self._waiters.popleft()).done():
+                waiter.set_result(None)
+                return
+        self._free_count += 1
+
+
 @dataclass(eq=False)
 class _Parked:
     """A caller that is blocked on ``future``. ``pending`` is what its ``wait`` needs, or None if it can finish."""
@@ -59,7 +148,7 @@ class _Parked:
     wait: Wait | None = None
     pending: Pending | None = None
     task: Task | None = field(default_factory=asyncio.current_task)
-    future: asyncio.Future[None] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
+    future: WatchedFuture = field(default_factory=WatchedFuture)
 
 
 class _Caller(NamedTuple):
@@ -100,7 +189,8 @@ class Coordinator:
     def __init__(self, replay: Replay, owner: object, handler_task: Callable[[], Task | None]) -> None:
         self.loop = asyncio.get_running_loop()
         self.replay = replay
-        self.thread_slots = asyncio.Semaphore(MAX_THREAD_STEPS)
+        self.callers = _Callers()
+        self.thread_slots = _Slots(MAX_THREAD_STEPS, self.callers)
         self.step_tasks: dict[str, Task] = {}
         self.interruptible: set[Task] = set()
         self.abandoned: set[object] = set()
@@ -108,12 +198,10 @@ class Coordinator:
         self._journal = replay.journal
         self._owner = owner
         self._handler_task = handler_task
-        self._store_slots = asyncio.Semaphore(MAX_STORE_CALLS)
+        self._store_slots = _Slots(MAX_STORE_CALLS, self.callers)
         self._loading = asyncio.Lock()
         self._store_calls = self._step_writes = 0
         self._arrivals = count()
-        self._callers: dict[object, int] = {}
-        """The tasks that are inside calls, each with the number of those calls."""
         self._open_calls: dict[Call, _Caller] = {}
         """The calls that have not ended, and whose cancellations have not been recorded."""
         self._parked: set[_Parked] = set()
@@ -202,7 +290,7 @@ class Coordinator:
     def making(self, call: Call) -> _Making:
         """Return a context manager that tracks a call until it returns or raises, and records its cancellation."""
         task = asyncio.current_task(self.loop)
-        self._callers[task] = self._callers.get(task, 0) + 1
+        self.callers.add(task)
         self._open_calls[call] = _Caller(task, self.loop.time(), 0 if task is None else task.cancelling())
         return _Making(partial(self._end_call, call, task))
 
@@ -211,7 +299,7 @@ class Coordinator:
 
         ``Task.cancel`` raises in a call only later, but the work that follows the request must make it final.
         """
-        if not (any(map(_count_cancel_requests, filter(None, self._callers))) and self._journal.is_active):
+        if not (self.callers.has_cancel_request() and self._journal.is_active):
             return
         scope = self.replay.scope()
         for call, (task, began_at, cancel_requests) in list(self._open_calls.items()):
@@ -228,8 +316,7 @@ class Coordinator:
                 self._journal.release(call.key)
                 self.failure_count += isinstance(error, Exception)
         finally:
-            if remaining_count := self._callers.pop(task) - 1:
-                self._callers[task] = remaining_count
+            self.callers.remove(task)
             self.replay.finish(call)
             self.note_activity()
 
@@ -344,7 +431,7 @@ class Coordinator:
             self._polled_at = self.loop.time()
             self._supervisor = self.loop.create_task(self._supervise())
         try:
-            await parked.future
+            await self.callers.block_on(parked.future)
         finally:
             self._parked.discard(parked)
 
@@ -455,7 +542,7 @@ class Coordinator:
         if (handler_task := self._handler_task()) is not None:
             branches[handler_task] = None
         own_tasks = [task for task, step in branches.items() if self._scope_of(step) is scope]
-        return [task for task in own_tasks if task is not self._supervisor and is_busy(task, branches, self._callers)]
+        return [task for task in own_tasks if task is not self._supervisor and is_busy(task, branches, self.callers)]
 
     def _scope_of(self, step: object) -> Scope:
         return step if isinstance(step, Scope) and step.replay is self.replay else self.replay.root
