@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -65,6 +65,17 @@ MIN_RECHECK, MAX_RECHECK = 5 * SECOND, 600 * SECOND
 MAX_SINGLE_READS = 4
 """The number of new outcomes above which all values are read together."""
 MAX_ANCESTORS = 100
+
+
+class _ChildrenStatus(NamedTuple):
+    """The state of the children that a parent waits for.
+
+    * ``unfinished_tasks``: The records of the children that have not finished.
+    * ``expected_report_count``: The total number of reported outcomes at which all the children may have finished.
+    """
+
+    unfinished_tasks: list[TaskInfo]
+    expected_report_count: int
 
 
 class Children:
@@ -259,17 +270,14 @@ class Children:
         """Return whether a child is known to have succeeded."""
         return child_id in self.outcomes and self.outcomes[child_id].state is TaskState.SUCCEEDED
 
-    def unfinished(self, child_ids: Sequence[str]) -> tuple[list[TaskInfo], int]:
-        """Copy the outcomes of the children that have finished, and return the records of the others.
-
-        Also return the number of reported outcomes at which all these children may have finished.
-        """
+    def poll(self, child_ids: Sequence[str]) -> _ChildrenStatus:
+        """Copy the outcomes of the children that have finished, and return the status of the others."""
         self.add_outcomes(self.journal.load())
         if not all(map(self.has_succeeded, child_ids)):
             self.refresh()
         open_ids = [child_id for child_id in dict.fromkeys(child_ids) if not self.has_succeeded(child_id)]
         if not open_ids:
-            return [], self.reported
+            return _ChildrenStatus([], self.reported)
         earlier_outcomes = {child_id: self.outcomes.get(child_id) for child_id in open_ids}
         tasks = dict(zip(open_ids, self.records(open_ids), strict=True))
         self.refresh()  # a child's record is deleted only after its outcome has been reported
@@ -279,10 +287,10 @@ class Children:
         if unreported:
             self.refresh()
         with self.journal.lock:
-            unfinished = [task for task in tasks.values() if task is not None and not self._has_finished(task)]
+            unfinished_tasks = [task for task in tasks.values() if task is not None and not self._has_finished(task)]
             # A child that has reported since its record was read may never report again.
-            due_count = sum(self.outcomes.get(task.id) is earlier_outcomes[task.id] for task in unfinished)
-            return unfinished, self.reported + due_count
+            due_count = sum(self.outcomes.get(task.id) is earlier_outcomes[task.id] for task in unfinished_tasks)
+            return _ChildrenStatus(unfinished_tasks, self.reported + due_count)
 
     def _is_unreported(self, child_id: str, task: TaskInfo | None) -> bool:
         outcome = self.outcomes.get(child_id)
@@ -371,19 +379,19 @@ class ResultsWait(Wait):
             self._remaining_time(
                 values.Awaited([children.positions[child_id] for child_id in self._child_ids], self._now())
             )
-        unfinished, report_count = children.unfinished(self._child_ids)
-        remaining = (self._remaining_time() or self._time_after_retry()) if unfinished else 0
-        self._is_late = bool(unfinished)
+        unfinished_tasks, expected_report_count = children.poll(self._child_ids)
+        remaining = (self._remaining_time() or self._time_after_retry()) if unfinished_tasks else 0
+        self._is_late = bool(unfinished_tasks)
         if not remaining:
             return None
         waited = 0 if entry is None else self._now() - values.parse_awaited(entry.value).since
-        recheck = min(max(MIN_RECHECK, waited // 4), MAX_RECHECK) if self._needs_rechecks(unfinished) else FOREVER
-        return Pending((self.key, topic_key(OUTCOMES, report_count - 1)), min(remaining, recheck))
+        recheck = min(max(MIN_RECHECK, waited // 4), MAX_RECHECK) if self._needs_rechecks(unfinished_tasks) else FOREVER
+        return Pending((self.key, topic_key(OUTCOMES, expected_report_count - 1)), min(remaining, recheck))
 
-    def _needs_rechecks(self, unfinished: Sequence[TaskInfo]) -> bool:
+    def _needs_rechecks(self, unfinished_tasks: Sequence[TaskInfo]) -> bool:
         """Return whether to check the children's records from time to time. Each check takes a token of a rate."""
         journal, delivery = self.journal, self.journal.delivery
-        may_deadlock = delivery.ordered and any((task.partition or "").startswith("!") for task in unfinished)
+        may_deadlock = delivery.ordered and any((task.partition or "").startswith("!") for task in unfinished_tasks)
         if may_deadlock or not records_endings(journal.open_store()):
             return True
         (task,) = self._children.records([delivery.id]) if delivery.limit_key is not None else [None]
