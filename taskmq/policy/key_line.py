@@ -17,7 +17,8 @@ Grants
     its queue *serves* the list: while there is room, the front returns to its ready list, and its lane gets a *grant*.
     A grant reserves the room until a task of the lane starts. It belongs to the lane, so that an older task that was
     never parked still goes first. A front returns without a grant if its partition cannot start, or is hidden from the
-    claim because an earlier task has a handler that the claim cannot run.
+    claim because an earlier task has a handler that the claim cannot run. A partition can also become hidden after its
+    turn, so every grant expires, and a list that waits behind grants becomes due when the first of them does.
 
     A task leaves room for a more urgent front by that front's own ``n``, so a backlog with a larger ``n`` cannot keep
     the front waiting. At the same priority, a list whose own ``n`` is reached is passed over.
@@ -101,7 +102,8 @@ class Front(NamedTuple):
 
     The two are the same task, except in a list that an earlier version has filled or after a lane has got a new first
     task. ``weight`` is the partition's, or None in an aging queue, where ``tag`` is the task's sort key.
-    ``handler_ahead`` is that of the partition's first ready task, if that task precedes the front's.
+    ``handler_ahead`` is that of a parallel partition's first ready task, if that task precedes the front's. In an
+    ordered partition, ``can_start`` already requires that no task is ahead.
     """
 
     tag: int
@@ -144,13 +146,12 @@ IsOwn = Callable[[str, str], bool]
 
 
 class Grant(msgspec.Struct, array_like=True):
-    """A lane's right to start one task. It is doubtful if a task of another handler, perhaps unknown, is ahead."""
+    """A lane's right to start one task."""
 
     lane: str
     priority: int
     cost: int
     expires_at: int
-    is_doubtful: bool = False
 
 
 class Waiter(msgspec.Struct, array_like=True):
@@ -769,15 +770,11 @@ class KeyLine:
             parked_list.is_due = False
             return True
         reserved = self._room_to_leave(list_id, waiter.priority, waiter.cost, is_own, waiter)
-        fits_at = NEVER if len(waiter.active_grants(0, now)) >= MAX_PARKED else self._fits_at(list_id, reserved)
+        grant_count = len(waiter.active_grants(waiter.priority, now))
+        fits_at = NEVER if grant_count >= MAX_PARKED else self._fits_at(list_id, reserved)
         if fits_at == NOW:
             return False
-        # A timer costs round trips. A wait for slots within the queue needs none, unless a grant may stay unused.
-        needs_timer = limit._has_timers or any(
-            other.queue != waiter.queue or any(grant.is_doubtful for grant in other.grants)
-            for other in reserved.waiters.values()
-        )
-        retry_at = min(fits_at, reserved.expires_at) if needs_timer else fits_at
+        retry_at = min(fits_at, reserved.expires_at)
         for other in reserved.waiters.values() if reserved.blocked_until == NOW else ():
             if other.queue != waiter.queue:
                 if not other.held_until and not is_own(other.queue, other.handler):
@@ -795,8 +792,7 @@ class KeyLine:
         """Give the front its turn, and stamp the next task of its lane."""
         list_id, task = parked_list.id, front.task
         grants = self.state.waiters[list_id.name].grants
-        is_doubtful = front.handler_ahead not in (None, list_id.handler)
-        grants.append(Grant(task.lane, task.priority, task.cost, self.usage.now + GRANT_LIFETIME, is_doubtful))
+        grants.append(Grant(task.lane, task.priority, task.cost, self.usage.now + GRANT_LIFETIME))
         del grants[:-MAX_GRANTS]
         turns = self._turns(list_id.queue, task.priority)
         if front.weight is not None:

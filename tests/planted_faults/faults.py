@@ -151,7 +151,7 @@ FAULTS = {
     "worker: a parent waits for a report that has already arrived": PlantedFault(
         "_long_tasks/children.py",
         "self.reported + due_count",
-        "self.reported + len(unfinished)",
+        "self.reported + len(unfinished_tasks)",
         tests("handlers/test_child_failures.py", "just_after_the_read"),
     ),
     # ── endings ──
@@ -290,6 +290,24 @@ FAULTS = {
         "waiter ~= front and waiter.priority >= priority",
         "waiter ~= front and waiter.priority > priority",
         tests("conformance/test_redis.py", "budget"),
+    ),
+    "redis: a list waits forever behind an unused turn": PlantedFault(
+        "transport/redis/lua/include/key_line.lua",
+        "retry_at = min(retry_at, reserved.expires_at)",
+        "",
+        tests("conformance/test_redis.py", "key_ends_an_unused_turn"),
+    ),
+    "a list waits forever behind an unused turn": PlantedFault(
+        "policy/key_line.py",
+        "retry_at = min(fits_at, reserved.expires_at)",
+        "retry_at = fits_at",
+        tests("transport/test_idle_keys.py", "starves"),
+    ),
+    "a hidden partition gets turns at a key": PlantedFault(
+        "policy/key_line.py",
+        " and not front.is_hidden(list_id, is_own)",
+        "",
+        tests("conformance/test_memory.py", "key_leaves_no_room_for_a_partition"),
     ),
     "redis-cluster: renewals are answered in the wrong order": PlantedFault(
         "transport/redis/cluster/transport.py",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from taskmq.outcome import DeferLimit
+from taskmq.policy.limits import MAX_PARKED
 from taskmq.queue import Limit
 from taskmq.testing.conformance.kit import Kit, names, needs, occupy
 
@@ -221,51 +222,95 @@ def partition_saves_no_turns_while_its_handler_has_no_worker(kit: Kit) -> None:
     assert Counter(name[0] for name in kit.work_off()[:10])["a"] in (5, 6)
 
 
-@needs("fairness")
-def key_leaves_no_room_for_a_partition_behind_an_unknown_handler(kit: Kit) -> None:
-    """A partition whose head a claim cannot run takes no turn at a key (§8)."""
+def _park_two_partitions(kit: Kit, *, has_new_head: bool) -> None:
+    """Park three tasks of partition ``a`` and then of ``b``, and free the key's slot."""
     occupy(kit, ONE_SLOT)
-    kit.publish("head", handler="new", partition="a")
+    if has_new_head:
+        kit.publish("head", handler="new", partition="a")
     kit.publish(*names("a", 3), partition="a", limit=ONE_SLOT)
     kit.publish(*names("b", 3), partition="b", limit=ONE_SLOT)
     kit.ack("running")
-    for name in names("b", 3):
-        assert kit.claim(9, handlers=[("handler", "")]) == [name]
+
+
+def _claim_old(kit: Kit) -> list[str]:
+    """Claim as a worker that lacks the handler ``new``."""
+    return kit.claim(9, handlers=[("handler", "")])
+
+
+def _run_in_old_worker(kit: Kit, expected_names: list[str]) -> None:
+    for name in expected_names:
+        assert _claim_old(kit) == [name]
         kit.ack(name)
+
+
+def _give_turns(kit: Kit) -> None:
+    """Make a claim that gives the key's turns, but takes another task."""
+    kit.publish("plain", priority=9)
+    assert kit.claim(1) == ["plain"]
+    kit.ack("plain")
+
+
+@needs("fairness")
+def key_leaves_no_room_for_a_partition_behind_an_unknown_handler(kit: Kit) -> None:
+    """A partition whose head a claim cannot run takes no turn at a key (§8)."""
+    _park_two_partitions(kit, has_new_head=True)
+    _run_in_old_worker(kit, names("b", 3))
     assert kit.work_off() == ["head", *names("a", 3)]
 
 
 @needs("fairness")
 def key_leaves_room_for_an_unused_turn_for_a_minute(kit: Kit) -> None:
-    """A partition that has got its turn, and whose head is then handed back, delays the key once (§8)."""
-    occupy(kit, ONE_SLOT)
-    kit.publish("head", handler="new", partition="a")
-    kit.publish(*names("a", 3), partition="a", limit=ONE_SLOT)
-    kit.publish(*names("b", 3), partition="b", limit=ONE_SLOT)
-    kit.ack("running")
-    assert kit.claim(1) == ["head"]
-    kit.hand_back("head")
-    kit.advance(60)
-    for name in names("b", 3):
-        assert kit.claim(9, handlers=[("handler", "")]) == [name]
-        kit.ack(name)
+    """A partition that has got its turn, and then a head with an unknown handler, delays the key once (§8)."""
+    _park_two_partitions(kit, has_new_head=False)
+    _give_turns(kit)
+    kit.publish("head", handler="new", partition="a", priority=1)
+    kit.advance(59)
+    assert _claim_old(kit) == []
+    kit.advance(1)
+    _run_in_old_worker(kit, names("b", 3))
+    assert kit.work_off() == ["head", *names("a", 3)]
 
 
 @needs("fairness")
 def key_ends_an_unused_turn_after_a_change_to_its_backlog(kit: Kit) -> None:
     """A change at the key does not prolong the wait for a turn that a hidden partition cannot use (§8)."""
-    occupy(kit, ONE_SLOT)
-    kit.publish("head", handler="new", partition="a")
-    kit.publish("a", partition="a", limit=ONE_SLOT)
-    kit.publish("b", "cancelled", partition="b", limit=ONE_SLOT)
-    kit.ack("running")
+    _park_two_partitions(kit, has_new_head=True)
     assert kit.claim(1) == ["head"]
     kit.hand_back("head")
     kit.advance(1)
-    kit.cancel("cancelled")
-    assert kit.claim(9, handlers=[("handler", "")]) == []
+    kit.cancel("b3")
+    assert _claim_old(kit) == []
     kit.advance(59)
-    assert kit.claim(9, handlers=[("handler", "")]) == ["b"]
+    _run_in_old_worker(kit, names("b", 2))
+
+
+@needs("fairness")
+def key_gives_a_turn_to_a_started_head_before_an_unknown_handler(kit: Kit) -> None:
+    """A more urgent task with an unknown handler does not hide the started head of an ordered partition (§6, §8)."""
+    kit.publish("started", partition="!a", limit=ONE_SLOT)
+    assert kit.claim(1) == ["started"]
+    kit.publish("urgent", handler="new", partition="!a", priority=1)
+    kit.publish(*names("b", 5), partition="b", limit=ONE_SLOT)
+    kit.retry("started")
+    _run_in_old_worker(kit, ["b1", "b2", "started", "b3"])
+
+
+@needs("fairness")
+def key_serves_an_urgent_task_before_many_unused_turns(kit: Kit) -> None:
+    """The unused turns of a lower priority delay no urgent task, however many they are (§10)."""
+    limit = Limit("k", MAX_PARKED)
+    kit.publish(*names("r", MAX_PARKED), limit=limit)
+    running_names = kit.claim(MAX_PARKED)
+    kit.publish(*names("low", MAX_PARKED), limit=limit)
+    kit.ack(*running_names)
+    for _ in range(10):  # a store may limit the turns that one claim gives
+        _give_turns(kit)
+    kit.publish(*names("u", MAX_PARKED), priority=5, limit=limit)
+    assert kit.claim(MAX_PARKED) == names("u", MAX_PARKED)
+    kit.publish("urgent", priority=5, limit=limit)
+    kit.ack("u1")
+    kit.publish("medium", priority=3)
+    assert kit.claim(1) == ["urgent"]
 
 
 @needs("fairness")

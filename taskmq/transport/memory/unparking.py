@@ -40,7 +40,7 @@ class Fronts:
         task = self._front_task = queue.tasks[first.seq]
         partition = task.partition
         assert partition is not None
-        head = None if partition is queue.unpartitioned else partition.head()
+        head = None if partition is queue.unpartitioned or partition.ordered else partition.head()
         return Front(
             tag=task.key()[0] if queue.aging_us else entry.tag,
             seq=entry.seq,

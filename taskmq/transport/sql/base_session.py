@@ -184,8 +184,9 @@ class BaseSession:
         for row in rows:
             self.execute(INSERT_PARKED, **row._asdict())
 
-    def parked_lists_with_returns_due(self, queue_id: int) -> list[tuple[int, str, int]]:
-        return [(handler_id, key, n) for handler_id, key, n in self.query(OWING, queue=queue_id)]
+    def parked_lists_with_returns_due(self, queue_id: int) -> Callable[[], list[tuple[int, str, int]]]:
+        rows = self.query_later(OWING, queue=queue_id)
+        return lambda: [(handler_id, key, n) for handler_id, key, n in rows()]
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
         return [RateRow(*row) for row in self.query(LOAD_RATES, keys=keys)]

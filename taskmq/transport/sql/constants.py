@@ -62,7 +62,7 @@ NEXT_TIMER = "least(due_at, expires_at)"
 BLOCK_END = "(blocked_until+0)"
 """When a partition's block ends. The ``+0`` stops single-queue statements from using this index."""
 
-# values of a queue's ``limited`` column: it has had tasks with limit keys, or also with key rates
+# values of a queue's ``limited`` column: it has had tasks with limit keys, or also parked lists with timers
 LIMITED, RATED = 1, 2
 
 CUSTOMER_IDS = 1 << 62

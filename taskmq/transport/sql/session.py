@@ -338,8 +338,8 @@ class Session(Protocol):
         """Replace the state of these keys. Delete a key that has no running tasks, no line and no ``rows``."""
         ...
 
-    def parked_lists_with_returns_due(self, queue_id: int) -> list[tuple[int, str, int]]:
-        """Return handler, key and n of the queue's parked lists that are due.
+    def parked_lists_with_returns_due(self, queue_id: int) -> Promise[list[tuple[int, str, int]]]:
+        """Request handler, key and n of the queue's parked lists that are due.
 
         Like ``parked_lists_with_tokens``, this may ignore the changes of this transaction.
         """

@@ -27,6 +27,7 @@ from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.reconnect import KeyInUse
+from taskmq.transport.sql.base_session import LOAD_RATES
 from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
@@ -412,10 +413,12 @@ class MysqlSession(NetworkedSession):
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
         self._ask_for_limit_rules()
         parameters = (self.namespace, list(keys))
+        read_rates = self.query_later(LOAD_RATES, keys=keys)  # any key with parked tasks may have a timer
         running, parked = (
             self._defer(statements.LIMITS_RUNNING, parameters),
             self._send_now(statements.LIMITS_PARKED, parameters),
         )
+        self._cache_rates(keys, read_rates())
         return {row[0]: LimitRow(*row[1:]) for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:

@@ -6,14 +6,14 @@ rows, numbered by *slot*, so that concurrent transactions rarely update the same
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar, Protocol
 
 from taskmq.transport.sql.base_session import LIMIT_RULES, BaseSession
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.networked.clock import DeferredResult, ServerTime
-from taskmq.transport.sql.rows import DueTask, PartitionRow, QueueRow, TaskRow
+from taskmq.transport.sql.rows import DueTask, PartitionRow, QueueRow, RateRow, TaskRow
 from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.statements.fragments import NEVER
 
@@ -62,6 +62,8 @@ class NetworkedSession(ServerTime, BaseSession):
         """The tasks that were prefetched with the lock."""
         self._limit_rules: Promise[Sequence[Sequence[Any]]] | None = None
         """The rows of the limit rules, which are requested as soon as the limits are locked."""
+        self._rate_rows: dict[str, list[RateRow]] = {}
+        """The rates and timers that were read together with their limit keys, and have not been changed since."""
 
     def _defer(self, statement: str, parameters: Any = ()) -> DeferredResult:
         """Defer a statement until the next query. Its result is available after that."""
@@ -109,6 +111,28 @@ class NetworkedSession(ServerTime, BaseSession):
 
     def limit_rules(self) -> str:
         return next((row[0] for row in self._ask_for_limit_rules()()), "")
+
+    def _cache_rates(self, keys: Iterable[str], rows: Iterable[Sequence[Any]]) -> None:
+        """Keep all rows that these keys have in ``taskmq_rates``, so that ``load_rates`` needs no round trip."""
+        self._rate_rows.update({key: [] for key in keys})
+        for row in rows:
+            self._rate_rows[row[0]].append(RateRow(*row))
+
+    def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
+        if all(key in self._rate_rows for key in keys):
+            return [row for key in keys for row in self._rate_rows[key]]
+        return self._read_rates(keys)
+
+    def write_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
+        for key in keys:
+            self._rate_rows.pop(key, None)
+        self._replace_rates(keys, rows)
+
+    def _read_rates(self, keys: Sequence[str]) -> list[RateRow]:
+        return super().load_rates(keys)
+
+    def _replace_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
+        super().write_rates(keys, rows)
 
     def lock_later(self, names: Sequence[str]) -> None:
         self._defer(self.statements.LOCK, {"namespace": self.namespace, "names": list(names)})

@@ -186,8 +186,9 @@ class LimitState:
         self, queue: QueueRow, handler_ids: Collection[int], maximum: int, *, has_timers: bool
     ) -> tuple[list[KeyLine], int]:
         """Return the keys at which the queue has a due list, in order, and how many timers have ended."""
+        read_due_lists = self._session.parked_lists_with_returns_due(queue.queue_id)
         timer_count = self._load_timers(queue, self._session.now(), maximum) if has_timers else 0
-        rows = self._session.parked_lists_with_returns_due(queue.queue_id)
+        rows = read_due_lists()
         self._load({key for _, key, _ in rows}, with_rates={key for _, key, n in rows if n < 0})
         due_lines = []
         for key, line in sorted(self._lines_of(queue, handler_ids).items()):

@@ -112,7 +112,7 @@ class Fronts:
         start, turn = self._first_turn(list_id, 1)
         task, partition = start.lanes[turn.lane][0], self._queue_state.lane(turn.lane)
         is_aging, self._lane_of_front = bool(self._queue_state.row.aging_us), turn.lane
-        head = None if partition is self._queue_state.unpartitioned else partition.head
+        head = None if partition is self._queue_state.unpartitioned or partition.ordered else partition.head
         return Front(
             tag=turn.s1 if is_aging else turn.tag,
             seq=turn.seq,

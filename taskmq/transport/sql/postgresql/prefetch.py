@@ -209,19 +209,17 @@ class Prefetch:
 
     # ── with the lock of the limits ──
 
-    def limit_keys(self, cache: ReadAhead) -> tuple[set[str], set[str]]:
-        """Return the limit keys that the operation may use, and those among them that have a rate."""
+    def limit_keys(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> tuple[set[str], set[str]]:
+        """Return the limit keys that the operation may use, and those that may have a rate or a timer."""
         changing = [*cache.running, *(task.seq for tasks in cache.due.values() for task in tasks)]
         stored = cache.limits.values() if self._claim_limit else filter(None, map(cache.limits.get, changing))
         limits = [part(*limit) for limit in set(stored)]
         limits += [message.limit for message in self._expected.messages if message.limit is not None]
-        # Both queries have the limit key in column 2. A negative ``n`` in column 3 means a rate or a budget.
-        with_returns_due = self.rows(queries.LISTS_WITH_RETURNS_DUE) or ()
-        rated = {limit.key for limit in limits if limit._has_timers} | {
-            row[2] for row in with_returns_due if row[3] < 0
-        }
-        rated.update(row[2] for row in self.rows(queries.LISTS_WITH_TOKENS) or ())
-        return {limit.key for limit in limits} | {row[2] for row in with_returns_due} | rated, rated
+        due_lists = [*(self.rows(queries.LISTS_WITH_RETURNS_DUE) or ()), *(self.rows(queries.LISTS_WITH_TOKENS) or ())]
+        keys = {limit.key for limit in limits} | {key for _, _, key, *_ in due_lists}
+        if any(queue.limited == RATED for queue in queues):
+            return keys, keys
+        return keys, {limit.key for limit in limits if limit._has_timers}
 
     def ask_for_parked(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> None:
         """Defer the queries for the tasks that may be unparked, and for the lanes of those that may be parked."""

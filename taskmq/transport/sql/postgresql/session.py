@@ -131,7 +131,6 @@ class PgSession(PlainStatements, NetworkedSession):
         self._enqueue_rows: dict[str, list[Row] | None] = {}
         """The prefetched ids, keys and seqs of an enqueue, by statement. Each result is used once."""
         self._limit_rows: dict[str, tuple[LimitRow, list[ParkedRow]]] = {}
-        self._rate_rows: dict[str, list[RateRow]] = {}
         """The prefetched state of limit keys. Each is used once, before this transaction changes it."""
         self.unlocked_statements: UnlockedStatements | None = self
         self.unlocked_publisher: UnlockedPublisher | None = self
@@ -476,7 +475,7 @@ class PgSession(PlainStatements, NetworkedSession):
         """Lock and read the limits that the operation may use, in one round trip."""
         prefetch, cache = self._prefetch, self._cache
         assert prefetch is not None
-        keys, rated = prefetch.limit_keys(cache)
+        keys, rated = prefetch.limit_keys(cache, queues)
         if not keys:
             return
         running, parked = self._ask_for_limits(sorted(keys))
@@ -488,9 +487,7 @@ class PgSession(PlainStatements, NetworkedSession):
         self._limit_rows = {key: (limit_rows.get(key, LimitRow()), []) for key in keys}
         for row in parked.rows:
             self._limit_rows[row[0]][1].append(ParkedRow(*row))
-        self._rate_rows = {key: [] for key in rated}
-        for row in rates.rows if rates else ():
-            self._rate_rows[row[0]].append(RateRow(*row))
+        self._cache_rates(rated, rates.rows if rates else ())
 
     def _lock_limits(self) -> None:
         self._defer(statements.LOCK_LIMITS, (self.namespace,))
@@ -529,25 +526,19 @@ class PgSession(PlainStatements, NetworkedSession):
         if rows:
             self._defer(statements.INSERT_PARKED, (self.namespace, _json([row._asdict() for row in rows])))
 
-    def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
-        if keys and all(key in self._rate_rows for key in keys):
-            return [row for key in keys for row in self._rate_rows[key]]
+    def _read_rates(self, keys: Sequence[str]) -> list[RateRow]:
         return [RateRow(*row) for row in self._rows(statements.LIMITS_RATES, (list(keys), self.namespace))]
 
-    def write_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
-        for key in keys:
-            self._rate_rows.pop(key, None)
+    def _replace_rates(self, keys: Sequence[str], rows: Sequence[RateRow]) -> None:
         self._defer(statements.DELETE_RATES, (list(keys), self.namespace))
         if rows:
             self._defer(statements.INSERT_RATES, (self.namespace, _json([row._asdict() for row in rows])))
 
-    def parked_lists_with_returns_due(self, queue_id: int) -> list[tuple[int, str, int]]:
+    def parked_lists_with_returns_due(self, queue_id: int) -> Callable[[], list[tuple[int, str, int]]]:
         rows = self._prefetch.rows(prefetch_statements.LISTS_WITH_RETURNS_DUE) if self._prefetch else None
-        return (
-            super().parked_lists_with_returns_due(queue_id)
-            if rows is None
-            else [row[1:4] for row in rows if row[0] == queue_id]
-        )
+        if rows is None:
+            return super().parked_lists_with_returns_due(queue_id)
+        return lambda: [row[1:4] for row in rows if row[0] == queue_id]
 
     def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
         rows = self._prefetch.rows(prefetch_statements.LISTS_WITH_TOKENS) if self._prefetch else None

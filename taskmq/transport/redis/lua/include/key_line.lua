@@ -473,14 +473,9 @@ local function defer(key, list, is_own)
     return true
   end
   local reserved = reserved_room(key, list, waiter.priority, waiter.cost, is_own, waiter)
-  local retry_at = #active_grants(waiter, 0, ALL) >= MAX_PARKED and NEVER or fits_at(key, list, reserved)
+  local retry_at = #active_grants(waiter, waiter.priority, ALL) >= MAX_PARKED and NEVER or fits_at(key, list, reserved)
   if retry_at == NOW then return false end
-  local needs_timer = list.terms.rate or list.terms.budget
-  for _, other in pairs(reserved.waiters) do
-    needs_timer = needs_timer or other.queue ~= waiter.queue
-    for _, grant in ipairs(other.grants) do needs_timer = needs_timer or grant.is_doubtful end
-  end
-  if needs_timer then retry_at = min(retry_at, reserved.expires_at) end
+  retry_at = min(retry_at, reserved.expires_at)
   for _, other in pairs(reserved.blocked_until == NOW and reserved.waiters or NONE) do
     if other.queue ~= waiter.queue then
       if other.held_until == 0 and not is_own(other.queue, other.spec) then other.held_until = now + other.hold end
@@ -510,10 +505,8 @@ end
 -- Give the front its turn, and stamp the next task of its lane.
 local function grant_front(key, list, front, parked_tasks)
   local task, grants = front.task, key.waiters[list.name].grants
-  grants[#grants + 1] = {
-    lane = task.lane, priority = task.priority, cost = task.cost, expires_at = now + GRANT_LIFETIME,
-    is_doubtful = (front.spec_ahead or list.spec) ~= list.spec
-  }
+  grants[#grants + 1] =
+    {lane = task.lane, priority = task.priority, cost = task.cost, expires_at = now + GRANT_LIFETIME}
   if #grants > MAX_GRANTS then table.remove(grants, 1) end
   local turns = turns_of(key, list.queue, task.priority)
   if front.weight then turns.clock, list.last_tag = max(turns.clock, front.tag), max(list.last_tag, front.tag) end

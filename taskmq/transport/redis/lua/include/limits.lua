@@ -52,7 +52,7 @@ local WAITER_FIELDS = {
   'queue_weight', 'priority', 'tag', 'seq', 'cost', 'deferred_until', 'demand', 'hold', 'held_until', 'rest_until'
 }
 local WAITER = '^W(([^\t]+)\t(%d+)\t[%d,]+)\t(%d)(.*)$' -- the list's name, is_stale, and " " before each other field
-local GRANT = '^[GD](%d) (%d+) (%d+) (.*)$' -- of the waiter above: D if doubtful, priority, cost, expires_at and lane
+local GRANT = '^[GD](%d) (%d+) (%d+) (.*)$' -- of the waiter above: priority, cost, expires_at and lane
 local TURNS = '^T(%d) (%d+) (%d+) (.*)$' -- priority, clock, service and queue
 
 local function current_terms(key, copy) return key.rules and limits.rules.current(key.rules, key.name, copy) or copy end
@@ -87,12 +87,10 @@ local function parse_waiters(key, text)
         waiter[WAITER_FIELDS[position]] = tonumber(number)
       end
       key.waiters[name] = waiter
-    elseif kind == 'G' or kind == 'D' then
+    elseif kind == 'G' or kind == 'D' then -- an earlier version has also written D
       local priority, cost, expires_at, lane = match(entry, GRANT)
-      waiter.grants[#waiter.grants + 1] = {
-        lane = lane, priority = tonumber(priority), cost = tonumber(cost), expires_at = tonumber(expires_at),
-        is_doubtful = kind == 'D'
-      }
+      waiter.grants[#waiter.grants + 1] =
+        {lane = lane, priority = tonumber(priority), cost = tonumber(cost), expires_at = tonumber(expires_at)}
     else
       local priority, clock, service, queue_name = match(entry, TURNS)
       key.turns[#key.turns + 1] =
@@ -109,8 +107,7 @@ local function waiters_text(key)
     for i = 1, #WAITER_FIELDS do fields[i + 1] = int_text(waiter[WAITER_FIELDS[i]]) end
     entries[#entries + 1] = concat(fields, ' ')
     for _, grant in ipairs(waiter.grants) do
-      local kind = grant.is_doubtful and 'D' or 'G'
-      entries[#entries + 1] = format('%s%d %d %d ', kind, grant.priority, grant.cost, grant.expires_at) .. grant.lane
+      entries[#entries + 1] = format('G%d %d %d ', grant.priority, grant.cost, grant.expires_at) .. grant.lane
     end
   end
   for _, turns in ipairs(key.turns) do

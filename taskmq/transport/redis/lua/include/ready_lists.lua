@@ -243,9 +243,9 @@ local function could_start(partition, task)
   return not member or sorts_before(partition.parked_score, partition.parked, score, member)
 end
 
--- Return the spec of the partition's first ready task, if that task precedes this parked one.
+-- Return the spec of a parallel partition's first ready task, if that task precedes this parked one.
 local function spec_ahead(queue, partition, task)
-  if partition.plain then return nil end
+  if partition.plain or partition.ordered then return nil end
   local member, score = zfirst(partition.line)
   return member and sorts_before(score, member, ready_score(queue, task), ready_member(task)) and spec_in(member) or nil
 end
