@@ -8,6 +8,6 @@
 * ``retry``: What happens to a task when an attempt fails.
 * ``transitions``: Where a task goes when its delivery ends.
 * ``key_usage``: Whether a limit key has room for a task.
-* ``key_line``: Which waiting task gets that room.
+* ``key_line``: Which waiting task gets that room. ``parked_lists`` has the values that stores keep for it.
 * ``schedule``, ``cron``, ``workflow``, ``checkpoints``: The rules of schedules, workflows and long tasks.
 """

@@ -9,10 +9,11 @@ from sortedcontainers import SortedList
 
 from taskmq.message import Message
 from taskmq.policy import claim, key_rate
-from taskmq.policy.key_line import KeyLine, Waiter, WaitingTask
+from taskmq.policy.key_line import KeyLine
 from taskmq.policy.key_usage import NOW, KeyUsage
 from taskmq.policy.limits import Parking
 from taskmq.policy.order import Key
+from taskmq.policy.parked_lists import Waiter, WaitingTask
 from taskmq.queue import Limit, Rate
 from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.memory.limits import Limits, ParkedTasks

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from taskmq.policy.key_line import IsOwn
 from taskmq.policy.limits import Parking
 from taskmq.policy.order import SEQ, Key
+from taskmq.policy.parked_lists import IsOwn
 from taskmq.transport.base import Reserve
 from taskmq.transport.memory.ready_lists import Spec
 from taskmq.transport.memory.records import QueueRecord

@@ -12,10 +12,11 @@ from itertools import islice, takewhile
 
 from sortedcontainers import SortedDict, SortedList, SortedSet
 
-from taskmq.policy.key_line import IsOwn, KeyLine, ListId, WaitingTask
+from taskmq.policy.key_line import KeyLine
 from taskmq.policy.key_usage import KeyUsage
 from taskmq.policy.limits import MAX_PARKED, list_limit
 from taskmq.policy.order import SEQ, Key
+from taskmq.policy.parked_lists import IsOwn, ListId, WaitingTask
 from taskmq.queue import Limit
 from taskmq.transport.base import LimitInfo
 from taskmq.transport.limit_encoding import terms

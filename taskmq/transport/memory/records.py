@@ -20,9 +20,9 @@ from sortedcontainers import SortedList
 
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, HERE, Message, available_at
 from taskmq.policy import claim, partition_settings, queue_rate
-from taskmq.policy.key_line import ListId, WaitingTask
 from taskmq.policy.limits import MAX_SCANNED
 from taskmq.policy.order import SEQ, Key, band_of, sort_key
+from taskmq.policy.parked_lists import ListId, WaitingTask
 from taskmq.policy.partition_fairness import Clocks
 from taskmq.queue import Limit, Partition, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskState, state_in_wait

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from taskmq.policy.key_line import Front, IsOwn, ListId, WaitingTask
 from taskmq.policy.order import SEQ
+from taskmq.policy.parked_lists import Front, IsOwn, ListId, WaitingTask
 from taskmq.transport.memory.limits import handler_name
 from taskmq.transport.memory.records import QueueRecord, TaskRecord
 
@@ -25,7 +25,7 @@ def return_parked(queue: QueueRecord, is_own: IsOwn, maximum: int) -> int:
 
 
 class Fronts:
-    """The ``key_line.ParkedTasks`` of one queue."""
+    """The ``parked_lists.ParkedTasks`` of one queue."""
 
     def __init__(self, queue: QueueRecord) -> None:
         self._queue = queue

@@ -388,7 +388,7 @@ class RateRow(NamedTuple):
 
 
 class LimitRow(NamedTuple):
-    """A limit key's number of running tasks, and its ``key_line.LineState`` as JSON if tasks wait for it."""
+    """A limit key's number of running tasks, and its ``parked_lists.LineState`` as JSON if tasks wait for it."""
 
     running: int = 0
     line: str | None = None

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from taskmq.policy.key_line import IsOwn, ListId, WaitingTask
 from taskmq.policy.limits import Parking
 from taskmq.policy.order import HANDLER_ID, SEQ, Key
+from taskmq.policy.parked_lists import IsOwn, ListId, WaitingTask
 from taskmq.queue import Limit
 from taskmq.transport.base import Reserve
 from taskmq.transport.sql.operations.queue_state import QueueState

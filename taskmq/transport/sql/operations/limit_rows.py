@@ -15,9 +15,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from taskmq.policy.key_line import KeyLine, LineState, ListId, ParkedList
+from taskmq.policy.key_line import KeyLine
 from taskmq.policy.key_usage import NEVER, KeyUsage
 from taskmq.policy.limits import list_limit
+from taskmq.policy.parked_lists import LineState, ListId, ParkedList
 from taskmq.queue import Limit, Rate
 from taskmq.transport.limit_encoding import part, short_terms, terms, with_terms
 from taskmq.transport.sql.rows import LimitRow, ParkedRow, RateRow

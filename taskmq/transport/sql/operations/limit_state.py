@@ -12,10 +12,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
-from taskmq.policy.key_line import IsOwn, KeyLine, ListId, WaitingTask
+from taskmq.policy.key_line import KeyLine
 from taskmq.policy.key_usage import NEVER
 from taskmq.policy.limits import MAX_PARKED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
+from taskmq.policy.parked_lists import IsOwn, ListId, WaitingTask
 from taskmq.queue import Limit
 from taskmq.transport.limit_rules import Rules, rules_in
 from taskmq.transport.sql.constants import PARKED

@@ -27,9 +27,9 @@ import msgspec
 
 from taskmq.policy import partition_settings
 from taskmq.policy.claim import UNPARTITIONED
-from taskmq.policy.key_line import ListId, WaitingTask
 from taskmq.policy.limits import MAX_SCANNED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, band_of
+from taskmq.policy.parked_lists import ListId, WaitingTask
 from taskmq.policy.partition_fairness import Clocks
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join, part

@@ -27,9 +27,9 @@ from msgspec.structs import replace
 from taskmq._utils.randomness import system_random
 from taskmq.message import Delivery
 from taskmq.policy import claim, queue_rate
-from taskmq.policy.key_line import IsOwn
 from taskmq.policy.limits import MAX_PARKED, Parking
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, priority_of
+from taskmq.policy.parked_lists import IsOwn
 from taskmq.policy.queue_ranking import QueueRank
 from taskmq.transport.base import Reserve, Reserved
 from taskmq.transport.limit_encoding import plain_key

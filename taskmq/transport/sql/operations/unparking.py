@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from taskmq.policy.key_line import Front, IsOwn, KeyLine, ListId, WaitingTask
+from taskmq.policy.key_line import KeyLine
 from taskmq.policy.key_usage import NOW
 from taskmq.policy.limits import MAX_PARKED
 from taskmq.policy.order import HANDLER_ID
+from taskmq.policy.parked_lists import Front, IsOwn, ListId, WaitingTask
 from taskmq.transport.sql.constants import COUNT_READY, COUNT_RETRYING, DUE, RATED, READY
 from taskmq.transport.sql.operations.limit_state import waiting_task
 from taskmq.transport.sql.operations.queue_state import QueueState
@@ -66,7 +67,7 @@ class _ListStart:
 
 
 class Fronts:
-    """The ``key_line.ParkedTasks`` of one queue, for the due lists of these keys."""
+    """The ``parked_lists.ParkedTasks`` of one queue, for the due lists of these keys."""
 
     def __init__(self, queue_state: QueueState, lines: Sequence[KeyLine]) -> None:
         self._queue_state = queue_state
