@@ -72,7 +72,7 @@ class _Callers:
 
     def __init__(self) -> None:
         self._call_counts: dict[Task | None, int] = {}
-        self._unwatched: set[Task | None] = set()
+        self._tasks_to_check: set[Task | None] = set()
 
     def __contains__(self, task: object) -> bool:
         return task in self._call_counts
@@ -80,31 +80,31 @@ class _Callers:
     def add(self, task: Task | None) -> None:
         """Record that a task has begun a call."""
         self._call_counts[task] = self._call_counts.get(task, 0) + 1
-        self._unwatched.add(task)
+        self._tasks_to_check.add(task)
 
     def remove(self, task: Task | None) -> None:
         """Record that a task has ended a call."""
         if remaining_count := self._call_counts.pop(task) - 1:
             self._call_counts[task] = remaining_count
         else:
-            self._unwatched.discard(task)
+            self._tasks_to_check.discard(task)
 
     def has_cancel_request(self) -> bool:
         """Return whether any of the tasks has been asked to cancel."""
-        return any(map(_count_cancel_requests, filter(None, self._unwatched)))
+        return any(map(_count_cancel_requests, filter(None, self._tasks_to_check)))
 
     async def block_on(self, future: WatchedFuture) -> None:
         """Await a future. Meanwhile, the current task is checked only after a request to cancel."""
         task = asyncio.current_task()
         if task is None or task not in self._call_counts or task.cancelling():
             return await future
-        future.on_cancel = partial(self._unwatched.add, task)
-        self._unwatched.discard(task)
+        future.on_cancel = partial(self._tasks_to_check.add, task)
+        self._tasks_to_check.discard(task)
         try:
             return await future
         finally:
             future.on_cancel = None
-            self._unwatched.add(task)
+            self._tasks_to_check.add(task)
 
 
 class _Slots:
