@@ -18,7 +18,7 @@ Grants
     A grant reserves the room until a task of the lane starts. It belongs to the lane, so that an older task that was
     never parked still goes first. A front returns without a grant if its partition cannot start, or is hidden from the
     claim because an earlier task has a handler that the claim cannot run. A partition can also become hidden after its
-    turn, so every grant expires, and a list that waits behind grants becomes due when the first of them does.
+    turn, so every grant expires, and a list that waits behind grants becomes due when the first of them expires.
 
     A task leaves room for a more urgent front by that front's own ``n``, so a backlog with a larger ``n`` cannot keep
     the front waiting. At the same priority, a list whose own ``n`` is reached is passed over.

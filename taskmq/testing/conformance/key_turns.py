@@ -314,6 +314,18 @@ def key_serves_an_urgent_task_before_many_unused_turns(kit: Kit) -> None:
 
 
 @needs("fairness")
+def key_of_the_greatest_length_continues_after_a_pause(kit: Kit) -> None:
+    """A key that is too long to have a rate can still have a timer (§8)."""
+    limit = Limit("k" * 512, 1)
+    occupy(kit, limit)
+    kit.publish("parked", limit=limit)
+    assert kit.settle("running", DeferLimit(5_000_000))
+    assert kit.claim(9) == []
+    kit.advance(5)
+    assert sorted(kit.work_off()) == ["parked", "running"]
+
+
+@needs("fairness")
 def key_is_paused_by_its_handler(kit: Kit) -> None:
     """``DeferLimit`` pauses a key with slots or a rate, also in a store without budgets (§8)."""
     for key, limit in (("a", Limit("a", 2)), ("b", Limit("b", rate="100/m"))):

@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 from taskmq.message import Message
 from taskmq.policy.order import SEQ
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import join, with_terms
+from taskmq.transport.limit_encoding import join
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.rows import (
     Entry,
@@ -81,9 +81,9 @@ INSERT_RATE = """
 INSERT INTO taskmq_rates(namespace, limit_key, n, moment, handler_id, terms, opens_at)
 VALUES (:namespace, :limit_key, :n, :moment, :handler_id, :terms, :opens_at)
 """
-# The queue's parked lists whose next rate token is available.
+# The keys of the queue's parked lists whose timers have ended.
 OPENING = """
-SELECT r.handler_id, limit_key, terms FROM taskmq_handlers h JOIN taskmq_rates r ON r.handler_id=h.handler_id
+SELECT limit_key FROM taskmq_handlers h JOIN taskmq_rates r ON r.handler_id=h.handler_id
 WHERE h.queue_id=:queue AND opens_at<=:now ORDER BY opens_at, terms, limit_key, h.name, h.version LIMIT :limit
 """
 
@@ -197,9 +197,8 @@ class BaseSession:
         for row in rows:
             self.execute(INSERT_RATE, **row._asdict())
 
-    def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
-        rows = self.query(OPENING, queue=queue_id, now=now, limit=limit)
-        return [(handler_id, with_terms(key, text)) for handler_id, key, text in rows]
+    def keys_with_timers(self, queue_id: int, now: int, limit: int) -> list[str]:
+        return [key for (key,) in self.query(OPENING, queue=queue_id, now=now, limit=limit)]
 
     def parked_fronts(
         self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]

@@ -341,7 +341,7 @@ class Session(Protocol):
     def parked_lists_with_returns_due(self, queue_id: int) -> Promise[list[tuple[int, str, int]]]:
         """Request handler, key and n of the queue's parked lists that are due.
 
-        Like ``parked_lists_with_tokens``, this may ignore the changes of this transaction.
+        Like ``keys_with_timers``, this may ignore the changes of this transaction.
         """
         ...
 
@@ -353,8 +353,8 @@ class Session(Protocol):
         """Replace the rate state of these keys."""
         ...
 
-    def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
-        """Return handler and limit of the queue's parked lists that become due by ``now``, earliest first."""
+    def keys_with_timers(self, queue_id: int, now: int, limit: int) -> list[str]:
+        """Return the key of each of the queue's parked lists that become due by ``now``, earliest first."""
         ...
 
     def parked_fronts(

@@ -119,7 +119,7 @@ class NetworkedSession(ServerTime, BaseSession):
             self._rate_rows[row[0]].append(RateRow(*row))
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
-        if all(key in self._rate_rows for key in keys):
+        if keys and all(key in self._rate_rows for key in keys):  # a call without keys checks that the table exists
             return [row for key in keys for row in self._rate_rows[key]]
         return self._read_rates(keys)
 

@@ -166,11 +166,10 @@ class LimitState:
 
     def _load_timers(self, queue: QueueRow, until: int, maximum: int) -> int:
         """Load the keys of the queue's first lists that become due by this time, and return the number of lists."""
-        limits = [limit for _, limit in self._session.parked_lists_with_tokens(queue.queue_id, until, maximum)]
-        keys = {limit.key for limit in limits}
-        self._load(keys, with_rates=keys)
+        keys = self._session.keys_with_timers(queue.queue_id, until, maximum)
+        self._load(set(keys), with_rates=keys)
         self._changed_keys.update(keys)
-        return len(limits)
+        return len(keys)
 
     def _lines_of(self, queue: QueueRow, handler_ids: Collection[int]) -> dict[str, KeyLine]:
         """Return the loaded keys at which the queue, which has these handlers, has parked lists."""

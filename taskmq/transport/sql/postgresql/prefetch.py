@@ -24,6 +24,7 @@ from taskmq.policy.order import HANDLER_ID, SEQ
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join, part, with_terms
 from taskmq.transport.sql.constants import KEYS_PER_READ, RATED, RUNNING, SHARED_BATCH
+from taskmq.transport.sql.operations.limit_rows import TIMER_TERMS
 from taskmq.transport.sql.operations.publish import handler_of
 from taskmq.transport.sql.operations.queue_state import known_handlers
 from taskmq.transport.sql.postgresql import prefetch_statements as queries
@@ -233,7 +234,8 @@ class Prefetch:
                 counts[handler_id, Limit(key, n)] += returns_due
         with_tokens = self.rows(queries.LISTS_WITH_TOKENS) or ()
         for _, handler_id, key, terms in with_tokens:
-            counts[handler_id, with_terms(key, terms)] += max(2, MAX_PARKED // len(with_tokens))
+            if terms != TIMER_TERMS:  # these terms name no list
+                counts[handler_id, with_terms(key, terms)] += max(2, MAX_PARKED // len(with_tokens))
         if counts:
             # One more turn is read, which becomes the front of the list.
             self._requested_lists = {at: min(count, MAX_PARKED) + 1 for at, count in islice(counts.items(), MAX_PARKED)}

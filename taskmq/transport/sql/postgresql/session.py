@@ -39,7 +39,7 @@ from taskmq._utils.randomness import system_random
 from taskmq.policy.limits import MAX_PARKED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import part, with_terms
+from taskmq.transport.limit_encoding import part
 from taskmq.transport.reconnect import KeyInUse
 from taskmq.transport.sql.constants import DUE, READY
 from taskmq.transport.sql.fast_session import FastStatements, Notice, Promise, UnlockedPublisher, UnlockedStatements
@@ -475,11 +475,11 @@ class PgSession(PlainStatements, NetworkedSession):
         """Lock and read the limits that the operation may use, in one round trip."""
         prefetch, cache = self._prefetch, self._cache
         assert prefetch is not None
-        keys, rated = prefetch.limit_keys(cache, queues)
+        keys, rate_keys = prefetch.limit_keys(cache, queues)
         if not keys:
             return
         running, parked = self._ask_for_limits(sorted(keys))
-        rates = self._defer(statements.LIMITS_RATES, (sorted(rated), self.namespace)) if rated else None
+        rates = self._defer(statements.LIMITS_RATES, (sorted(rate_keys), self.namespace)) if rate_keys else None
         prefetch.ask_for_parked(cache, queues)
         self.send()
         prefetch.fill_parked(cache)
@@ -487,7 +487,7 @@ class PgSession(PlainStatements, NetworkedSession):
         self._limit_rows = {key: (limit_rows.get(key, LimitRow()), []) for key in keys}
         for row in parked.rows:
             self._limit_rows[row[0]][1].append(ParkedRow(*row))
-        self._cache_rates(rated, rates.rows if rates else ())
+        self._cache_rates(rate_keys, rates.rows if rates else ())
 
     def _lock_limits(self) -> None:
         self._defer(statements.LOCK_LIMITS, (self.namespace,))
@@ -540,11 +540,11 @@ class PgSession(PlainStatements, NetworkedSession):
             return super().parked_lists_with_returns_due(queue_id)
         return lambda: [row[1:4] for row in rows if row[0] == queue_id]
 
-    def parked_lists_with_tokens(self, queue_id: int, now: int, limit: int) -> list[tuple[int, Limit]]:
+    def keys_with_timers(self, queue_id: int, now: int, limit: int) -> list[str]:
         rows = self._prefetch.rows(prefetch_statements.LISTS_WITH_TOKENS) if self._prefetch else None
         if rows is None or len(rows) >= MAX_PARKED or now > self.now():
-            return super().parked_lists_with_tokens(queue_id, now, limit)
-        return [(row[1], with_terms(row[2], row[3])) for row in rows if row[0] == queue_id]
+            return super().keys_with_timers(queue_id, now, limit)
+        return [row[2] for row in rows if row[0] == queue_id]
 
     def parked_fronts(
         self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]
