@@ -252,6 +252,7 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     """The id of the task that has spawned this one."""
     damaged: bool = False
     """Its stored body cannot be read in full, so ``args`` and ``kwargs`` may be missing."""
+    _call_digest: str | None = None
 
     def __post_init__(self) -> None:
         if self.key is not None and self.key.startswith(DEBOUNCE_MARK):

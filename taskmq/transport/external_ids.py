@@ -12,10 +12,11 @@ from collections.abc import Callable, Sequence
 from typing import Any
 from uuid import UUID
 
+import msgspec
 from msgspec.structs import replace
 
+from taskmq._utils.envelope import Envelope, decode_value, may_have_external_id
 from taskmq._utils.envelope import decode as decode_envelope
-from taskmq._utils.envelope import decode_value, may_have_external_id
 from taskmq._utils.ids import is_step, new_id
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
@@ -82,6 +83,14 @@ def ids_of(messages: Sequence[Message]) -> list[str]:
     ]
 
 
+def original_call_digest(envelope: Envelope) -> str | None:
+    """Return a hash of the arguments and the attachment that a task with an external id was enqueued with."""
+    if envelope.external_id is None or envelope.call_digest is not None:
+        return envelope.call_digest
+    call = msgspec.json.encode((envelope.args, envelope.kwargs, envelope.attachment))
+    return hashlib.blake2b(call, digest_size=16).hexdigest()
+
+
 def resolve_collision(
     store: Inspect,
     message: Message,
@@ -92,21 +101,22 @@ def resolve_collision(
     """Store a message in a free slot if another task has its id, and return the final receipt.
 
     A message with the same handler, arguments and attachment as a stored task stays a duplicate of that task. This also
-    recognizes a message that was sent again after a lost response.
+    recognizes a message that was sent again after a lost response, even if a retry has changed the task meanwhile.
     """
     envelope = decode_envelope(message.body)
     if envelope.external_id is None:
         return receipt
     ids = [slot_id(envelope.external_id, slot) for slot in range(SLOTS)]
     args, kwargs = decode_value(envelope.args), decode_value(envelope.kwargs)
-    content = (message.handler, args, kwargs, envelope.attachment)
+    call, call_digest = (args, kwargs, envelope.attachment), original_call_digest(envelope)
     tried = set()
     while receipt.duplicate and receipt.id == message.id and message.id in ids:
         tried.add(message.id)
         get_within = None if connection is None else getattr(store, "get_within", None)
         tasks = store.get(ids) if get_within is None else get_within(ids, connection)
-        for task in tasks:
-            if task is not None and (task.handler, task.args, task.kwargs, task.attachment) == content:
+        for task in filter(None, tasks):
+            is_same_call = (task.args, task.kwargs, task.attachment) == call or task._call_digest == call_digest
+            if task.handler == message.handler and is_same_call:
                 return Receipt(task.id, duplicate=True)
         free = next(
             (candidate for candidate, task in zip(ids, tasks, strict=True) if task is None and candidate not in tried),

@@ -71,6 +71,7 @@ def test_retry_with_new_arguments_and_external_id_work_through_a_server(app: App
     with app.worker():
         assert [handle.result(30) for handle in handles] == [2, 5]
     assert [(task.attempt, task.attachment) for task in app.by_external_id("mine")] == [(3, "next"), (1, None)]
+    assert count.using(external_id="mine").enqueue(0).id == handles[0].id
     with pytest.raises(InvalidArgument, match="cannot call the hook"):
         count.using(tags=["taskmq:report"]).enqueue(0)
 

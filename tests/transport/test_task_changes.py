@@ -100,6 +100,23 @@ def test_tasks_that_share_an_external_id_are_all_found(app: App) -> None:
     assert app.by_external_id("unknown") == []
 
 
+@pytest.mark.parametrize("change", ["args", "attachment"])
+def test_repeated_call_is_a_duplicate_after_retries_have_changed_its_task(app, change):
+    """A producer repeats its call after a lost response, and a worker may have retried the task meanwhile."""
+
+    @app.task
+    def job(number: int) -> None:
+        if (attempt := current().attempt) < 3:
+            raise RetryLater(0, **{change: [attempt] if change == "args" else str(attempt)})
+
+    handle = job.using(external_id="order 7").enqueue(0)
+    with app.worker():
+        handle.result(30)
+    repeated = job.using(external_id="order 7").enqueue(0)
+    assert (repeated.id, repeated.duplicate) == (handle.id, True)
+    assert not job.using(external_id="order 7").enqueue(9).duplicate
+
+
 def test_tasks_of_several_queues_can_share_an_external_id(app: App) -> None:
     first, second = (app.ref("job", queue=queue, external_id="order 7") for queue in ("first", "second"))
     handles = [first.enqueue(0), second.enqueue(1)]

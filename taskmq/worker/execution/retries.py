@@ -12,6 +12,7 @@ from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Outcome, Rerun, Retry
 from taskmq.policy.retry import MAX_ATTEMPTS
+from taskmq.transport.external_ids import original_call_digest
 from taskmq.worker.core.attempt import Execution
 from taskmq.worker.core.failure import describe, trace
 
@@ -29,9 +30,7 @@ def retry_later(attempt: Execution, signal: RetryLater, max_payload: int) -> Out
     error, traceback = describe(cause), trace(cause)
     if isinstance(signal, ChangeAttempts):
         attachment = signal.attachment or attempt.envelope.attachment
-        body = envelope.encode(
-            replace(attempt.envelope, extra_attempts=delivery.attempt, misfit=None, attachment=attachment)
-        )
+        body = _encode_changed(attempt.envelope, extra_attempts=delivery.attempt, misfit=None, attachment=attachment)
         return Rerun(0, error, traceback, False, body, min(delivery.attempt + signal.count, MAX_ATTEMPTS))
     extra = int(signal.extra_attempt and delivery.max_attempts < MAX_ATTEMPTS)
     unchanged = signal.call is None and signal.attachment is None and not extra
@@ -52,10 +51,15 @@ def _new_body(attempt: Execution, signal: RetryLater, extra: int, max_payload: i
         changes.update(args=args, kwargs=kwargs, places=[], optional=())
     if signal.attachment is not None:
         changes["attachment"] = signal.attachment
-    body = envelope.encode(replace(old, **changes))
-    if len(body) > max_payload and (signal.call is not None or signal.attachment is not None):
+    size = len(envelope.encode(replace(old, **changes, call_digest=None)))
+    if size > max_payload and (signal.call is not None or signal.attachment is not None):
         raise InvalidArgument(
-            f"the new arguments are {len(body):,} bytes; {max_payload:,} are allowed (max_payload): store the data "
+            f"the new arguments are {size:,} bytes; {max_payload:,} are allowed (max_payload): store the data "
             "elsewhere and pass a reference to it"
         )
-    return body
+    return _encode_changed(old, **changes)
+
+
+def _encode_changed(old: envelope.Envelope, **changes: Any) -> bytes:
+    """Return a changed body in which a repetition of the task's original call can still be recognized."""
+    return envelope.encode(replace(old, **changes, call_digest=original_call_digest(old)))
