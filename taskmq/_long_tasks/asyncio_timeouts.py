@@ -1,6 +1,7 @@
 """Find the ``asyncio.timeout`` or ``asyncio.wait_for`` around the point at which an asyncio task is blocked.
 
-Their timers end with the attempt, so a task that is suspended inside one logs a warning (concurrency.py).
+A replay pauses their timers while a stored outcome waits for its turn, because that wait can be longer than the call.
+The timers end with the attempt, so a task that is suspended inside one logs a warning (concurrency.py).
 asyncio has no public way to ask for them, and uvloop hides its timers, so this module inspects the task's coroutines.
 If the private attributes that it reads disappear, it finds no timeout.
 """
@@ -16,31 +17,114 @@ from types import BuiltinMethodType, CoroutineType, FrameType, GeneratorType, Me
 from typing import Any
 
 
+class _WaitForTimer:
+    """The timer of a ``wait_for`` of Python 3.11, with the methods of ``asyncio.Timeout``."""
+
+    def __init__(self, handle: asyncio.TimerHandle, waiter: asyncio.Future[None]) -> None:
+        self._handle = handle
+        self._waiter = waiter
+        waiter.add_done_callback(self._cancel)
+
+    @classmethod
+    def of(cls, handle: asyncio.TimerHandle, waiter: asyncio.Future[None]) -> _WaitForTimer:
+        """Return the same object for every call with this waiter."""
+        owners = (getattr(callback, "__self__", None) for callback in _callbacks(waiter))
+        return next((owner for owner in owners if isinstance(owner, cls)), None) or cls(handle, waiter)
+
+    def when(self) -> float | None:
+        """Return the deadline, or None if the timer is not running."""
+        has_deadline = hasattr(self._handle, "when")  # uvloop has none for a delay that it rounds to zero
+        return self._handle.when() if has_deadline and not self._handle.cancelled() else None
+
+    def reschedule(self, when: float | None) -> None:
+        """Replace the deadline."""
+        self._handle.cancel()
+        if when is not None and not self._waiter.done():
+            self._handle = self._waiter.get_loop().call_at(when, self._expire)
+
+    def _expire(self) -> None:
+        if not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def _cancel(self, _: object) -> None:
+        self._handle.cancel()
+
+
+Timer = asyncio.Timeout | _WaitForTimer
+
+
+class PausedTimers:
+    """Pauses each timer for as long as any call inside it waits for a stored outcome."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._pause_counts: dict[Timer, int] = {}
+        self._remaining_seconds: dict[Timer, float] = {}
+
+    def pause(self, timers: list[Timer]) -> None:
+        """Stop these timers until ``resume`` is called with them."""
+        for timer in timers:
+            self._pause_counts[timer] = self._pause_counts.get(timer, 0) + 1
+            if (deadline := timer.when()) is not None:
+                self._remaining_seconds[timer] = deadline - self._loop.time()
+                timer.reschedule(None)
+
+    def resume(self, timers: list[Timer]) -> None:
+        """Give these timers their remaining time, unless the handler has ended or rescheduled them."""
+        for timer in timers:
+            if pause_count := self._pause_counts.pop(timer) - 1:
+                self._pause_counts[timer] = pause_count
+                continue
+            seconds = self._remaining_seconds.pop(timer, None)
+            if seconds is not None and timer.when() is None and _can_reschedule(timer):
+                timer.reschedule(self._loop.time() + seconds)
+
+
 def is_inside_timeout(task: asyncio.Task[Any] | None) -> bool:
     """Return whether a running asyncio timeout surrounds the ``await`` at which the task is blocked."""
+    return any(timer.when() is not None for timer in timers_around(task))
+
+
+def timers_around(task: asyncio.Task[Any] | None) -> list[Timer]:
+    """Return the handler's timers that would cancel a blocked task, also through the tasks that await it."""
     if task is None:
-        return False
-    has_timeout = any(map(is_inside_timeout, _wait_for_callers(task)))
+        return []
+    timers: list[Timer] = []
+    is_handler_task = False
     for frame, referents in _blocked_frames(task):
         if frame.f_globals.get("__name__", "").startswith("taskmq.worker."):
-            has_timeout = False  # the task's own timeout, and those of the code that runs it, are not the handler's
+            # The task's own timeout, and those of the code that runs it, are not the handler's.
+            timers, is_handler_task = [], True
             continue
-        if frame.f_code is asyncio.wait_for.__code__ and "timeout_handle" in frame.f_locals:  # Python 3.11
-            has_timeout = True
+        if frame.f_code is asyncio.wait_for.__code__:  # it has these variables in Python 3.11
+            handle, waiter = frame.f_locals.get("timeout_handle"), frame.f_locals.get("waiter")
+            if handle is not None and waiter is not None and not waiter.done():
+                timers.append(_WaitForTimer.of(handle, waiter))
         for scope in referents:
-            is_running = type(scope) is asyncio.Timeout and getattr(scope, "_timeout_handler", None) is not None
-            if is_running and getattr(scope, "_task", None) is task:
-                has_timeout = True
-    return has_timeout
+            if type(scope) is asyncio.Timeout and getattr(scope, "_task", None) is task and _can_reschedule(scope):
+                timers.append(scope)
+    for awaiting_task in () if is_handler_task else _awaiting_tasks(task):
+        timers += timers_around(awaiting_task)
+    return timers
 
 
-def _wait_for_callers(task: asyncio.Task[Any]) -> Iterator[asyncio.Task[Any]]:
-    """Yield the tasks that await this one with the ``wait_for`` of Python 3.11, which runs it as a separate task."""
-    for callback in _callbacks(task):
-        if isinstance(callback, partial) and getattr(callback.func, "__name__", None) == "_release_waiter":
-            for wakeup in _callbacks(callback.args[0]):
-                if isinstance(caller := getattr(wakeup, "__self__", None), asyncio.Task):
-                    yield caller
+def _can_reschedule(timer: Timer) -> bool:
+    return isinstance(timer, _WaitForTimer) or getattr(getattr(timer, "_state", None), "name", None) == "ENTERED"
+
+
+def _awaiting_tasks(future: object) -> Iterator[asyncio.Task[Any]]:
+    """Yield the tasks that await a future and would cancel it. ``asyncio.wait`` and ``shield`` would not."""
+    for callback in _callbacks(future):
+        owner = getattr(callback, "__self__", None)
+        if isinstance(owner, asyncio.Task) and getattr(owner, "_fut_waiter", None) is future:
+            yield owner
+        elif isinstance(owner, asyncio.TaskGroup):
+            yield from _awaiting_tasks(getattr(owner, "_on_completed_fut", None))
+        elif isinstance(callback, partial) and getattr(callback.func, "__name__", None) == "_release_waiter":
+            yield from _awaiting_tasks(callback.args[0])  # the wait_for of Python 3.11
+        elif getattr(callback, "__qualname__", None) == "gather.<locals>._done_callback":
+            cells = dict(zip(callback.__code__.co_freevars, callback.__closure__ or (), strict=True))
+            yield from _awaiting_tasks(getattr(cells.get("outer"), "cell_contents", None))
 
 
 def _callbacks(future: object) -> list[Any]:

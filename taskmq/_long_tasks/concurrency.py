@@ -6,6 +6,9 @@ raise, because ``gather`` could return that exception as a value, and ``TaskGrou
 and no branch is busy (branches.py), it cancels the handler's task, and the attempt is suspended on all parked waits.
 
 A call that has its turn and no competitor returns without parking, so sequential code needs no supervisor.
+
+A replay does not have the timing of the first run, so the stored order takes precedence over timers. The timers around
+a stored outcome are paused until its turn, and a repeated cancellation also waits for its turn.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from operator import methodcaller
 from typing import Any, NamedTuple, TypeVar
 
 from taskmq._handlers.control_flow import Aborted, Suspended, permanent
-from taskmq._long_tasks.asyncio_timeouts import is_inside_timeout
+from taskmq._long_tasks.asyncio_timeouts import PausedTimers, Timer, is_inside_timeout, timers_around
 from taskmq._long_tasks.branches import Task, find_branches, is_busy, location_of
 from taskmq._long_tasks.entries import CHILD, name_of
 from taskmq._long_tasks.journal import HAND_BACK, Pending, log
@@ -36,7 +39,10 @@ from taskmq.errors import InvalidArgument, TaskMQError
 T = TypeVar("T")
 
 MAX_THREAD_STEPS = 32
-"""The number of functions that one attempt runs in threads at a time."""
+"""The number of functions that one attempt runs in threads at a time.
+
+A function whose call was cancelled does not count. It may never return, and its fallback must not wait for it.
+"""
 MAX_STORE_CALLS = 4
 """The number of store calls that one attempt makes at a time."""
 BRANCH_TIMEOUT = 30.0
@@ -61,6 +67,18 @@ class WatchedFuture(asyncio.Future[None]):
         if self.on_cancel is not None:
             self.on_cancel()
         return super().cancel(msg)
+
+
+class _LoadWaiter(asyncio.Future[None]):
+    """Delays the cancellation of the task that awaits it until it is done, unless it ``is_urgent``."""
+
+    def __init__(self, is_urgent: Callable[[], bool]) -> None:
+        super().__init__()
+        self._is_urgent = is_urgent
+
+    def cancel(self, msg: Any = None) -> bool:
+        """Return False to make ``Task.cancel`` raise when the task is next woken."""
+        return self._is_urgent() and super().cancel(msg)
 
 
 class _Callers:
@@ -149,6 +167,7 @@ class _Parked:
     pending: Pending | None = None
     task: Task | None = field(default_factory=asyncio.current_task)
     future: WatchedFuture = field(default_factory=WatchedFuture)
+    paused_timers: list[Timer] = field(default_factory=list)
 
 
 class _Caller(NamedTuple):
@@ -199,7 +218,10 @@ class Coordinator:
         self._owner = owner
         self._handler_task = handler_task
         self._store_slots = _Slots(MAX_STORE_CALLS, self.callers)
-        self._loading = asyncio.Lock()
+        self._loader: asyncio.Task[None] | None = None
+        self._load_waiters: list[_LoadWaiter] = []
+        self._cancelled_before_load: deque[Callable[[], Call]] = deque()
+        self._storing_children = asyncio.Lock()
         self._store_calls = self._step_writes = 0
         self._arrivals = count()
         self._open_calls: dict[Call, _Caller] = {}
@@ -211,7 +233,11 @@ class Coordinator:
         """The outcomes that were stored without marks, by rank."""
         self._finished_waits: dict[Scope, _Heap] = {}
         self._cancellations: dict[_Parked, float] = {}
-        """The calls that an earlier run has cancelled, each with the time until which this run may do the same."""
+        """The calls that an earlier run has cancelled, each with the seconds that this run has to do the same."""
+        self._replayed_at = self.loop.time()
+        """When the run last reached a stored outcome. The seconds of ``_cancellations`` count from then."""
+        self._timers = PausedTimers(self.loop)
+        self._calls_to_pause: list[_Parked] = []
         self._receiver: Task | None = None
         """The task that got the last outcome, until the handler has had time to react."""
         self._delivered_at = self._polled_at = self.loop.time()
@@ -268,18 +294,62 @@ class Coordinator:
     async def load(self, *, stores_children: bool = True) -> None:
         """Read the values of earlier runs, and store a batch of children. Concurrent callers keep their order."""
         replay = self.replay
-        if not replay.is_loaded or self._loading.locked() or (stores_children and replay.child_batch):
-            async with self._loading:
-                if not replay.is_loaded:
-                    await self.call_store(replay.load)
+        if not replay.is_loaded or self._load_waiters:
+            self._load_waiters.append(waiter := _LoadWaiter(self._may_be_stopping))
+            if self._loader is None:
+                self._loader = self.loop.create_task(self._read_earlier_runs())
+                self._loader.add_done_callback(self._wake_load_waiters)
+            await waiter
+        if self._storing_children.locked() or (stores_children and replay.child_batch):
+            async with self._storing_children:
                 if stores_children and replay.child_batch:
                     await self.call_store(replay.child_batch.flush)
+
+    async def _read_earlier_runs(self) -> None:
+        """Read the stored values, and record the cancellations that could not wait for them."""
+        await self.call_store(self.replay.load)
+        while self._cancelled_before_load and self._journal.is_active:
+            with suppress(asyncio.CancelledError), self.making(self._cancelled_before_load.popleft()()):
+                raise asyncio.CancelledError
+
+    def _wake_load_waiters(self, loader: asyncio.Task[None]) -> None:
+        error = asyncio.CancelledError() if loader.cancelled() else loader.exception()
+        for waiter in self._load_waiters:
+            if waiter.done():
+                continue
+            if error is None:
+                waiter.set_result(None)
+            else:
+                waiter.set_exception(error)
+        self._loader, self._load_waiters = None, []
+
+    def _must_stop(self) -> bool:
+        return not self._journal.is_active or self._journal.is_stop_requested
+
+    def _may_be_stopping(self) -> bool:
+        """Return whether a cancellation may come from the worker. The task's timeout only cancels the handler."""
+        handler_task = self._handler_task()
+        return self._must_stop() or handler_task is None or handler_task.cancelling() > 0
 
     # ── calls ──
 
     async def begin(self, key: str, kind: str, *, is_ordered: bool = True) -> Call:
-        """Begin a call. Make it inside ``making``."""
-        await self.load(stores_children=not key.startswith(CHILD))
+        """Begin a call. Make it inside ``making``.
+
+        A call begins even if it is cancelled while it waits for the store, because other runs do not wait there.
+        """
+        try:
+            await self.load(stores_children=not key.startswith(CHILD))
+        except asyncio.CancelledError:
+            if self._must_stop():
+                raise
+            begin_call = partial(self.replay.begin, key, kind, is_ordered=is_ordered)
+            if not self.replay.is_loaded:
+                self._cancelled_before_load.append(begin_call)
+                raise
+            with self.making(call := begin_call()):
+                await self._delay_cancellation(call)
+                raise
         await self.reach_stopping_point(partial(self._journal.check_call, key))
         if self._open_calls and key.startswith(WORK):
             self.record_requested_cancellations()
@@ -325,7 +395,11 @@ class Coordinator:
         was_seen = call.seen is not None and not call.is_new and not is_repeated
         if was_seen and self._receiver is None and call.scope.order.next_mark is not None:
             # No outcome has caused this cancellation, so a timer has overtaken the replay.
-            text = f"{call} was cancelled before it got its stored outcome, so the attempt ends and is retried"
+            text = (
+                f"{call} was cancelled before it got its stored outcome, so the attempt ends and is retried. If this "
+                "happens again, limit the call with asyncio.timeout or asyncio.wait_for instead of cancel(), or allow "
+                "it more time, and retry the task"
+            )
             self._journal.fatal = self._journal.fatal or TaskMQError(text)
         else:
             self.replay.cancel(call, round(delay, 3))
@@ -334,11 +408,16 @@ class Coordinator:
         """Wait for the handler to cancel a call as it did in an earlier run. Return if the call is to be made."""
         while call.failure is not None and call.failure.is_cancellation:
             cancellation, parked = call.failure, _Parked(call.scope, call)
-            self._cancellations[parked] = self.loop.time() + cancellation.delay + BRANCH_TIMEOUT
+            self._cancellations[parked] = cancellation.delay + BRANCH_TIMEOUT
+            self._replayed_at = self.loop.time()
             try:
                 await self._park(parked)
-            finally:
+            except asyncio.CancelledError:
                 del self._cancellations[parked]
+                await self._delay_cancellation(call)
+                raise
+            finally:
+                self._cancellations.pop(parked, None)
             if self._journal.runtime.defaults.failures_are_final and not cancellation.open:
                 text = (
                     f"an earlier run has cancelled {call} and gone on, and this run does not cancel it. If calling it "
@@ -347,17 +426,30 @@ class Coordinator:
                 self._journal.abort(permanent(InvalidArgument(text)))
             self.replay.forget_cancellation(call)
 
+    async def _delay_cancellation(self, call: Call) -> None:
+        """Wait for the turn of a stored cancellation that this run has repeated early."""
+        self._replayed_at = self.loop.time()
+        if call.seen is None or call.failure is None or not call.failure.is_cancellation:
+            return
+        if not (call.scope.order.is_due(call.seen) or call.scope.is_over or self._must_stop()):
+            await self.take_turn(call)
+
     async def take_turn(self, call: Call) -> None:
         """Wait until the caller may get the outcome of a call, which is stored or recorded."""
         if call.seen is None:
             if not call.is_new and call in call.scope.pending and self._is_in_branch():
                 await self._park(_Parked(call.scope, call), self._unmarked, self.replay.rank_of(call))
         elif not (self._may_deliver() and call.scope.order.is_due(call.seen)):
-            await self._park(_Parked(call.scope, call), self._marked.setdefault(call.scope, []), call.seen)
+            parked = _Parked(call.scope, call)
+            if not call.is_new:
+                self._calls_to_pause.append(parked)
+            await self._park(parked, self._marked.setdefault(call.scope, []), call.seen)
         if call.seen is not None:
             with self._journal.lock:
                 call.scope.order.pass_mark(call.seen)
         self._note_delivery()
+        if not call.is_new:
+            self._replayed_at = self._delivered_at
 
     async def wait(self, wait: Wait) -> Any:
         """Return the wait's result, or suspend the attempt."""
@@ -434,6 +526,7 @@ class Coordinator:
             await self.callers.block_on(parked.future)
         finally:
             self._parked.discard(parked)
+            self._timers.resume(parked.paused_timers)
 
     def _wake(self, parked: _Parked) -> bool:
         self._receiver = parked.task
@@ -453,7 +546,9 @@ class Coordinator:
             if not (self._journal.is_active or self._journal.ending):
                 self._stop_handler()
                 return
-            if self._deliver_next() or (not self._store_calls and self._overcome_obstacle()):
+            has_delivered = self._deliver_next()
+            self._pause_timers()
+            if has_delivered or (not self._store_calls and self._overcome_obstacle()):
                 tick = MIN_TICK
             elif self.loop.time() >= self._polled_at + POLL_INTERVAL:
                 await self._poll_again()
@@ -475,6 +570,14 @@ class Coordinator:
                 await asyncio.sleep(0)
         self._receiver = None
         self._activity.clear()
+
+    def _pause_timers(self) -> None:
+        """Pause the timers around the stored outcomes that have begun to wait for their turn."""
+        for parked in self._calls_to_pause:
+            if parked in self._parked and not parked.future.done():
+                parked.paused_timers = timers_around(parked.task)
+                self._timers.pause(parked.paused_timers)
+        self._calls_to_pause.clear()
 
     def _deliver_next(self) -> bool:
         """Wake a call whose turn has come, and return whether there was one."""
@@ -498,20 +601,28 @@ class Coordinator:
         """Wake a call that waits for a stored call which this run does not make. Return whether there was one."""
         if any(parked.pending is HAND_BACK for parked in self._parked):
             return False
-        now = self.loop.time()
-        for parked, deadline in self._cancellations.items():
-            if now >= deadline and not parked.future.done():
-                return self._wake(parked)
+        # One cancellation may have to follow another, so each gets the time of the slowest.
+        is_overdue = self.loop.time() >= self._replayed_at + max(self._cancellations.values(), default=math.inf)
         self._finished_waits = {scope: heap for scope, heap in self._finished_waits.items() if _first_of(heap)}
-        return any(self._skip_mark(scope) for scope in list({**self._marked, **self._finished_waits}))
+        if any(self._skip_mark(scope, is_overdue=is_overdue) for scope in {**self._marked, **self._finished_waits}):
+            self._replayed_at = self.loop.time()
+            return True
+        return is_overdue and any(self._wake(parked) for parked in self._cancellations if not parked.future.done())
 
-    def _skip_mark(self, scope: Scope) -> bool:
-        """Pass a mark once no branch can move. New steps finish first, and the other outcomes keep their order."""
+    def _skip_mark(self, scope: Scope, *, is_overdue: bool) -> bool:
+        """Pass a mark once no branch can move. New steps finish first, and the other outcomes keep their order.
+
+        While a cancellation is expected, a timer may still move a branch. Once it ``is_overdue``, the marks before it
+        are passed, because one of their outcomes may cause it.
+        """
         order, outcomes = scope.order, [item for item in self._marked.get(scope, []) if not item[2].future.done()]
         if order.next_mark is None or self._is_storing(scope):
             return False
         may_wait = self._may_wait_for((scope, order.next_mark))
-        is_cancelling = any(parked.scope is scope for parked in self._cancellations)
+        cancellation_marks = [
+            parked.call.seen or () for parked in self._cancellations if parked.call and parked.scope is scope
+        ]
+        is_cancelling = cancellation_marks and (not is_overdue or order.is_due(min(cancellation_marks)))
         if is_cancelling or (may_wait and self._busy_branches(scope)):
             return False
         order.stale_mark = order.next_mark
@@ -519,6 +630,8 @@ class Coordinator:
         if new_outcomes and new_outcomes[0].call is not None:
             self.replay.move_outcome(new_outcomes[0].call)
             return self._wake(new_outcomes[0])
+        if cancellation_marks and not (outcomes and min(outcomes)[0] < min(cancellation_marks)):
+            return False
         if not outcomes:
             return (parked := _first_of(self._finished_waits.get(scope, []))) is not None and self._wake(parked)
         if may_wait and any(call.key in self.step_tasks for call in scope.pending) and self._has_working_step():

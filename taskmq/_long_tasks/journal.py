@@ -170,6 +170,11 @@ class Journal:
         """Whether the handler may still make calls."""
         return not (self.closed or self.ending or self.lost or self.suspension) and (self.fatal or self.outage) is None
 
+    @property
+    def is_stop_requested(self) -> bool:
+        """Whether the worker has asked the handler to stop."""
+        return self._must_stop()
+
     def check_active(self) -> None:
         """Raise if the attempt must not do more work."""
         if self.closed or (self.ending and self.running.isdisjoint(enclosing_steps.get())):

@@ -123,6 +123,32 @@ def generate(seed, *, is_async=None, has_senders=True):
     return Program([*opening, *body, *[["sleep", "end", 2]] * random.randrange(2), step(0.1)], is_async, catches)
 
 
+@cache
+def generate_timed(seed):
+    """Return a program whose branches start timers at different times. A timer may expire immediately, or never."""
+    random, numbers = Random(seed), count()
+    scale = random.choice([1, 1, 1, 60])  # 60 exceeds the time for which a replay waits for a branch
+
+    def node(kind, *arguments):
+        return [kind, f"n{next(numbers)}", *arguments]
+
+    def step(failure_count=0):
+        return node("step", failure_count, scale * random.uniform(0.1, 0.9), 0)
+
+    def part():
+        kind = random.choice(["timeout", "timeout", "wait_for", "wait_for", "cancel", "group"])
+        if kind == "group":
+            return node("saga", [node("group", [step()], [step(99)])], [], "go")
+        if kind == "cancel":
+            return node("time_limit", [step()], kind, 0)
+        branches = node(random.choice(["gather", "group"]), [step()], [step()])
+        body = random.choice([[step()], [step()], [step(), step()], [branches]])
+        return node("time_limit", body, kind, scale * random.uniform(0.1, 1) * (random.random() < 0.85))
+
+    blocks = [[*[step()] * random.randrange(2), part()] for _ in range(random.choice([2, 3, 4]))]
+    return Program([node("gather", *blocks), step(), ["sleep", "end", 2], step()], is_async=True, catches=True)
+
+
 def _is_block(part):
     return isinstance(part, list) and bool(part) and isinstance(part[0], list)
 
@@ -460,6 +486,24 @@ class Run:
             await asyncio.wait_for(self.block(scope, [node]), 0.1)
         except TimeoutError:
             await self.step(scope, f"undo {name}", bars=[node[1]])
+
+    async def time_limit(self, scope, name, body, kind, seconds):
+        is_late = False
+        try:
+            if kind == "timeout":
+                async with asyncio.timeout(seconds):
+                    await self.block(scope, body)
+            elif kind == "wait_for":
+                await asyncio.wait_for(self.block(scope, body), seconds)
+            else:
+                await asyncio.wait([branch := self.branch(self.block(scope, body))], timeout=seconds)
+                self.raise_glitch([branch])
+                is_late = branch.cancel()
+        except TimeoutError:
+            is_late = True
+            if seconds and body[0][0] == "step":
+                self.see(scope, name, "timeout")
+        await self.step(scope, f"{name}={is_late}", bars=[node[1] for node in nodes_of(body)])
 
     async def approval(self, scope, name):
         async def ask():

@@ -26,7 +26,7 @@ from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Se
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
-from tests.handlers.programs import ROW_COUNT, SECRET, Glitch, Observer, Run, deploy, drive, generate
+from tests.handlers.programs import ROW_COUNT, SECRET, Glitch, Observer, Run, deploy, drive, generate, generate_timed
 from tests.simulation.patches import simulate
 from tests.sizes import size
 from tests.stores import STORES
@@ -232,7 +232,7 @@ class Harness:
 
         return call
 
-    def find_faults(self, seeds, samples):
+    def find_faults(self, seeds, samples, generate):
         """Yield a description of each execution that has a fault."""
         for seed in seeds:
             random, point_count = Random(seed), 0
@@ -251,9 +251,9 @@ class Harness:
         self.app.close()
 
 
-def find_faults(store, folder, seeds, samples):
+def find_faults(store, folder, seeds, samples, generate=generate):
     with simulate(seed=0), closing(Harness(store, folder)) as harness:
-        return next(harness.find_faults(seeds, samples), None)
+        return next(harness.find_faults(seeds, samples, generate), None)
 
 
 @pytest.fixture(autouse=True)
@@ -273,6 +273,12 @@ def _quiet(caplog):
 )
 def test_interrupted_handler_follows_the_rule(store, seeds, tmp_path):
     assert find_faults(store, tmp_path, seeds, size(1, 3)) is None
+
+
+@pytest.mark.timeout(size(300, 1800))
+def test_handler_with_concurrent_timers_follows_the_rule(tmp_path):
+    assert find_faults("memory", tmp_path, range(size(60, 200)), 0, generate_timed) is None
+    assert find_faults("memory", tmp_path, range(size(5, 25)), 1, generate_timed) is None
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,125 @@
+"""The timers of asyncio and the cancellations that they cause have the same effect in every run."""
+
+import asyncio
+import time
+
+import pytest
+
+from taskmq import App, Retry, TaskFailed, current
+from taskmq._long_tasks import concurrency, replay
+
+pytestmark = pytest.mark.simulated
+
+
+def run_twice(body, pool="threads", **options):
+    """Return the results of a coroutine function before and after a suspension."""
+    results = []
+    with App("memory://", defaults="1.2") as app:
+
+        @app.task(retry=Retry(max_attempts=1), **options)
+        async def handler():
+            results.append(await body())
+            await current().asleep("pause", 2)
+
+        with app.worker(pool=pool):
+            handler.enqueue().result(600)
+    return results
+
+
+def step(name, seconds=0):
+    return current().acheckpoint(name, asyncio.sleep, seconds, name)
+
+
+async def with_timeout(call, seconds):
+    async with asyncio.timeout(seconds):
+        return await call
+
+
+async def with_cancel(call, seconds):
+    await asyncio.wait([branch := asyncio.create_task(call)], timeout=seconds)
+    if branch.cancel():
+        raise TimeoutError
+    return branch.result()
+
+
+async def step_or_fallback(name, duration, seconds, limit=with_timeout):
+    try:
+        return await limit(step(name, duration), seconds)
+    except TimeoutError:
+        return await step(f"not {name}")
+
+
+async def staggered(limit):
+    async def branch():
+        await step("prepare", 0.8)
+        return await step_or_fallback("b", 0.3, 0.6, limit)
+
+    return await asyncio.gather(step_or_fallback("a", 9, 1), branch())
+
+
+def delay_loading(monkeypatch, seconds):
+    load = replay.Failures.load
+    monkeypatch.setattr(replay.Failures, "load", lambda self: time.sleep(seconds) or load(self))
+
+
+@pytest.mark.parametrize("pool", ["threads", "asyncio"])
+@pytest.mark.parametrize("limit", [with_timeout, asyncio.wait_for])
+def test_stored_result_does_not_time_out_behind_a_repeated_timeout(limit, pool):
+    assert run_twice(lambda: staggered(limit), pool) == [["not a", "b"]] * 2
+
+
+def test_own_timer_that_overtakes_a_replay_ends_the_attempt():
+    with pytest.raises(TaskFailed, match=r"'b' was cancelled before .* with asyncio\.timeout"):
+        run_twice(lambda: staggered(with_cancel))
+
+
+@pytest.mark.parametrize("limit", [with_timeout, with_cancel])
+def test_immediate_cancellation_does_not_delay_the_replay_of_a_task_group(limit):
+    async def reject():
+        await asyncio.sleep(0.1)
+        raise ValueError
+
+    async def group():
+        try:
+            async with asyncio.TaskGroup() as branches:
+                branches.create_task(step("a", 0.5))
+                branches.create_task(current().acheckpoint("b", reject))
+        except ExceptionGroup:
+            return await step("not a")
+
+    results = run_twice(lambda: asyncio.gather(group(), step_or_fallback("x", 1, 0, limit)), timeout=5)
+    assert results == [["not a", "not x"]] * 2
+
+
+@pytest.mark.parametrize("limit", [with_timeout, asyncio.wait_for, with_cancel])
+def test_slow_read_does_not_start_the_fallback_of_a_stored_result(monkeypatch, limit):
+    delay_loading(monkeypatch, 2)
+    with pytest.raises(TaskFailed, match="'a' was cancelled before it got its stored outcome"):
+        run_twice(lambda: step_or_fallback("a", 0, 1, limit))
+
+
+@pytest.mark.parametrize("pool", ["threads", "asyncio"])
+def test_timeout_of_the_task_interrupts_a_slow_read(monkeypatch, pool):
+    durations = []
+
+    async def body():
+        began_at = time.monotonic()
+        try:
+            await step("a")
+        finally:
+            durations.append(round(time.monotonic() - began_at))
+
+    delay_loading(monkeypatch, 20)
+    with pytest.raises(TaskFailed, match=r"(?i)time"):
+        run_twice(body, pool, timeout=3)
+    assert durations == [0, 3]
+
+
+def test_fallback_does_not_wait_for_the_thread_of_a_cancelled_step(monkeypatch):
+    async def body():
+        with pytest.raises(TimeoutError):
+            await with_timeout(current().acheckpoint("slow", time.sleep, 10), 1)
+        return await with_timeout(current().acheckpoint("fallback", int, "1"), 1)
+
+    monkeypatch.setattr(concurrency, "MAX_THREAD_STEPS", 1)
+    assert run_twice(body) == [1, 1]
