@@ -334,12 +334,19 @@ class Replay:
     # ── outcomes ──
 
     def succeed(self, call: Call) -> None:
-        """Prepare the write of a new result. The failures of its name that have led to it become final."""
+        """Prepare the write of a new result. The failures of its name that have led to it become final.
+
+        The cancellation of this call itself has not led to the result, so only later work makes it final.
+        """
         self.mark_outcome(call)
         if call.key in call.scope.undecided:
             with self.journal.lock:
                 if self._defaults.keeps_caught_failures:
-                    self._make_final(call.scope, call.key)
+                    for failure in call.scope.undecided.pop(call.key, ()):
+                        if failure.is_cancellation and failure.began == call.began:
+                            call.scope.undecided[call.key] = [failure]
+                        else:
+                            self.failures.set_open(call.key, failure, is_open=False)
                 self.failures.save()
 
     def fail(self, call: Call, error: BaseException, *, spent: int | None = None, is_seen: bool = False) -> None:

@@ -26,7 +26,18 @@ from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Se
 from taskmq.worker.core.attempt import Stop
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
-from tests.handlers.programs import ROW_COUNT, SECRET, Glitch, Observer, Run, deploy, drive, generate, generate_timed
+from tests.handlers.programs import (
+    ROW_COUNT,
+    SECRET,
+    Glitch,
+    Observer,
+    Program,
+    Run,
+    deploy,
+    drive,
+    generate,
+    generate_timed,
+)
 from tests.simulation.patches import simulate
 from tests.sizes import size
 from tests.stores import STORES
@@ -293,6 +304,7 @@ def test_handler_with_concurrent_timers_follows_the_rule(tmp_path):
         pytest.param("memory", 424, "crash", 60, id="crash in the last attempt"),
         pytest.param("memory", 424, "timeout", 60, id="timeout in the last attempt"),
         pytest.param("memory", 508, "deploy", 73, id="removed step changes a decision after a plain await"),
+        pytest.param("memory", 1677238936, None, 0, id="spawn finishes after its task group has failed"),
     ],
 )
 def test_rare_situation_follows_the_rule(store, seed, interruption, target, tmp_path):
@@ -301,6 +313,13 @@ def test_rare_situation_follows_the_rule(store, seed, interruption, target, tmp_
         execution.execute()
     assert execution.faults == {}
     assert interruption is None or interruption.upper() in execution.trace
+
+
+@pytest.mark.parametrize("is_caught", [False, True])
+def test_step_that_finishes_after_its_task_group_has_failed_follows_the_rule(is_caught, tmp_path):
+    group = ["group", "group", [["step", "slow", 0, 0.3, 0]], [["step", "failing", 1, 0.1, 0]]]
+    body = [["saga", "saga", [group], [], "go"] if is_caught else group, ["sleep", "end", 2]]
+    assert find_faults("memory", tmp_path, [0], 3, lambda _: Program(body, is_async=True, catches=is_caught)) is None
 
 
 @pytest.mark.parametrize(
