@@ -421,7 +421,8 @@ class Coordinator:
             if self._journal.runtime.defaults.failures_are_final and not cancellation.open:
                 text = (
                     f"an earlier run has cancelled {call} and gone on, and this run does not cancel it. If calling it "
-                    f"again is safe, retry the task with try_again=[{name_of(call.key)!r}]"
+                    f"again is safe, retry the task with try_again=[{name_of(call.key)!r}]. If one timeout surrounds "
+                    "several steps, give this call its own timeout, and retry the task"
                 )
                 self._journal.abort(permanent(InvalidArgument(text)))
             self.replay.forget_cancellation(call)

@@ -143,6 +143,8 @@ def generate_timed(seed):
             return node("time_limit", [step()], kind, 0)
         branches = node(random.choice(["gather", "group"]), [step()], [step()])
         body = random.choice([[step()], [step()], [step(), step()], [branches]])
+        if len(body) > 1:
+            body[0][3] = min(body[0][3], 25)  # after 30 s, a shared timeout cannot be replayed (known-limits.md)
         return node("time_limit", body, kind, scale * random.uniform(0.1, 1) * (random.random() < 0.85))
 
     blocks = [[*[step()] * random.randrange(2), part()] for _ in range(random.choice([2, 3, 4]))]

@@ -49,7 +49,7 @@ async def step_or_fallback(name, duration, seconds, limit=with_timeout):
         return await step(f"not {name}")
 
 
-async def staggered(limit):
+async def start_timers_apart(limit):
     async def branch():
         await step("prepare", 0.8)
         return await step_or_fallback("b", 0.3, 0.6, limit)
@@ -65,12 +65,25 @@ def delay_loading(monkeypatch, seconds):
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
 @pytest.mark.parametrize("limit", [with_timeout, asyncio.wait_for])
 def test_stored_result_does_not_time_out_behind_a_repeated_timeout(limit, pool):
-    assert run_twice(lambda: staggered(limit), pool) == [["not a", "b"]] * 2
+    assert run_twice(lambda: start_timers_apart(limit), pool) == [["not a", "b"]] * 2
+
+
+def test_shared_timeout_that_expires_too_late_in_a_replay_fails_the_task():
+    async def body():
+        try:
+            async with asyncio.timeout(50):
+                await step("first", 40)
+                await step("second", 40)
+        except TimeoutError:
+            await step("fallback")
+
+    with pytest.raises(TaskFailed, match="this run does not cancel it"):
+        run_twice(body)
 
 
 def test_own_timer_that_overtakes_a_replay_ends_the_attempt():
     with pytest.raises(TaskFailed, match=r"'b' was cancelled before .* with asyncio\.timeout"):
-        run_twice(lambda: staggered(with_cancel))
+        run_twice(lambda: start_timers_apart(with_cancel))
 
 
 @pytest.mark.parametrize("limit", [with_timeout, with_cancel])
