@@ -16,6 +16,9 @@ from functools import partial
 from types import BuiltinMethodType, CoroutineType, FrameType, GeneratorType, MethodType
 from typing import Any
 
+MAX_INSPECTED_TASKS = 32
+"""The number of tasks that are searched for the timers around one call, so that a chain of tasks takes linear time."""
+
 
 class _WaitForTimer:
     """The timer of a ``wait_for`` of Python 3.11, with the methods of ``asyncio.Timeout``."""
@@ -23,6 +26,7 @@ class _WaitForTimer:
     def __init__(self, handle: asyncio.TimerHandle, waiter: asyncio.Future[None]) -> None:
         self._handle = handle
         self._waiter = waiter
+        self._when = handle.when() if hasattr(handle, "when") else None  # uvloop has none for a delay of about zero
         waiter.add_done_callback(self._cancel)
 
     @classmethod
@@ -32,12 +36,12 @@ class _WaitForTimer:
         return next((owner for owner in owners if isinstance(owner, cls)), None) or cls(handle, waiter)
 
     def when(self) -> float | None:
-        """Return the deadline, or None if the timer is not running."""
-        has_deadline = hasattr(self._handle, "when")  # uvloop has none for a delay that it rounds to zero
-        return self._handle.when() if has_deadline and not self._handle.cancelled() else None
+        """Return the deadline, if there is one."""
+        return self._when
 
     def reschedule(self, when: float | None) -> None:
         """Replace the deadline."""
+        self._when = when
         self._handle.cancel()
         if when is not None and not self._waiter.done():
             self._handle = self._waiter.get_loop().call_at(when, self._expire)
@@ -59,25 +63,29 @@ class PausedTimers:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._pause_counts: dict[Timer, int] = {}
-        self._remaining_seconds: dict[Timer, float] = {}
+        self._deadlines: dict[Timer, tuple[float, float]] = {}
+        """The deadline of each paused timer, and the seconds that remained until then."""
 
     def pause(self, timers: list[Timer]) -> None:
         """Stop these timers until ``resume`` is called with them."""
         for timer in timers:
             self._pause_counts[timer] = self._pause_counts.get(timer, 0) + 1
             if (deadline := timer.when()) is not None:
-                self._remaining_seconds[timer] = deadline - self._loop.time()
+                if timer not in self._deadlines or self._deadlines[timer][0] != deadline:
+                    self._deadlines[timer] = deadline, deadline - self._loop.time()
                 timer.reschedule(None)
+                vars(timer)["_when"] = deadline  # the handler may read when()
 
     def resume(self, timers: list[Timer]) -> None:
-        """Give these timers their remaining time, unless the handler has ended or rescheduled them."""
+        """Restart the timers that the handler has not changed. Only an overdue one gets its remaining time again."""
         for timer in timers:
             if pause_count := self._pause_counts.pop(timer) - 1:
                 self._pause_counts[timer] = pause_count
                 continue
-            seconds = self._remaining_seconds.pop(timer, None)
-            if seconds is not None and timer.when() is None and _can_reschedule(timer):
-                timer.reschedule(self._loop.time() + seconds)
+            deadline, seconds = self._deadlines.pop(timer, (None, 0.0))
+            if deadline is not None and timer.when() == deadline and _can_reschedule(timer):
+                now = self._loop.time()
+                timer.reschedule(deadline if deadline > now else now + seconds)
 
 
 def is_inside_timeout(task: asyncio.Task[Any] | None) -> bool:
@@ -87,8 +95,21 @@ def is_inside_timeout(task: asyncio.Task[Any] | None) -> bool:
 
 def timers_around(task: asyncio.Task[Any] | None) -> list[Timer]:
     """Return the handler's timers that would cancel a blocked task, also through the tasks that await it."""
-    if task is None:
-        return []
+    timers: list[Timer] = []
+    tasks = [] if task is None else [task]
+    for blocked_task in tasks:
+        own_timers, is_handler_task = _timers_of(blocked_task)
+        timers += own_timers
+        for awaiting_task in () if is_handler_task else _awaiting_tasks(blocked_task):
+            if len(tasks) == MAX_INSPECTED_TASKS:
+                break
+            if awaiting_task not in tasks:
+                tasks.append(awaiting_task)
+    return timers
+
+
+def _timers_of(task: asyncio.Task[Any]) -> tuple[list[Timer], bool]:
+    """Return the handler's timers in one task, and whether it is the handler's own task."""
     timers: list[Timer] = []
     is_handler_task = False
     for frame, referents in _blocked_frames(task):
@@ -103,9 +124,7 @@ def timers_around(task: asyncio.Task[Any] | None) -> list[Timer]:
         for scope in referents:
             if type(scope) is asyncio.Timeout and getattr(scope, "_task", None) is task and _can_reschedule(scope):
                 timers.append(scope)
-    for awaiting_task in () if is_handler_task else _awaiting_tasks(task):
-        timers += timers_around(awaiting_task)
-    return timers
+    return timers, is_handler_task
 
 
 def _can_reschedule(timer: Timer) -> bool:

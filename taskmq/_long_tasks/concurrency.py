@@ -234,10 +234,10 @@ class Coordinator:
         self._finished_waits: dict[Scope, _Heap] = {}
         self._cancellations: dict[_Parked, float] = {}
         """The calls that an earlier run has cancelled, each with the seconds that this run has to do the same."""
-        self._replayed_at = self.loop.time()
+        self._progressed_at = self.loop.time()
         """When the run last reached a stored outcome. The seconds of ``_cancellations`` count from then."""
         self._timers = PausedTimers(self.loop)
-        self._calls_to_pause: list[_Parked] = []
+        self._newly_waiting: list[_Parked] = []
         self._receiver: Task | None = None
         """The task that got the last outcome, until the handler has had time to react."""
         self._delivered_at = self._polled_at = self.loop.time()
@@ -323,13 +323,13 @@ class Coordinator:
                 waiter.set_exception(error)
         self._loader, self._load_waiters = None, []
 
-    def _must_stop(self) -> bool:
+    def _is_ending(self) -> bool:
         return not self._journal.is_active or self._journal.is_stop_requested
 
     def _may_be_stopping(self) -> bool:
         """Return whether a cancellation may come from the worker. The task's timeout only cancels the handler."""
         handler_task = self._handler_task()
-        return self._must_stop() or handler_task is None or handler_task.cancelling() > 0
+        return self._is_ending() or handler_task is None or handler_task.cancelling() > 0
 
     # ── calls ──
 
@@ -341,7 +341,7 @@ class Coordinator:
         try:
             await self.load(stores_children=not key.startswith(CHILD))
         except asyncio.CancelledError:
-            if self._must_stop():
+            if self._is_ending():
                 raise
             begin_call = partial(self.replay.begin, key, kind, is_ordered=is_ordered)
             if not self.replay.is_loaded:
@@ -409,7 +409,7 @@ class Coordinator:
         while call.failure is not None and call.failure.is_cancellation:
             cancellation, parked = call.failure, _Parked(call.scope, call)
             self._cancellations[parked] = cancellation.delay + BRANCH_TIMEOUT
-            self._replayed_at = self.loop.time()
+            self._progressed_at = self.loop.time()
             try:
                 await self._park(parked)
             except asyncio.CancelledError:
@@ -429,10 +429,10 @@ class Coordinator:
 
     async def _delay_cancellation(self, call: Call) -> None:
         """Wait for the turn of a stored cancellation that this run has repeated early."""
-        self._replayed_at = self.loop.time()
+        self._progressed_at = self.loop.time()
         if call.seen is None or call.failure is None or not call.failure.is_cancellation:
             return
-        if not (call.scope.order.is_due(call.seen) or call.scope.is_over or self._must_stop()):
+        if not (call.scope.order.is_due(call.seen) or call.scope.is_over or self._is_ending()):
             await self.take_turn(call)
 
     async def take_turn(self, call: Call) -> None:
@@ -443,14 +443,14 @@ class Coordinator:
         elif not (self._may_deliver() and call.scope.order.is_due(call.seen)):
             parked = _Parked(call.scope, call)
             if not call.is_new:
-                self._calls_to_pause.append(parked)
+                self._newly_waiting.append(parked)
             await self._park(parked, self._marked.setdefault(call.scope, []), call.seen)
         if call.seen is not None:
             with self._journal.lock:
                 call.scope.order.pass_mark(call.seen)
         self._note_delivery()
         if not call.is_new:
-            self._replayed_at = self._delivered_at
+            self._progressed_at = self._delivered_at
 
     async def wait(self, wait: Wait) -> Any:
         """Return the wait's result, or suspend the attempt."""
@@ -574,11 +574,11 @@ class Coordinator:
 
     def _pause_timers(self) -> None:
         """Pause the timers around the stored outcomes that have begun to wait for their turn."""
-        for parked in self._calls_to_pause:
+        for parked in self._newly_waiting:
             if parked in self._parked and not parked.future.done():
                 parked.paused_timers = timers_around(parked.task)
                 self._timers.pause(parked.paused_timers)
-        self._calls_to_pause.clear()
+        self._newly_waiting.clear()
 
     def _deliver_next(self) -> bool:
         """Wake a call whose turn has come, and return whether there was one."""
@@ -603,10 +603,10 @@ class Coordinator:
         if any(parked.pending is HAND_BACK for parked in self._parked):
             return False
         # One cancellation may have to follow another, so each gets the time of the slowest.
-        is_overdue = self.loop.time() >= self._replayed_at + max(self._cancellations.values(), default=math.inf)
+        is_overdue = self.loop.time() >= self._progressed_at + max(self._cancellations.values(), default=math.inf)
         self._finished_waits = {scope: heap for scope, heap in self._finished_waits.items() if _first_of(heap)}
         if any(self._skip_mark(scope, is_overdue=is_overdue) for scope in {**self._marked, **self._finished_waits}):
-            self._replayed_at = self.loop.time()
+            self._progressed_at = self.loop.time()
             return True
         return is_overdue and any(self._wake(parked) for parked in self._cancellations if not parked.future.done())
 
@@ -623,7 +623,7 @@ class Coordinator:
         cancellation_marks = [
             parked.call.seen or () for parked in self._cancellations if parked.call and parked.scope is scope
         ]
-        is_cancelling = cancellation_marks and (not is_overdue or order.is_due(min(cancellation_marks)))
+        is_cancelling = bool(cancellation_marks) and (not is_overdue or order.is_due(min(cancellation_marks)))
         if is_cancelling or (may_wait and self._busy_branches(scope)):
             return False
         order.stale_mark = order.next_mark

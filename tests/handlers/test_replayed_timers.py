@@ -136,3 +136,48 @@ def test_fallback_does_not_wait_for_the_thread_of_a_cancelled_step(monkeypatch):
 
     monkeypatch.setattr(concurrency, "MAX_THREAD_STEPS", 1)
     assert run_twice(body) == [1, 1]
+
+
+@pytest.mark.parametrize(("layer_count", "width"), [(14, 3), (1200, 1)])
+def test_replay_finishes_with_many_tasks_that_await_each_other(layer_count, width):
+    async def run_after(name, dependencies):
+        await asyncio.gather(*dependencies)
+        return await step(name)
+
+    async def body():
+        layer = [asyncio.create_task(step(name)) for name in "ab"]
+        for depth in range(layer_count):
+            layer = [asyncio.create_task(run_after(f"{depth}-{index}", layer)) for index in range(width)]
+        return len(await asyncio.gather(*layer))
+
+    assert run_twice(body) == [width] * 2
+
+
+def test_paused_timer_keeps_a_deadline_that_has_not_passed():
+    async def branch():
+        try:
+            async with asyncio.timeout(8):
+                await step("b", 7)
+                await step("c", 5)
+        except TimeoutError:
+            return await step("not c")
+
+    async def body():
+        return await asyncio.gather(step_or_fallback("a", 99, 6), branch())
+
+    assert run_twice(body, timeout=10) == [["not a", "not c"]] * 2
+
+
+@pytest.mark.parametrize("change", ["extend", "disable"])
+def test_handler_can_reschedule_a_paused_timer(change):
+    async def branch(number, timer):
+        await step(f"s{number}", 0.1 * number)
+        if number == 1:
+            timer.reschedule(timer.when() + 5 if change == "extend" else None)
+
+    async def body():
+        async with asyncio.timeout(2) as timer:
+            await asyncio.gather(*(branch(number, timer) for number in range(4)))
+            return await asyncio.sleep(3, "finished")
+
+    assert run_twice(body) == ["finished"] * 2
