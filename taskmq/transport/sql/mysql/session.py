@@ -28,6 +28,7 @@ from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.reconnect import KeyInUse
 from taskmq.transport.sql.base_session import LOAD_RATES
+from taskmq.transport.sql.constants import RATED
 from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
@@ -84,6 +85,8 @@ class MysqlSession(NetworkedSession):
         super().__init__(namespace, [Sent(statement) for statement in begin], fixed_time)
         self._cursor = cursor
         self._key_locks: list[Sent] = []
+        self._has_timers = False
+        """Whether a locked queue has had timers, so that any of its limit keys may have rows in ``taskmq_rates``."""
         # The optional groups of statements (fast_session.py). This class implements two of the three itself.
         self.unlocked_statements: UnlockedStatements | None = self
         self.unlocked_publisher: UnlockedPublisher | None = self
@@ -154,6 +157,7 @@ class MysqlSession(NetworkedSession):
                 if name not in existing_names:
                     self._defer(statements.NEW_QUEUE, (self.namespace, name))
             rows = self._read_queues(parameters, seqs)
+        self._has_timers |= any(row.limited == RATED for row in rows)
         return rows
 
     def _read_queues(self, parameters: Mapping[str, Any], seqs: Sequence[int]) -> list[QueueRow]:
@@ -413,12 +417,13 @@ class MysqlSession(NetworkedSession):
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
         self._ask_for_limit_rules()
         parameters = (self.namespace, list(keys))
-        read_rates = self.query_later(LOAD_RATES, keys=keys)  # any key with parked tasks may have a timer
+        read_rates = self.query_later(LOAD_RATES, keys=keys) if self._has_timers else None
         running, parked = (
             self._defer(statements.LIMITS_RUNNING, parameters),
             self._send_now(statements.LIMITS_PARKED, parameters),
         )
-        self._cache_rates(keys, read_rates())
+        if read_rates is not None:
+            self._cache_rates(keys, read_rates())
         return {row[0]: LimitRow(*row[1:]) for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
