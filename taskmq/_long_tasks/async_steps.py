@@ -17,7 +17,8 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
 from taskmq._app.async_variants import run_in_thread, under_async_to_sync
-from taskmq._long_tasks.concurrency import Coordinator, WatchedFuture
+from taskmq._long_tasks.callers import WatchedFuture
+from taskmq._long_tasks.concurrency import Coordinator
 from taskmq._long_tasks.journal import enclosing_steps
 from taskmq._long_tasks.replay import Scope
 from taskmq._long_tasks.runtime import in_own_thread

@@ -22,12 +22,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from operator import methodcaller
 from typing import Any, NamedTuple, TypeVar
 
 from taskmq._handlers.control_flow import Aborted, Suspended, permanent
 from taskmq._long_tasks.asyncio_timeouts import PausedTimers, Timer, is_inside_timeout, timers_around
 from taskmq._long_tasks.branches import Task, find_branches, is_busy, location_of
+from taskmq._long_tasks.callers import Callers, Slots, WatchedFuture
 from taskmq._long_tasks.entries import CHILD, name_of
 from taskmq._long_tasks.journal import HAND_BACK, Pending, log
 from taskmq._long_tasks.order import Mark
@@ -54,20 +54,6 @@ MIN_TICK, MAX_TICK = 0.002, 0.1
 LOOP_TURNS = 10
 """Iterations of the event loop in which one outcome reaches the code that awaits it."""
 
-_count_cancel_requests = methodcaller("cancelling")
-
-
-class WatchedFuture(asyncio.Future[None]):
-    """Reports a request to cancel the task that awaits it: ``Task.cancel`` calls ``cancel``, even on a done future."""
-
-    on_cancel: Callable[[], None] | None = None
-
-    def cancel(self, msg: Any = None) -> bool:
-        """Call ``on_cancel`` immediately, and cancel the future."""
-        if self.on_cancel is not None:
-            self.on_cancel()
-        return super().cancel(msg)
-
 
 class _LoadWaiter(asyncio.Future[None]):
     """Delays the cancellation of the task that awaits it until it is done, unless it ``is_urgent``."""
@@ -79,82 +65,6 @@ class _LoadWaiter(asyncio.Future[None]):
     def cancel(self, msg: Any = None) -> bool:
         """Return False to make ``Task.cancel`` raise when the task is next woken."""
         return self._is_urgent() and super().cancel(msg)
-
-
-class _Callers:
-    """The tasks that are inside calls.
-
-    Each new step checks them for requests to cancel. Thousands may be blocked, so the check skips the tasks that await
-    a ``WatchedFuture``.
-    """
-
-    def __init__(self) -> None:
-        self._call_counts: dict[Task | None, int] = {}
-        self._tasks_to_check: set[Task | None] = set()
-
-    def __contains__(self, task: object) -> bool:
-        return task in self._call_counts
-
-    def add(self, task: Task | None) -> None:
-        """Record that a task has begun a call."""
-        self._call_counts[task] = self._call_counts.get(task, 0) + 1
-        self._tasks_to_check.add(task)
-
-    def remove(self, task: Task | None) -> None:
-        """Record that a task has ended a call."""
-        if remaining_count := self._call_counts.pop(task) - 1:
-            self._call_counts[task] = remaining_count
-        else:
-            self._tasks_to_check.discard(task)
-
-    def has_cancel_request(self) -> bool:
-        """Return whether any of the tasks has been asked to cancel."""
-        return any(map(_count_cancel_requests, filter(None, self._tasks_to_check)))
-
-    async def block_on(self, future: WatchedFuture) -> None:
-        """Await a future. Meanwhile, the current task is checked only after a request to cancel."""
-        task = asyncio.current_task()
-        if task is None or task not in self._call_counts or task.cancelling():
-            return await future
-        future.on_cancel = partial(self._tasks_to_check.add, task)
-        self._tasks_to_check.discard(task)
-        try:
-            return await future
-        finally:
-            future.on_cancel = None
-            self._tasks_to_check.add(task)
-
-
-class _Slots:
-    """A semaphore whose waiters block on a ``WatchedFuture``."""
-
-    def __init__(self, size: int, callers: _Callers) -> None:
-        self._free_count = size
-        self._callers = callers
-        self._waiters: deque[WatchedFuture] = deque()
-
-    async def __aenter__(self) -> None:
-        if self._free_count:
-            self._free_count -= 1
-            return
-        self._waiters.append(waiter := WatchedFuture())
-        try:
-            await self._callers.block_on(waiter)
-        except asyncio.CancelledError:
-            waiter.cancel()
-            if not waiter.cancelled():  # the slot was granted before the cancellation
-                self._release()
-            raise
-
-    async def __aexit__(self, *exc_info: object) -> None:
-        self._release()
-
-    def _release(self) -> None:
-        while self._waiters:
-            if not (waiter := self._waiters.popleft()).done():
-                waiter.set_result(None)
-                return
-        self._free_count += 1
 
 
 @dataclass(eq=False)
@@ -208,8 +118,8 @@ class Coordinator:
     def __init__(self, replay: Replay, owner: object, handler_task: Callable[[], Task | None]) -> None:
         self.loop = asyncio.get_running_loop()
         self.replay = replay
-        self.callers = _Callers()
-        self.thread_slots = _Slots(MAX_THREAD_STEPS, self.callers)
+        self.callers = Callers()
+        self.thread_slots = Slots(MAX_THREAD_STEPS, self.callers)
         self.step_tasks: dict[str, Task] = {}
         self.interruptible: set[Task] = set()
         self.abandoned: set[object] = set()
@@ -217,7 +127,7 @@ class Coordinator:
         self._journal = replay.journal
         self._owner = owner
         self._handler_task = handler_task
-        self._store_slots = _Slots(MAX_STORE_CALLS, self.callers)
+        self._store_slots = Slots(MAX_STORE_CALLS, self.callers)
         self._loader: asyncio.Task[None] | None = None
         self._load_waiters: list[_LoadWaiter] = []
         self._cancelled_before_load: deque[Callable[[], Call]] = deque()

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from taskmq import App, Retry, current
-from taskmq._long_tasks import concurrency
+from taskmq._long_tasks import callers, concurrency
 from taskmq._long_tasks.entries import STEP
 
 pytestmark = pytest.mark.simulated
@@ -30,7 +30,7 @@ def test_checks_for_cancellations_are_linear_in_the_number_of_steps(monkeypatch,
         await current().acheckpoint(f"fetch-{index}", sleep, 1)
         await current().acheckpoint(f"store-{index}", sleep, 1)
 
-    monkeypatch.setattr(concurrency, "_count_cancel_requests", count_cancel_requests)
+    monkeypatch.setattr(callers, "_count_cancel_requests", count_cancel_requests)
     with App("memory://") as app:
 
         @app.task
@@ -70,7 +70,7 @@ def test_cancellation_of_a_blocked_step_is_final_if_work_follows_directly(monkey
 @pytest.mark.parametrize("is_granted", [False, True])
 def test_cancelled_waiter_passes_its_slot_to_the_next(is_granted):
     async def main():
-        slots, names = concurrency._Slots(1, concurrency._Callers()), []
+        slots, names = callers.Slots(1, callers.Callers()), []
 
         async def use_slot(name):
             async with slots:
