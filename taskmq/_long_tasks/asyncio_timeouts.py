@@ -1,6 +1,7 @@
 """Find the ``asyncio.timeout`` or ``asyncio.wait_for`` around the point at which an asyncio task is blocked.
 
 A replay pauses their timers while a stored outcome waits for its turn, because that wait can be longer than the call.
+A replay also skips the time of earlier steps, so a stored cancellation identifies the timer that has caused it.
 The timers end with the attempt, so a task that is suspended inside one logs a warning (concurrency.py).
 asyncio has no public way to ask for them, and uvloop hides its timers, so this module inspects the task's coroutines.
 If the private attributes that it reads disappear, it finds no timeout.
@@ -29,15 +30,29 @@ class _WaitForTimer:
         self._when = handle.when() if hasattr(handle, "when") else None  # uvloop has none for a delay of about zero
         waiter.add_done_callback(self._cancel)
 
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _WaitForTimer) and other._waiter is self._waiter
+
+    def __hash__(self) -> int:
+        return hash(self._waiter)
+
     @classmethod
     def of(cls, handle: asyncio.TimerHandle, waiter: asyncio.Future[None]) -> _WaitForTimer:
-        """Return the same object for every call with this waiter."""
+        """Return the same object for every call with this waiter, or an equal one after the waiter is done."""
         owners = (getattr(callback, "__self__", None) for callback in _callbacks(waiter))
         return next((owner for owner in owners if isinstance(owner, cls)), None) or cls(handle, waiter)
 
     def when(self) -> float | None:
         """Return the deadline, if there is one."""
         return self._when
+
+    def is_running(self) -> bool:
+        """Return whether ``wait_for`` is still waiting."""
+        return not self._waiter.done()
+
+    def expired(self) -> bool:
+        """Return whether ``wait_for`` has stopped waiting by itself, and was not cancelled."""
+        return self._waiter.done() and not self._waiter.cancelled()
 
     def reschedule(self, when: float | None) -> None:
         """Replace the deadline."""
@@ -57,6 +72,18 @@ class _WaitForTimer:
 Timer = asyncio.Timeout | _WaitForTimer
 
 
+def position_of_expired(timers: list[Timer]) -> tuple[int, int] | None:
+    """Return the index of the outermost expired timer, which raises the TimeoutError, and the number of timers."""
+    indexes = [index for index, timer in enumerate(timers) if timer.expired()]
+    return (indexes[-1], len(timers)) if indexes else None
+
+
+def timer_at(position: tuple[int, int], timers: list[Timer]) -> Timer | None:
+    """Return the timer at a stored position, or None if new code has added or removed a timer."""
+    index, timer_count = position
+    return timers[index] if len(timers) == timer_count else None
+
+
 class PausedTimers:
     """Pauses each timer for as long as any call inside it waits for a stored outcome."""
 
@@ -70,7 +97,7 @@ class PausedTimers:
         """Stop these timers until ``resume`` is called with them."""
         for timer in timers:
             self._pause_counts[timer] = self._pause_counts.get(timer, 0) + 1
-            if (deadline := timer.when()) is not None:
+            if (deadline := timer.when()) is not None and is_running(timer):
                 if timer not in self._deadlines or self._deadlines[timer][0] != deadline:
                     self._deadlines[timer] = deadline, deadline - self._loop.time()
                 timer.reschedule(None)
@@ -83,23 +110,26 @@ class PausedTimers:
                 self._pause_counts[timer] = pause_count
                 continue
             deadline, seconds = self._deadlines.pop(timer, (None, 0.0))
-            if deadline is not None and timer.when() == deadline and _can_reschedule(timer):
+            if deadline is not None and timer.when() == deadline and is_running(timer):
                 now = self._loop.time()
                 timer.reschedule(deadline if deadline > now else now + seconds)
 
 
 def is_inside_timeout(task: asyncio.Task[Any] | None) -> bool:
     """Return whether a running asyncio timeout surrounds the ``await`` at which the task is blocked."""
-    return any(timer.when() is not None for timer in timers_around(task))
+    return any(timer.when() is not None and is_running(timer) for timer in timers_around(task))
 
 
 def timers_around(task: asyncio.Task[Any] | None) -> list[Timer]:
-    """Return the handler's timers that would cancel a blocked task, also through the tasks that await it."""
+    """Return the handler's timers that would cancel a task or are cancelling it, innermost first.
+
+    The search includes the tasks that await this one. It may miss the task's own timers unless the task is blocked.
+    """
     timers: list[Timer] = []
     tasks = [] if task is None else [task]
     for blocked_task in tasks:
         own_timers, is_handler_task = _timers_of(blocked_task)
-        timers += own_timers
+        timers += reversed(own_timers)
         for awaiting_task in () if is_handler_task else _awaiting_tasks(blocked_task):
             if len(tasks) == MAX_INSPECTED_TASKS:
                 break
@@ -109,7 +139,7 @@ def timers_around(task: asyncio.Task[Any] | None) -> list[Timer]:
 
 
 def _timers_of(task: asyncio.Task[Any]) -> tuple[list[Timer], bool]:
-    """Return the handler's timers in one task, and whether it is the handler's own task."""
+    """Return the handler's timers in one task, outermost first, and whether it is the handler's own task."""
     timers: list[Timer] = []
     is_handler_task = False
     for frame, referents in _blocked_frames(task):
@@ -119,16 +149,29 @@ def _timers_of(task: asyncio.Task[Any]) -> tuple[list[Timer], bool]:
             continue
         if frame.f_code is asyncio.wait_for.__code__:  # it has these variables in Python 3.11
             handle, waiter = frame.f_locals.get("timeout_handle"), frame.f_locals.get("waiter")
-            if handle is not None and waiter is not None and not waiter.done():
+            if handle is not None and waiter is not None:
                 timers.append(_WaitForTimer.of(handle, waiter))
-        for scope in referents:
-            if type(scope) is asyncio.Timeout and getattr(scope, "_task", None) is task and _can_reschedule(scope):
-                timers.append(scope)
+        timers += [scope for scope in _open_timeouts(referents, task) if scope not in timers]
     return timers, is_handler_task
 
 
-def _can_reschedule(timer: Timer) -> bool:
-    return isinstance(timer, _WaitForTimer) or getattr(getattr(timer, "_state", None), "name", None) == "ENTERED"
+def _open_timeouts(referents: list[Any], task: asyncio.Task[Any]) -> list[asyncio.Timeout]:
+    """Return a frame's timeouts, outermost first. Its stack has them in that order, and follows its variables."""
+    scopes = dict.fromkeys(scope for scope in reversed(referents) if type(scope) is asyncio.Timeout)
+    return [
+        scope
+        for scope in reversed(scopes)
+        if getattr(scope, "_task", None) is task and _state_of(scope) in ("ENTERED", "EXPIRING")
+    ]
+
+
+def is_running(timer: Timer) -> bool:
+    """Return whether a timer can still expire or be rescheduled."""
+    return timer.is_running() if isinstance(timer, _WaitForTimer) else _state_of(timer) == "ENTERED"
+
+
+def _state_of(scope: asyncio.Timeout) -> str | None:
+    return getattr(getattr(scope, "_state", None), "name", None)
 
 
 def _awaiting_tasks(future: object) -> Iterator[asyncio.Task[Any]]:

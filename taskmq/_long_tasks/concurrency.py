@@ -8,7 +8,8 @@ and no branch is busy (branches.py), it cancels the handler's task, and the atte
 A call that has its turn and no competitor returns without parking, so sequential code needs no supervisor.
 
 A replay does not have the timing of the first run, so the stored order takes precedence over timers. The timers around
-a stored outcome are paused until its turn, and a repeated cancellation also waits for its turn.
+a stored outcome are paused until its turn, and a repeated cancellation also waits for its turn. If a timer
+has caused that cancellation, the supervisor expires the same timer, and pauses the others around the call.
 """
 
 from __future__ import annotations
@@ -25,10 +26,19 @@ from itertools import count
 from typing import Any, NamedTuple, TypeVar
 
 from taskmq._handlers.control_flow import Aborted, Suspended, permanent
-from taskmq._long_tasks.asyncio_timeouts import PausedTimers, Timer, is_inside_timeout, timers_around
+from taskmq._long_tasks.asyncio_timeouts import (
+    PausedTimers,
+    Timer,
+    is_inside_timeout,
+    is_running,
+    position_of_expired,
+    timer_at,
+    timers_around,
+)
 from taskmq._long_tasks.branches import Task, find_branches, is_busy, location_of
 from taskmq._long_tasks.callers import Callers, Slots, WatchedFuture
 from taskmq._long_tasks.entries import CHILD, name_of
+from taskmq._long_tasks.failures import Failure
 from taskmq._long_tasks.journal import HAND_BACK, Pending, log
 from taskmq._long_tasks.order import Mark
 from taskmq._long_tasks.replay import WORK, Call, Replay, Scope
@@ -80,12 +90,22 @@ class _Parked:
     paused_timers: list[Timer] = field(default_factory=list)
 
 
+@dataclass
+class _ExpectedCancellation:
+    """A stored cancellation that this run has to repeat at the time ``due_at``, and the timer that causes it."""
+
+    stored: Failure
+    due_at: float
+    timer: Timer | None = None
+
+
 class _Caller(NamedTuple):
-    """The task that makes a call, the time at which the call began, and the task's requests to cancel until then."""
+    """The task that makes a call, with the time, its requests to cancel and its timers when the call began."""
 
     task: Task | None
     began_at: float
     cancel_requests: int
+    timers: list[Timer]
 
 
 class _Making:
@@ -142,10 +162,10 @@ class Coordinator:
         self._unmarked: _Heap = []
         """The outcomes that were stored without marks, by rank."""
         self._finished_waits: dict[Scope, _Heap] = {}
-        self._cancellations: dict[_Parked, float] = {}
-        """The calls that an earlier run has cancelled, each with the seconds that this run has to do the same."""
+        self._cancellations: dict[_Parked, _ExpectedCancellation] = {}
+        """The calls that an earlier run has cancelled."""
         self._progressed_at = self.loop.time()
-        """When the run last reached a stored outcome. The seconds of ``_cancellations`` count from then."""
+        """When the run last reached a stored outcome. The time limit for ``_cancellations`` counts from then."""
         self._timers = PausedTimers(self.loop)
         self._newly_waiting: list[_Parked] = []
         self._receiver: Task | None = None
@@ -271,8 +291,14 @@ class Coordinator:
         """Return a context manager that tracks a call until it returns or raises, and records its cancellation."""
         task = asyncio.current_task(self.loop)
         self.callers.add(task)
-        self._open_calls[call] = _Caller(task, self.loop.time(), 0 if task is None else task.cancelling())
+        self._open_calls[call] = _Caller(task, self.loop.time(), 0 if task is None else task.cancelling(), [])
+        self.loop.call_soon(self._find_timers, call)
         return _Making(partial(self._end_call, call, task))
+
+    def _find_timers(self, call: Call) -> None:
+        """Keep the timers around a call. Python hides them while the caller runs, as it does after a cancellation."""
+        if (caller := self._open_calls.get(call)) is not None:
+            caller.timers.extend(timers_around(caller.task))
 
     def record_requested_cancellations(self) -> None:
         """Record the cancellations that the calling scope has requested, before it starts new work.
@@ -282,17 +308,17 @@ class Coordinator:
         if not (self.callers.has_cancel_request() and self._journal.is_active):
             return
         scope = self.replay.scope()
-        for call, (task, began_at, cancel_requests) in list(self._open_calls.items()):
-            if call in scope.pending and task is not None and task.cancelling() > cancel_requests:
+        for call, caller in list(self._open_calls.items()):
+            if call in scope.pending and caller.task is not None and caller.task.cancelling() > caller.cancel_requests:
                 del self._open_calls[call]
-                self._record_cancellation(call, self.loop.time() - began_at)
+                self._record_cancellation(call, caller)
 
     def _end_call(self, call: Call, task: Task | None, error: BaseException | None) -> None:
         caller = self._open_calls.pop(call, None)
         try:
             if error is not None and caller is not None:
                 if isinstance(error, asyncio.CancelledError) and self._journal.is_active and not call.scope.is_over:
-                    self._record_cancellation(call, self.loop.time() - caller.began_at)
+                    self._record_cancellation(call, caller)
                 self._journal.release(call.key)
                 self.failure_count += isinstance(error, Exception)
         finally:
@@ -300,7 +326,7 @@ class Coordinator:
             self.replay.finish(call)
             self.note_activity()
 
-    def _record_cancellation(self, call: Call, delay: float) -> None:
+    def _record_cancellation(self, call: Call, caller: _Caller) -> None:
         is_repeated = call.failure is not None and call.failure.is_cancellation
         was_seen = call.seen is not None and not call.is_new and not is_repeated
         if was_seen and self._receiver is None and call.scope.order.next_mark is not None:
@@ -312,13 +338,17 @@ class Coordinator:
             )
             self._journal.fatal = self._journal.fatal or TaskMQError(text)
         else:
-            self.replay.cancel(call, round(delay, 3))
+            # The first search misses a wait_for of Python 3.11 that expires just as the call begins.
+            timers = list(dict.fromkeys([*caller.timers, *timers_around(caller.task)]))
+            delay = round(self.loop.time() - caller.began_at, 3)
+            self.replay.cancel(call, Failure.cancellation(delay, position_of_expired(timers)))
 
     async def repeat_cancellation(self, call: Call) -> None:
         """Wait for the handler to cancel a call as it did in an earlier run. Return if the call is to be made."""
         while call.failure is not None and call.failure.is_cancellation:
             cancellation, parked = call.failure, _Parked(call.scope, call)
-            self._cancellations[parked] = cancellation.delay + BRANCH_TIMEOUT
+            self._cancellations[parked] = _ExpectedCancellation(cancellation, self.loop.time() + cancellation.delay)
+            self._newly_waiting.append(parked)
             self._progressed_at = self.loop.time()
             try:
                 await self._park(parked)
@@ -331,8 +361,7 @@ class Coordinator:
             if self._journal.runtime.defaults.failures_are_final and not cancellation.open:
                 text = (
                     f"an earlier run has cancelled {call} and gone on, and this run does not cancel it. If calling it "
-                    f"again is safe, retry the task with try_again=[{name_of(call.key)!r}]. If one timeout surrounds "
-                    "several steps, give this call its own timeout, and retry the task"
+                    f"again is safe, retry the task with try_again=[{name_of(call.key)!r}]"
                 )
                 self._journal.abort(permanent(InvalidArgument(text)))
             self.replay.forget_cancellation(call)
@@ -486,9 +515,34 @@ class Coordinator:
         """Pause the timers around the stored outcomes that have begun to wait for their turn."""
         for parked in self._newly_waiting:
             if parked in self._parked and not parked.future.done():
-                parked.paused_timers = timers_around(parked.task)
+                parked.paused_timers = self._timers_to_pause(parked)
                 self._timers.pause(parked.paused_timers)
         self._newly_waiting.clear()
+
+    def _timers_to_pause(self, parked: _Parked) -> list[Timer]:
+        """Return the timers around a call that must not expire, and keep the one that must repeat its cancellation."""
+        timers = timers_around(parked.task)
+        if (expected := self._cancellations.get(parked)) is None:
+            return timers
+        if expected.stored.timer is not None:
+            expected.timer = timer_at(expected.stored.timer, timers)
+        return [] if expected.timer is None else [timer for timer in timers if timer != expected.timer]
+
+    def _expire_timer(self, *, is_overdue: bool) -> bool:
+        """Expire the timer of a cancellation whose turn and time have come, and return whether there was one.
+
+        Busy branches finish first, because the timer may also surround them.
+        """
+        now = self.loop.time()
+        for parked, expected in sorted(self._cancellations.items(), key=lambda item: item[1].stored.seen or ()):
+            timer, mark = expected.timer, expected.stored.seen
+            if timer is None or mark is None or now < expected.due_at or not is_running(timer):
+                continue
+            if is_overdue or (parked.scope.order.is_due(mark) and not self._busy_branches(parked.scope)):
+                timer.reschedule(now)
+                expected.timer = None
+                return True
+        return False
 
     def _deliver_next(self) -> bool:
         """Wake a call whose turn has come, and return whether there was one."""
@@ -509,13 +563,16 @@ class Coordinator:
         return [(scope, heap[0][0], heap[0][2]) for scope, heap in self._marked.items()]
 
     def _overcome_obstacle(self) -> bool:
-        """Wake a call that waits for a stored call which this run does not make. Return whether there was one."""
+        """Release a call that waits for a missing call or a late timer, and return whether there was one."""
         if any(parked.pending is HAND_BACK for parked in self._parked):
             return False
         # One cancellation may have to follow another, so each gets the time of the slowest.
-        is_overdue = self.loop.time() >= self._progressed_at + max(self._cancellations.values(), default=math.inf)
+        delay = max((expected.stored.delay for expected in self._cancellations.values()), default=math.inf)
+        is_overdue = self.loop.time() >= self._progressed_at + delay + BRANCH_TIMEOUT
         self._finished_waits = {scope: heap for scope, heap in self._finished_waits.items() if _first_of(heap)}
-        if any(self._skip_mark(scope, is_overdue=is_overdue) for scope in {**self._marked, **self._finished_waits}):
+        scopes = {**self._marked, **self._finished_waits}
+        has_skipped = any(self._skip_mark(scope, is_overdue=is_overdue) for scope in scopes)
+        if has_skipped or self._expire_timer(is_overdue=is_overdue):
             self._progressed_at = self.loop.time()
             return True
         return is_overdue and any(self._wake(parked) for parked in self._cancellations if not parked.future.done())

@@ -34,6 +34,7 @@ class Failure(StoredError, omit_defaults=True):
     * ``id``: Tells this failure from one that a retry may put in its place.
     * ``began`` and ``seen``: The marks of the call and of this outcome (order.py).
     * ``delay``: The seconds after which the call was cancelled.
+    * ``timer``: The position of the timer that has cancelled the call, if one was found (asyncio_timeouts.py).
     """
 
     count: int = 1
@@ -44,6 +45,7 @@ class Failure(StoredError, omit_defaults=True):
     began: Mark | None = None
     seen: Mark | None = None
     delay: float = 0.0
+    timer: tuple[int, int] | None = None
 
     @classmethod
     def of(cls, error: BaseException, cipher: Cipher) -> Failure:
@@ -51,9 +53,10 @@ class Failure(StoredError, omit_defaults=True):
         return cls(**msgspec.structs.asdict(capture(error, cipher)), open=1)
 
     @classmethod
-    def cancellation(cls, delay: float) -> Failure:
+    def cancellation(cls, delay: float, timer: tuple[int, int] | None) -> Failure:
         """Return a new failure for a call that was cancelled after this many seconds."""
-        return cls(["asyncio.exceptions:CancelledError"], "the call was cancelled", count=0, open=1, delay=delay)
+        classes = ["asyncio.exceptions:CancelledError"]
+        return cls(classes, "the call was cancelled", count=0, open=1, delay=delay, timer=timer)
 
     @property
     def is_cancellation(self) -> bool:

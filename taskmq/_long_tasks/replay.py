@@ -359,8 +359,8 @@ class Replay:
             if spent is not None:
                 self.failures.save()
 
-    def cancel(self, call: Call, delay: float) -> None:
-        """Record that the caller was cancelled, this many seconds after the call began."""
+    def cancel(self, call: Call, cancellation: Failure) -> None:
+        """Record that the caller was cancelled."""
         scope, outcome = call.scope, call.failure
         with self.journal.lock:
             scope.pending.pop(call, None)
@@ -371,7 +371,7 @@ class Replay:
                 scope.order.pass_mark(entry.seen)
             if outcome is not None and outcome.is_cancellation:
                 self._see(call, outcome)
-            elif call.began is not None and (added := self._add(call, Failure.cancellation(delay), outcome)):
+            elif call.began is not None and (added := self._add(call, cancellation, outcome)):
                 added.seen = scope.order.insert()
                 self._see(call, added)
 

@@ -125,15 +125,18 @@ def generate(seed, *, is_async=None, has_senders=True):
 
 @cache
 def generate_timed(seed):
-    """Return a program whose branches start timers at different times. A timer may expire immediately, or never."""
+    """Return a program with concurrent and nested timers. A timer may expire immediately, or never."""
     random, numbers = Random(seed), count()
     scale = random.choice([1, 1, 1, 60])  # 60 exceeds the time for which a replay waits for a branch
 
     def node(kind, *arguments):
         return [kind, f"n{next(numbers)}", *arguments]
 
+    def duration():
+        return scale * random.uniform(0.1, 0.9)
+
     def step(failure_count=0):
-        return node("step", failure_count, scale * random.uniform(0.1, 0.9), 0)
+        return node("step", failure_count, duration(), 0)
 
     def part():
         kind = random.choice(["timeout", "timeout", "wait_for", "wait_for", "cancel", "group"])
@@ -142,10 +145,9 @@ def generate_timed(seed):
         if kind == "cancel":
             return node("time_limit", [step()], kind, 0)
         branches = node(random.choice(["gather", "group"]), [step()], [step()])
-        body = random.choice([[step()], [step()], [step(), step()], [branches]])
-        if len(body) > 1:
-            body[0][3] = min(body[0][3], 25)  # after 30 s, a shared timeout cannot be replayed (known-limits.md)
-        return node("time_limit", body, kind, scale * random.uniform(0.1, 1) * (random.random() < 0.85))
+        inner_limit = node("time_limit", [step()], random.choice(["timeout", "wait_for"]), duration())
+        body = [*(step() for _ in range(random.choice([0, 0, 1, 2]))), random.choice([step(), branches, inner_limit])]
+        return node("time_limit", body, kind, len(body) * duration() * (random.random() < 0.85))
 
     blocks = [[*[step()] * random.randrange(2), part()] for _ in range(random.choice([2, 3, 4]))]
     return Program([node("gather", *blocks), step(), ["sleep", "end", 2], step()], is_async=True, catches=True)

@@ -68,17 +68,80 @@ def test_stored_result_does_not_time_out_behind_a_repeated_timeout(limit, pool):
     assert run_twice(lambda: start_timers_apart(limit), pool) == [["not a", "b"]] * 2
 
 
-def test_shared_timeout_that_expires_too_late_in_a_replay_fails_the_task():
+async def run_steps_or_fallback(limit, inner_limit, inner_seconds):
+    """Reach the shared timeout 10 s after the start of the second step."""
+
+    async def run_steps():
+        await step("first", 40)
+        return await step_or_fallback("second", 99, inner_seconds, inner_limit)
+
+    try:
+        return await limit(run_steps(), 50)
+    except TimeoutError:
+        return await step("fallback")
+
+
+@pytest.mark.parametrize("pool", ["threads", "asyncio"])
+@pytest.mark.parametrize("limit", [with_timeout, asyncio.wait_for])
+@pytest.mark.parametrize("inner_limit", [with_timeout, asyncio.wait_for])
+@pytest.mark.parametrize(("inner_seconds", "result"), [(None, "fallback"), (10.5, "fallback"), (9, "not second")])
+def test_same_timer_expires_although_a_replay_skips_a_long_step(limit, inner_limit, inner_seconds, result, pool):
+    assert run_twice(lambda: run_steps_or_fallback(limit, inner_limit, inner_seconds), pool) == [result] * 2
+
+
+def test_same_timer_expires_beside_a_branch_that_stays_busy():
     async def body():
+        heartbeat = asyncio.create_task(asyncio.sleep(999))
         try:
-            async with asyncio.timeout(50):
-                await step("first", 40)
-                await step("second", 40)
-        except TimeoutError:
-            await step("fallback")
+            return await run_steps_or_fallback(with_timeout, with_timeout, 15)
+        finally:
+            heartbeat.cancel()
+
+    assert run_twice(body) == ["fallback"] * 2
+
+
+def test_shared_timeout_lets_another_await_finish_in_a_replay():
+    async def run_steps():
+        await step("first", 8)
+        await step("second", 99)
+
+    async def body():
+        lookup = asyncio.create_task(asyncio.sleep(5, "value"))
+        with pytest.raises(TimeoutError):
+            await with_timeout(asyncio.gather(lookup, run_steps()), 10)
+        return await step(lookup.result())
+
+    assert run_twice(body) == ["value"] * 2
+
+
+def test_outer_timer_does_not_replace_one_that_new_code_has_removed():
+    inner_seconds = iter([5, None])
+
+    async def limit_if_set(call, seconds):
+        return await (call if seconds is None else with_timeout(call, seconds))
 
     with pytest.raises(TaskFailed, match="this run does not cancel it"):
-        run_twice(body)
+        run_twice(lambda: run_steps_or_fallback(with_timeout, limit_if_set, next(inner_seconds)))
+
+
+@pytest.mark.parametrize("limit", [with_timeout, asyncio.wait_for])
+@pytest.mark.parametrize("loop_turns", range(3))
+def test_shared_timeout_that_expires_as_a_step_begins_is_repeated(limit, loop_turns):
+    stalls = iter([20, 0])
+
+    async def run_steps():
+        await step("first", 40)
+        time.sleep(next(stalls))  # noqa: ASYNC251 - the timer must become due while the loop is blocked
+        for _ in range(loop_turns):
+            await asyncio.sleep(0)
+        await step("second", 99)
+
+    async def body():
+        with pytest.raises(TimeoutError):
+            await limit(run_steps(), 50)
+        return await step("fallback")
+
+    assert run_twice(body) == ["fallback"] * 2
 
 
 def test_own_timer_that_overtakes_a_replay_ends_the_attempt():
