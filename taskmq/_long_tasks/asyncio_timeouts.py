@@ -15,7 +15,9 @@ from collections import deque
 from collections.abc import Iterator
 from functools import partial
 from types import BuiltinMethodType, CoroutineType, FrameType, GeneratorType, MethodType
-from typing import Any
+from typing import Any, NamedTuple
+
+from taskmq._long_tasks.failures import TimerPosition
 
 MAX_INSPECTED_TASKS = 32
 """The number of tasks that are searched for the timers around one call, so that a chain of tasks takes linear time."""
@@ -51,7 +53,7 @@ class _WaitForTimer:
         return not self._waiter.done()
 
     def expired(self) -> bool:
-        """Return whether ``wait_for`` has stopped waiting by itself, and was not cancelled."""
+        """Return whether the deadline or the end of the awaited task has ended the wait, and not a cancellation."""
         return self._waiter.done() and not self._waiter.cancelled()
 
     def reschedule(self, when: float | None) -> None:
@@ -72,20 +74,25 @@ class _WaitForTimer:
 Timer = asyncio.Timeout | _WaitForTimer
 
 
-def position_of_expired(timers: list[Timer]) -> tuple[int, int] | None:
-    """Return the index of the outermost expired timer, which raises the TimeoutError, and the number of timers."""
-    indexes = [index for index, timer in enumerate(timers) if timer.expired()]
-    return (indexes[-1], len(timers)) if indexes else None
+class _Awaiter(NamedTuple):
+    """A task whose cancellation reaches a call. ``open_group`` is the call's TaskGroup if the task is in its body."""
+
+    task: asyncio.Task[Any]
+    open_group: asyncio.TaskGroup | None = None
 
 
-def timer_at(position: tuple[int, int], timers: list[Timer]) -> Timer | None:
-    """Return the timer at a stored position, or None if new code has added or removed a timer."""
-    index, timer_count = position
-    return timers[index] if len(timers) == timer_count else None
+def position_of_expired(was_running: dict[Timer, bool]) -> TimerPosition | None:
+    """Return the position of the timer that has cancelled a call, given whether each was running when the call began.
+
+    The outermost expired timer raises the TimeoutError. A timer that had already expired is the last choice, because
+    the call may be cleaning up after it.
+    """
+    candidates = [(was_running[timer], depth) for depth, timer in enumerate(was_running) if timer.expired()]
+    return TimerPosition(max(candidates)[1], len(was_running)) if candidates else None
 
 
 class PausedTimers:
-    """Pauses each timer for as long as any call inside it waits for a stored outcome."""
+    """Pauses each timer for as long as any call inside it waits for a stored outcome or cancellation."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -126,20 +133,20 @@ def timers_around(task: asyncio.Task[Any] | None) -> list[Timer]:
     The search includes the tasks that await this one. It may miss the task's own timers unless the task is blocked.
     """
     timers: list[Timer] = []
-    tasks = [] if task is None else [task]
-    for blocked_task in tasks:
-        own_timers, is_handler_task = _timers_of(blocked_task)
+    awaiters = [] if task is None else [_Awaiter(task)]
+    for blocked_task, open_group in awaiters:
+        own_timers, is_handler_task = _timers_of(blocked_task, open_group)
         timers += reversed(own_timers)
-        for awaiting_task in () if is_handler_task else _awaiting_tasks(blocked_task):
-            if len(tasks) == MAX_INSPECTED_TASKS:
+        for awaiter in () if is_handler_task else _awaiters_of(blocked_task):
+            if len(awaiters) == MAX_INSPECTED_TASKS:
                 break
-            if awaiting_task not in tasks:
-                tasks.append(awaiting_task)
-    return timers
+            if awaiter not in awaiters:
+                awaiters.append(awaiter)
+    return list(dict.fromkeys(timers))
 
 
-def _timers_of(task: asyncio.Task[Any]) -> tuple[list[Timer], bool]:
-    """Return the handler's timers in one task, outermost first, and whether it is the handler's own task."""
+def _timers_of(task: asyncio.Task[Any], open_group: asyncio.TaskGroup | None) -> tuple[list[Timer], bool]:
+    """Return a task's timers outside ``open_group``, outermost first, and whether it is the handler's own task."""
     timers: list[Timer] = []
     is_handler_task = False
     for frame, referents in _blocked_frames(task):
@@ -149,20 +156,18 @@ def _timers_of(task: asyncio.Task[Any]) -> tuple[list[Timer], bool]:
             continue
         if frame.f_code is asyncio.wait_for.__code__:  # it has these variables in Python 3.11
             handle, waiter = frame.f_locals.get("timeout_handle"), frame.f_locals.get("waiter")
-            if handle is not None and waiter is not None:
+            # An argument can lead to the frames of another task, whose wait_for does not surround this one.
+            if handle and waiter and (waiter.done() or waiter is getattr(task, "_fut_waiter", None)):
                 timers.append(_WaitForTimer.of(handle, waiter))
-        timers += [scope for scope in _open_timeouts(referents, task) if scope not in timers]
-    return timers, is_handler_task
-
-
-def _open_timeouts(referents: list[Any], task: asyncio.Task[Any]) -> list[asyncio.Timeout]:
-    """Return a frame's timeouts, outermost first. Its stack has them in that order, and follows its variables."""
-    scopes = dict.fromkeys(scope for scope in reversed(referents) if type(scope) is asyncio.Timeout)
-    return [
-        scope
-        for scope in reversed(scopes)
-        if getattr(scope, "_task", None) is task and _state_of(scope) in ("ENTERED", "EXPIRING")
-    ]
+        # The referents list the variables before the stack, so the last occurrence of each scope gives the nesting.
+        scopes = [scope for scope in reversed(referents) if type(scope) in (asyncio.Timeout, asyncio.TaskGroup)]
+        for scope in reversed(dict.fromkeys(scopes)) if scopes else ():
+            if scope is open_group:
+                return timers, is_handler_task
+            is_open = getattr(scope, "_task", None) is task and _state_of(scope) in ("ENTERED", "EXPIRING")
+            if is_open and scope not in timers:
+                timers.append(scope)
+    return timers if open_group is None else [], is_handler_task
 
 
 def is_running(timer: Timer) -> bool:
@@ -174,19 +179,21 @@ def _state_of(scope: asyncio.Timeout) -> str | None:
     return getattr(getattr(scope, "_state", None), "name", None)
 
 
-def _awaiting_tasks(future: object) -> Iterator[asyncio.Task[Any]]:
+def _awaiters_of(future: object) -> Iterator[_Awaiter]:
     """Yield the tasks that await a future and would cancel it. ``asyncio.wait`` and ``shield`` would not."""
     for callback in _callbacks(future):
         owner = getattr(callback, "__self__", None)
         if isinstance(owner, asyncio.Task) and getattr(owner, "_fut_waiter", None) is future:
-            yield owner
+            yield _Awaiter(owner)
         elif isinstance(owner, asyncio.TaskGroup):
-            yield from _awaiting_tasks(getattr(owner, "_on_completed_fut", None))
+            if not getattr(owner, "_exiting", True) and (parent := getattr(owner, "_parent_task", None)) is not None:
+                yield _Awaiter(parent, owner)
+            yield from _awaiters_of(getattr(owner, "_on_completed_fut", None))
         elif isinstance(callback, partial) and getattr(callback.func, "__name__", None) == "_release_waiter":
-            yield from _awaiting_tasks(callback.args[0])  # the wait_for of Python 3.11
+            yield from _awaiters_of(callback.args[0])  # the wait_for of Python 3.11
         elif getattr(callback, "__qualname__", None) == "gather.<locals>._done_callback":
             cells = dict(zip(callback.__code__.co_freevars, callback.__closure__ or (), strict=True))
-            yield from _awaiting_tasks(getattr(cells.get("outer"), "cell_contents", None))
+            yield from _awaiters_of(getattr(cells.get("outer"), "cell_contents", None))
 
 
 def _callbacks(future: object) -> list[Any]:
@@ -211,4 +218,7 @@ def _blocked_frames(task: asyncio.Task[Any]) -> Iterator[tuple[FrameType, list[A
                 for referent in gc.get_referents(coroutine)
             ]
             yield frame, referents
-            unvisited += [referent for referent in referents if type(referent) in (CoroutineType, GeneratorType)]
+            if getattr(coroutine, "cr_suspended", False) and type(coroutine.cr_await) is CoroutineType:
+                unvisited.append(coroutine.cr_await)
+            else:
+                unvisited += [referent for referent in referents if type(referent) in (CoroutineType, GeneratorType)]

@@ -9,7 +9,7 @@ A call that has its turn and no competitor returns without parking, so sequentia
 
 A replay does not have the timing of the first run, so the stored order takes precedence over timers. The timers around
 a stored outcome are paused until its turn, and a repeated cancellation also waits for its turn. If a timer
-has caused that cancellation, the supervisor expires the same timer, and pauses the others around the call.
+has caused that cancellation, the run waits for the same timer, and pauses the others around the call.
 """
 
 from __future__ import annotations
@@ -32,13 +32,12 @@ from taskmq._long_tasks.asyncio_timeouts import (
     is_inside_timeout,
     is_running,
     position_of_expired,
-    timer_at,
     timers_around,
 )
 from taskmq._long_tasks.branches import Task, find_branches, is_busy, location_of
 from taskmq._long_tasks.callers import Callers, Slots, WatchedFuture
 from taskmq._long_tasks.entries import CHILD, name_of
-from taskmq._long_tasks.failures import Failure
+from taskmq._long_tasks.failures import Failure, TimerPosition
 from taskmq._long_tasks.journal import HAND_BACK, Pending, log
 from taskmq._long_tasks.order import Mark
 from taskmq._long_tasks.replay import WORK, Call, Replay, Scope
@@ -88,24 +87,18 @@ class _Parked:
     task: Task | None = field(default_factory=asyncio.current_task)
     future: WatchedFuture = field(default_factory=WatchedFuture)
     paused_timers: list[Timer] = field(default_factory=list)
-
-
-@dataclass
-class _ExpectedCancellation:
-    """A stored cancellation that this run has to repeat at the time ``due_at``, and the timer that causes it."""
-
-    stored: Failure
-    due_at: float
-    timer: Timer | None = None
+    missing_timer: TimerPosition | None = None
+    """The position of the timer that must repeat the call's cancellation, until that timer is found."""
 
 
 class _Caller(NamedTuple):
-    """The task that makes a call, with the time, its requests to cancel and its timers when the call began."""
+    """The task that makes a call, the time at which the call began, and the task's requests to cancel until then."""
 
     task: Task | None
     began_at: float
     cancel_requests: int
-    timers: list[Timer]
+    was_running: dict[Timer, bool]
+    """Whether each timer around the call was running when the caller first blocked."""
 
 
 class _Making:
@@ -162,10 +155,10 @@ class Coordinator:
         self._unmarked: _Heap = []
         """The outcomes that were stored without marks, by rank."""
         self._finished_waits: dict[Scope, _Heap] = {}
-        self._cancellations: dict[_Parked, _ExpectedCancellation] = {}
-        """The calls that an earlier run has cancelled."""
+        self._cancellations: dict[_Parked, float] = {}
+        """The calls that an earlier run has cancelled, each with the seconds that this run has to do the same."""
         self._progressed_at = self.loop.time()
-        """When the run last reached a stored outcome. The time limit for ``_cancellations`` counts from then."""
+        """When the run last reached a stored outcome. The seconds of ``_cancellations`` count from then."""
         self._timers = PausedTimers(self.loop)
         self._newly_waiting: list[_Parked] = []
         self._receiver: Task | None = None
@@ -291,14 +284,14 @@ class Coordinator:
         """Return a context manager that tracks a call until it returns or raises, and records its cancellation."""
         task = asyncio.current_task(self.loop)
         self.callers.add(task)
-        self._open_calls[call] = _Caller(task, self.loop.time(), 0 if task is None else task.cancelling(), [])
-        self.loop.call_soon(self._find_timers, call)
+        self._open_calls[call] = _Caller(task, self.loop.time(), 0 if task is None else task.cancelling(), {})
+        self.loop.call_soon(self._record_timers, call)
         return _Making(partial(self._end_call, call, task))
 
-    def _find_timers(self, call: Call) -> None:
-        """Keep the timers around a call. Python hides them while the caller runs, as it does after a cancellation."""
+    def _record_timers(self, call: Call) -> None:
+        """Record the timers while the caller is blocked. They may be hidden when it handles its cancellation."""
         if (caller := self._open_calls.get(call)) is not None:
-            caller.timers.extend(timers_around(caller.task))
+            caller.was_running.update({timer: is_running(timer) for timer in timers_around(caller.task)})
 
     def record_requested_cancellations(self) -> None:
         """Record the cancellations that the calling scope has requested, before it starts new work.
@@ -338,16 +331,17 @@ class Coordinator:
             )
             self._journal.fatal = self._journal.fatal or TaskMQError(text)
         else:
-            # The first search misses a wait_for of Python 3.11 that expires just as the call begins.
-            timers = list(dict.fromkeys([*caller.timers, *timers_around(caller.task)]))
+            # The first search misses later timers, and a wait_for of Python 3.11 that expires as the call begins.
+            for timer in timers_around(caller.task):
+                caller.was_running.setdefault(timer, False)
             delay = round(self.loop.time() - caller.began_at, 3)
-            self.replay.cancel(call, Failure.cancellation(delay, position_of_expired(timers)))
+            self.replay.cancel(call, Failure.cancellation(delay, position_of_expired(caller.was_running)))
 
     async def repeat_cancellation(self, call: Call) -> None:
         """Wait for the handler to cancel a call as it did in an earlier run. Return if the call is to be made."""
         while call.failure is not None and call.failure.is_cancellation:
-            cancellation, parked = call.failure, _Parked(call.scope, call)
-            self._cancellations[parked] = _ExpectedCancellation(cancellation, self.loop.time() + cancellation.delay)
+            cancellation, parked = call.failure, _Parked(call.scope, call, missing_timer=call.failure.timer_position)
+            self._cancellations[parked] = cancellation.delay + BRANCH_TIMEOUT
             self._newly_waiting.append(parked)
             self._progressed_at = self.loop.time()
             try:
@@ -361,7 +355,8 @@ class Coordinator:
             if self._journal.runtime.defaults.failures_are_final and not cancellation.open:
                 text = (
                     f"an earlier run has cancelled {call} and gone on, and this run does not cancel it. If calling it "
-                    f"again is safe, retry the task with try_again=[{name_of(call.key)!r}]"
+                    f"again is safe, retry the task with try_again=[{name_of(call.key)!r}]. Otherwise, give this call "
+                    "its own timeout, and retry the task"
                 )
                 self._journal.abort(permanent(InvalidArgument(text)))
             self.replay.forget_cancellation(call)
@@ -512,37 +507,31 @@ class Coordinator:
         self._activity.clear()
 
     def _pause_timers(self) -> None:
-        """Pause the timers around the stored outcomes that have begun to wait for their turn."""
+        """Pause the timers around the stored outcomes and cancellations that have begun to wait for their turn."""
         for parked in self._newly_waiting:
-            if parked in self._parked and not parked.future.done():
-                parked.paused_timers = self._timers_to_pause(parked)
+            if parked in self._cancellations:
+                self._expect_timer(parked)
+            elif parked in self._parked and not parked.future.done():
+                parked.paused_timers = timers_around(parked.task)
                 self._timers.pause(parked.paused_timers)
         self._newly_waiting.clear()
 
-    def _timers_to_pause(self, parked: _Parked) -> list[Timer]:
-        """Return the timers around a call that must not expire, and keep the one that must repeat its cancellation."""
-        timers = timers_around(parked.task)
-        if (expected := self._cancellations.get(parked)) is None:
-            return timers
-        if expected.stored.timer is not None:
-            expected.timer = timer_at(expected.stored.timer, timers)
-        return [] if expected.timer is None else [timer for timer in timers if timer != expected.timer]
+    def _expect_timer(self, parked: _Parked) -> None:
+        """Allow time for the timer that must repeat a cancellation, and pause the other timers around the call.
 
-    def _expire_timer(self, *, is_overdue: bool) -> bool:
-        """Expire the timer of a cancellation whose turn and time have come, and return whether there was one.
-
-        Busy branches finish first, because the timer may also surround them.
+        Expiring the timer early would leave the outer timeouts more time than they had in the first run.
         """
-        now = self.loop.time()
-        for parked, expected in sorted(self._cancellations.items(), key=lambda item: item[1].stored.seen or ()):
-            timer, mark = expected.timer, expected.stored.seen
-            if timer is None or mark is None or now < expected.due_at or not is_running(timer):
-                continue
-            if is_overdue or (parked.scope.order.is_due(mark) and not self._busy_branches(parked.scope)):
-                timer.reschedule(now)
-                expected.timer = None
-                return True
-        return False
+        if (position := parked.missing_timer) is None:
+            return
+        timers = timers_around(parked.task)
+        if len(timers) != position.timer_count:
+            return
+        timer = timers.pop(position.depth)
+        if is_running(timer) and (deadline := timer.when()) is not None:
+            seconds = deadline - self._progressed_at + BRANCH_TIMEOUT
+            self._cancellations[parked] = max(self._cancellations[parked], seconds)
+            parked.missing_timer, parked.paused_timers = None, timers
+            self._timers.pause(timers)
 
     def _deliver_next(self) -> bool:
         """Wake a call whose turn has come, and return whether there was one."""
@@ -563,16 +552,13 @@ class Coordinator:
         return [(scope, heap[0][0], heap[0][2]) for scope, heap in self._marked.items()]
 
     def _overcome_obstacle(self) -> bool:
-        """Release a call that waits for a missing call or a late timer, and return whether there was one."""
+        """Wake a call that waits for a stored call which this run does not make. Return whether there was one."""
         if any(parked.pending is HAND_BACK for parked in self._parked):
             return False
         # One cancellation may have to follow another, so each gets the time of the slowest.
-        delay = max((expected.stored.delay for expected in self._cancellations.values()), default=math.inf)
-        is_overdue = self.loop.time() >= self._progressed_at + delay + BRANCH_TIMEOUT
+        is_overdue = self.loop.time() >= self._progressed_at + max(self._cancellations.values(), default=math.inf)
         self._finished_waits = {scope: heap for scope, heap in self._finished_waits.items() if _first_of(heap)}
-        scopes = {**self._marked, **self._finished_waits}
-        has_skipped = any(self._skip_mark(scope, is_overdue=is_overdue) for scope in scopes)
-        if has_skipped or self._expire_timer(is_overdue=is_overdue):
+        if any(self._skip_mark(scope, is_overdue=is_overdue) for scope in {**self._marked, **self._finished_waits}):
             self._progressed_at = self.loop.time()
             return True
         return is_overdue and any(self._wake(parked) for parked in self._cancellations if not parked.future.done())
@@ -636,6 +622,8 @@ class Coordinator:
         return any(self._busy_branches(step) for step in steps if isinstance(step, Scope))
 
     async def _poll_again(self) -> None:
+        for parked in self._cancellations:
+            self._expect_timer(parked)  # a timer may start after the call that it surrounds
         for parked in sorted(self._parked, key=lambda parked: 0 if parked.call is None else parked.call.position):
             if parked.wait is not None and parked.pending is not None and not parked.future.done():
                 try:

@@ -7,6 +7,7 @@ the n-th failure, and the call after the last gets the result. The cancellation 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -24,6 +25,13 @@ MAX_HISTORY_BYTES = 128 * 1024
 """Beyond this size or ``MAX_DISTINCT``, a new failure replaces the last one."""
 
 
+class TimerPosition(NamedTuple):
+    """Identifies one of the asyncio timeouts around a call. The innermost has the ``depth`` 0."""
+
+    depth: int
+    timer_count: int
+
+
 class Failure(StoredError, omit_defaults=True):
     """An exception that a call has raised ``count`` times in a row, or the cancellation of a call.
 
@@ -34,7 +42,7 @@ class Failure(StoredError, omit_defaults=True):
     * ``id``: Tells this failure from one that a retry may put in its place.
     * ``began`` and ``seen``: The marks of the call and of this outcome (order.py).
     * ``delay``: The seconds after which the call was cancelled.
-    * ``timer``: The position of the timer that has cancelled the call, if one was found (asyncio_timeouts.py).
+    * ``timer_position``: The timer that has cancelled the call, if one was found (asyncio_timeouts.py).
     """
 
     count: int = 1
@@ -45,7 +53,7 @@ class Failure(StoredError, omit_defaults=True):
     began: Mark | None = None
     seen: Mark | None = None
     delay: float = 0.0
-    timer: tuple[int, int] | None = None
+    timer_position: TimerPosition | None = None
 
     @classmethod
     def of(cls, error: BaseException, cipher: Cipher) -> Failure:
@@ -53,10 +61,10 @@ class Failure(StoredError, omit_defaults=True):
         return cls(**msgspec.structs.asdict(capture(error, cipher)), open=1)
 
     @classmethod
-    def cancellation(cls, delay: float, timer: tuple[int, int] | None) -> Failure:
+    def cancellation(cls, delay: float, timer_position: TimerPosition | None) -> Failure:
         """Return a new failure for a call that was cancelled after this many seconds."""
         classes = ["asyncio.exceptions:CancelledError"]
-        return cls(classes, "the call was cancelled", count=0, open=1, delay=delay, timer=timer)
+        return cls(classes, "the call was cancelled", count=0, open=1, delay=delay, timer_position=timer_position)
 
     @property
     def is_cancellation(self) -> bool:

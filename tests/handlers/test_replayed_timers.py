@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import suppress
 
 import pytest
 
@@ -89,7 +90,7 @@ def test_same_timer_expires_although_a_replay_skips_a_long_step(limit, inner_lim
     assert run_twice(lambda: run_steps_or_fallback(limit, inner_limit, inner_seconds), pool) == [result] * 2
 
 
-def test_same_timer_expires_beside_a_branch_that_stays_busy():
+def test_same_timer_expires_while_a_branch_stays_busy():
     async def body():
         heartbeat = asyncio.create_task(asyncio.sleep(999))
         try:
@@ -112,6 +113,90 @@ def test_shared_timeout_lets_another_await_finish_in_a_replay():
         return await step(lookup.result())
 
     assert run_twice(body) == ["value"] * 2
+
+
+@pytest.mark.parametrize("limit", [with_timeout, asyncio.wait_for])
+def test_shared_timeout_that_starts_after_its_steps_is_repeated(limit):
+    async def limit_later(call, seconds):
+        branch = asyncio.create_task(call)
+        await asyncio.sleep(1)
+        return await limit(branch, seconds)
+
+    assert run_twice(lambda: run_steps_or_fallback(limit_later, with_timeout, None)) == ["fallback"] * 2
+
+
+def test_timeout_that_new_code_has_extended_still_expires():
+    seconds = iter([5, 50])
+    assert run_twice(lambda: step_or_fallback("a", 99, next(seconds))) == ["not a"] * 2
+
+
+def test_timeout_that_new_code_has_disabled_does_not_expire():
+    seconds = iter([5, None])
+    with pytest.raises(TaskFailed, match="this run does not cancel it"):
+        run_twice(lambda: step_or_fallback("a", 99, next(seconds)))
+
+
+@pytest.mark.parametrize("limit", [with_timeout, asyncio.wait_for])
+def test_timeout_of_a_cleanup_after_another_timeout_is_repeated(limit):
+    async def book():
+        try:
+            await step("book", 99)
+        finally:
+            await step_or_fallback("release", 99, 2, limit)
+
+    async def body():
+        with pytest.raises(TimeoutError):
+            await limit(book(), 5)
+        return await step("fallback")
+
+    assert run_twice(body, timeout=10) == ["fallback"] * 2
+
+
+def test_outer_timeout_has_the_same_time_left_after_a_shared_timeout():
+    async def body():
+        try:
+            async with asyncio.timeout(52):
+                await run_steps_or_fallback(with_timeout, with_timeout, None)
+                await asyncio.sleep(5)
+                return await step("charge")
+        except TimeoutError:
+            return await step("refund")
+
+    assert run_twice(body) == ["refund"] * 2
+
+
+def test_shared_timeout_is_repeated_while_the_body_of_a_task_group_waits():
+    async def limit_group(call, seconds):
+        async with asyncio.timeout(seconds), asyncio.TaskGroup() as group:
+            branch = group.create_task(call)
+            while not branch.done():
+                with suppress(TimeoutError):
+                    await with_timeout(asyncio.Event().wait(), 3)
+        return branch.result()
+
+    assert run_twice(lambda: run_steps_or_fallback(limit_group, with_timeout, 15)) == ["fallback"] * 2
+
+
+def test_timeout_is_found_in_a_helper_that_gets_the_task_group_as_an_argument():
+    async def run_group():
+        async with asyncio.TaskGroup() as group:
+            await step("first", 40)
+            group.create_task(step("second", 99))
+            await asyncio.Event().wait()
+
+    async def run_or_fallback(call):
+        with pytest.raises(TimeoutError):
+            await with_timeout(call, 50)
+        return await step("fallback")
+
+    assert run_twice(lambda: run_or_fallback(run_group())) == ["fallback"] * 2
+
+
+def test_middle_one_of_three_timers_is_repeated():
+    def body():
+        return asyncio.wait_for(run_steps_or_fallback(with_timeout, asyncio.wait_for, 15), 200)
+
+    assert run_twice(body) == ["fallback"] * 2
 
 
 def test_outer_timer_does_not_replace_one_that_new_code_has_removed():

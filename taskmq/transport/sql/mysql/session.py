@@ -417,6 +417,7 @@ class MysqlSession(NetworkedSession):
     def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
         self._ask_for_limit_rules()
         parameters = (self.namespace, list(keys))
+        # A database of the first release has no table of rates, so only queues with timers read it ahead.
         read_rates = self.query_later(LOAD_RATES, keys=keys) if self._has_timers else None
         running, parked = (
             self._defer(statements.LIMITS_RUNNING, parameters),
