@@ -126,10 +126,10 @@ class World:
             raise error_class
 
     def raise_in_thread(self, ident: int, error_class: type[BaseException]) -> None:
-        """Make a thread raise an exception instead of running any more of its code."""
-        thread = self._threads[ident]
-        thread.pending_error = error_class
-        self.wake(thread, thread.wake_count)
+        """Make a thread raise an exception instead of running any more of its code. Python ignores an ended one."""
+        if (thread := self._threads.get(ident)) is not None:
+            thread.pending_error = error_class
+            self.wake(thread, thread.wake_count)
 
     def preempt(self) -> None:
         """Count a statement, and sometimes let other threads run."""

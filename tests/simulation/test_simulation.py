@@ -26,6 +26,7 @@ REGRESSION_SEEDS = {
     137267472: "a child is cancelled between its parent's reads of its record and of the reported outcomes",
     783154172: "a partition whose head has an unknown handler gets all turns at a limit key",
     653949268: "a retry changes a task's arguments before its producer repeats a call whose response was lost",
+    490834313: "a handler's thread ends just before the shutdown raises an exception in it",
     938653481: "outages delay the creation of a schedule until its time has passed",
     938654674: "an outage delays the last events of a task until its worker's grace period has ended",
 }
