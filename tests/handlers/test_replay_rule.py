@@ -8,6 +8,7 @@ as plaintext, and emit the events of its last run.
 
 from __future__ import annotations
 
+import gc
 import sqlite3
 import time
 from collections import Counter
@@ -270,6 +271,10 @@ def find_faults(store, folder, seeds, samples, generate=generate):
 @pytest.fixture(autouse=True)
 def _quiet(caplog):
     caplog.set_level("CRITICAL", "taskmq")
+    yield
+    # A branch whose exception was not retrieved logs it when it is collected. If that happens while a later test
+    # parses source code, Python 3.11 raises SystemError there.
+    gc.collect()
 
 
 @pytest.mark.timeout(size(300, 1800))
