@@ -29,16 +29,16 @@ demo: $(VENV)/demo-ready  ## run a small sample shop that enqueues and processes
 	$(BIN)/python -m examples.demo.demo
 
 quick: lint  ## lint and run the fast tests that need no server (under a minute)
-	$(BIN)/pytest -q -n auto $(QUICK) $(ARGS)
+	$(BIN)/pytest -q -n auto -m "not extended" $(QUICK) $(ARGS)
 
 test:  ## run before each commit: check and the test suite
 	@$(MAKE) --no-print-directory --jobs=2 packages $(VENV)/ready
 	@$(MAKE) --no-print-directory --jobs=2 check $(VENV)/compiled
-	@$(MAKE) --no-print-directory pytest
+	@$(MAKE) --no-print-directory pytest MARKS="$(if $(TASKMQ_TEST_ALL),,not extended)"
 
 test-extended: packages $(VENV)/ready  ## run the checks that do not fit into make test; CI runs both
 	@$(MAKE) --no-print-directory planted-faults ARGS=
-	@$(MAKE) --no-print-directory pytest ARGS="-m extended $(ARGS)"
+	@$(MAKE) --no-print-directory pytest MARKS=extended
 
 # Each platform has its own cache.
 types-win32 types-darwin: types-%: $(VENV)/ready
@@ -59,8 +59,8 @@ packages:  ## install the Debian packages that the tests need (requires root)
 servers: packages $(VENV)/ready  ## test other versions of servers, drivers and Python, and the worker in Go; ARGS="mysql python-3.14"
 	$(BIN)/python -m tests.versions $(ARGS)
 
-pytest: $(VENV)/ready  ## run only the test suite; ARGS="-k word" selects tests, N=0 runs in one process
-	$(BIN)/pytest -n $(N) --dist loadgroup $(ARGS)
+pytest: $(VENV)/ready  ## run only the tests, with the extended ones; ARGS="-k word" selects tests, N=0 runs in one process
+	$(BIN)/pytest -n $(N) --dist loadgroup -m "$(MARKS)" $(ARGS)
 
 test-redis-cluster: $(VENV)/ready  ## run only the Redis Cluster tests, on three temporary masters
 	$(BIN)/pytest -n $(N) tests/transport/redis/test_cluster.py tests/transport/redis/test_cluster_changes.py $(ARGS)

@@ -33,8 +33,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition(".py")[0].replace("/", "-")))
     if not TEST_ALL:
         deselected = dict.fromkeys(omitted_tests(items))
-        if config.option.markexpr != "extended":
-            deselected |= dict.fromkeys(item for item in items if item.get_closest_marker("extended"))
         config.hook.pytest_deselected(items=list(deselected))
         items[:] = [item for item in items if item not in deselected]
 

@@ -17,6 +17,7 @@ from taskmq.celery import app_for, takeover
 from taskmq.celery.worker import load
 from taskmq.cli.move import command
 from tests.celery.project import Project, define
+from tests.sizes import extended
 from tests.support.rabbitmq_server import rabbitmq_server
 from tests.support.servers import redis_server
 from tests.support.waiting import until
@@ -46,6 +47,7 @@ def _quick_ping(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(takeover, "PING_TIMEOUT", 0.05)
 
 
+@extended
 def test_interrupted_move_runs_every_task_once(
     old: Any, app: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,6 +29,7 @@ from tests.conformance import (  # noqa: F401
     workflow_mutants,
 )
 from tests.conformance.mutants import MUTANTS
+from tests.sizes import extended
 
 
 def memory(clock: FakeClock, folder: Path) -> MemoryTransport:
@@ -44,6 +45,7 @@ def limited(limitations: Mapping[str, str]) -> Callable[[FakeClock, Path], Memor
 
 
 @pytest.mark.parametrize("name", MUTANTS)
+@extended
 def test_a_faulty_store_is_caught(name: str, tmp_path: Path) -> None:
     families, plant = MUTANTS[name]
     for scenario in scenarios(families).values():

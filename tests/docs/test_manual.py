@@ -27,6 +27,7 @@ from taskmq._config.sources import SETTINGS
 from taskmq.cli.main import cli
 from taskmq.transport.redis.keys import ALONE, NAMED_STRUCTURES
 from taskmq.transport.sql.schema.tables import metadata
+from tests.sizes import extended
 from tests.support.servers import free_port
 
 ROOT = Path(__file__).parents[2]
@@ -55,6 +56,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.xdist_group("site")
+@extended
 def test_manual_is_self_contained(site: Path) -> None:
     for page in site.rglob("*.html"):
         loaded = re.findall(r"<(?:script|img|link)\b[^>]*(?:src|href)=\"([^\"]+)", page.read_text())
@@ -62,6 +64,7 @@ def test_manual_is_self_contained(site: Path) -> None:
 
 
 @pytest.mark.xdist_group("site")
+@extended
 def test_the_reference_has_every_name(site: Path) -> None:
     pages = "".join(page.read_text() for page in (site / "api").glob("*.html"))
     documented = set(re.findall(r'id="(taskmq\.[\w.]+)"', pages))
@@ -83,12 +86,14 @@ def test_the_reference_has_every_name(site: Path) -> None:
 
 
 @pytest.mark.xdist_group("site")
+@extended
 def test_the_reference_omits_internal_members(site: Path) -> None:
     pages = "".join(page.read_text() for page in (site / "api").glob("*.html"))
     assert [name for name in INTERNAL_MEMBERS if f'.{name}"' in pages] == []
 
 
 @pytest.mark.xdist_group("site")
+@extended
 def test_the_reference_has_every_command_and_setting(site: Path) -> None:
     commands = (site / "commands.html").read_text()
     surface = (ROOT / "tests" / "public_surface.txt").read_text()
@@ -101,6 +106,7 @@ def test_the_reference_has_every_command_and_setting(site: Path) -> None:
 
 
 @pytest.mark.xdist_group("site")
+@extended
 def test_the_page_of_stores_has_every_key_and_table(site: Path) -> None:
     page = (site / "store.html").read_text()
     keys = {key.partition(":")[0] for key in re.findall(r"<td><p><code[^>]*><span class=\"pre\">([^<&]+)", page)}

@@ -18,7 +18,10 @@ import pytest
 
 from taskmq.server.workers.connection import Connection
 from tests.server.kit import Running, running
+from tests.sizes import extended
 from tests.support.waiting import until
+
+pytestmark = extended
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 PYTHON = Path(__file__).with_name("python_worker.py")

@@ -40,7 +40,7 @@ from tests.handlers.programs import (
     generate_timed,
 )
 from tests.simulation.patches import simulate
-from tests.sizes import size
+from tests.sizes import extended, size
 from tests.stores import STORES
 from tests.support.sql_servers import postgres_server
 
@@ -282,8 +282,8 @@ def _quiet(caplog):
     ("store", "seeds"),
     [
         ("memory", range(size(60, 600))),
-        ("sqlite", range(0, size(40, 300), 5)),
-        ("postgresql", range(5, size(20, 100), 5)),
+        pytest.param("sqlite", range(0, size(40, 300), 5), marks=extended),
+        pytest.param("postgresql", range(5, size(20, 100), 5), marks=extended),
     ],
     ids=["memory", "sqlite", "postgresql"],
 )

@@ -25,6 +25,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport import idempotency
 from taskmq.transport.base import Publish, Receipt, Reserve, Settle, Settlement, Store
 from taskmq.transport.transfer import MovingStore, moving
+from tests.sizes import extended
 from tests.stores import STORES
 from tests.support.deployments import deploy
 
@@ -149,6 +150,7 @@ def check(old: Store, new: Store, model: Store, clock: FakeClock) -> None:
 
 
 @pytest.mark.parametrize(("source", "target"), list(pairwise(RING)))
+@extended
 def test_killed_move_is_repeated(source: str, target: str, tmp_path: Path) -> None:
     """Killed between its steps and repeated, a move loses and doubles nothing, from and to each kind of store."""
     clock, folders = FakeClock(), [tmp_path / name for name in ("a", "b")]

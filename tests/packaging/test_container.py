@@ -22,7 +22,10 @@ import yaml
 
 from taskmq import App
 from tests.server.databases import database
+from tests.sizes import extended
 from tests.support.servers import free_port
+
+pytestmark = extended
 
 ROOT = Path(__file__).parents[2]
 CONTAINERFILE = (ROOT / "Containerfile").read_text()

@@ -13,6 +13,9 @@ from random import Random
 import pytest
 
 from tests.releases.upgrade import RELEASES, ROOT, STORES, Deployment, extract
+from tests.sizes import extended
+
+pytestmark = extended
 
 LIMITS = {"slots": {"n": 2}, "rate": {"rate": "3/s"}, "budget": {"budget": "30/s", "cost": 10}}
 """The last two allow three starts in a second."""

@@ -14,6 +14,9 @@ from taskmq.server.database.engine import Database
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.schema.migrations import Step
 from tests.server.databases import KINDS, database, shape
+from tests.sizes import extended
+
+pytestmark = extended
 
 
 @pytest.fixture(params=KINDS)

@@ -11,13 +11,16 @@ import pytest
 from taskmq._actions import limit_definitions
 from tests.simulation.endless_load import Workload, deployment_of, run, workload_of
 from tests.simulation.fairness_promises import CHECKS
-from tests.sizes import size
+from tests.sizes import extended, size
 
 pytestmark = pytest.mark.simulated
 
 
-def _cases(memory_seeds: Iterable[int], sqlite_seeds: Iterable[int]) -> list[tuple[str, int]]:
-    return [*(("memory", seed) for seed in memory_seeds), *(("sqlite", seed) for seed in sqlite_seeds)]
+def _cases(memory_seeds: Iterable[int], sqlite_seeds: Iterable[int]) -> list[object]:
+    return [
+        *(("memory", seed) for seed in memory_seeds),
+        *(pytest.param("sqlite", seed, marks=extended) for seed in sqlite_seeds),
+    ]
 
 
 def _check(workload: Workload, store: str, folder: Path) -> None:

@@ -46,19 +46,22 @@ def simulate(store: str, *arguments: str) -> str:
     return process.stdout
 
 
+@pytest.mark.parametrize("seeds", [*_groups(100, 25), ",".join(map(str, REGRESSION_SEEDS))])
+def test_promises_hold(seeds: str) -> None:
+    simulate("memory", "--seeds", seeds)
+
+
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [
-        ("memory", "0-49"),
-        ("memory", "50-99"),
-        ("memory", ",".join(map(str, REGRESSION_SEEDS))),
         ("sqlite", "853582000"),  # a worker's audit hook runs inside a transaction of the store
         ("redis", "276290237"),  # the only task of a queue without workers has expired, and awaits its hook
         ("sqlite", "97954718"),  # a task that kills its worker is claimed behind one that waits to run alone
         *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(10, 60), 10)),
     ],
 )
-def test_promises_hold(store: str, seeds: str) -> None:
+@extended
+def test_promises_hold_on_real_stores(store: str, seeds: str) -> None:
     simulate(store, "--seeds", seeds)
 
 
@@ -70,18 +73,19 @@ def test_promises_hold(store: str, seeds: str) -> None:
         *(("postgresql", seeds) for seeds in _groups(size(3, 30), 3)),
     ],
 )
+@extended
 def test_generated_handlers_follow_the_replay_rule(store: str, seeds: str) -> None:
     simulate(store, "--programs", "--seeds", seeds)
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[extended] * name.startswith("worker")) for name in OPERATIONS]
-)
+@pytest.mark.parametrize("name", OPERATIONS)
+@extended
 def test_promises_hold_whichever_store_call_fails(name: str) -> None:
     simulate("memory", "--operation", name)
 
 
 @pytest.mark.parametrize("store", ["memory", "sqlite", "redis", "postgresql"])
+@extended
 def test_seed_repeats_exactly(store: str) -> None:
     """A seed has the same history in another process, after other seeds, and when it is printed."""
     outputs = [simulate(store, "--digests", "--seeds", "2,4"), simulate(store, "--digests", "-v", "--seeds", "4,2")]

@@ -22,11 +22,14 @@ from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Set
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.networked import pool
 from taskmq.transport.sql.postgresql import commit_watcher, listener
+from tests.sizes import extended
 from tests.support.counting_proxy import CountingProxy
 from tests.support.mariadb_server import mariadb_server
 from tests.support.servers import redis_server
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
+
+pytestmark = extended
 
 STORES = ["postgresql", "mariadb", "redis"]
 SMALL, LARGE = 4, 32

@@ -16,11 +16,13 @@ from taskmq import App
 from taskmq._workflows.runtime import ROOT
 from taskmq.outcome import Dead
 from taskmq.web.signin import add_user
-from tests.sizes import exhaustive
+from tests.sizes import exhaustive, extended
 from tests.support.guarded import GuardedProcess
 from tests.support.servers import missing
 from tests.support.waiting import until
 from tests.web.shop import end, fill, make_app, worker
+
+pytestmark = extended
 
 DEAD = 30
 FLAGS = [f"--disable-{feature}" for feature in ("gpu", "background-networking", "component-update", "sync")]

@@ -18,10 +18,11 @@ from taskmq.transport.amqp.connection import RESERVED_CHANNELS
 from taskmq.transport.amqp.consumer import REQUEUE_TIME, Consumer
 from taskmq.transport.amqp.frames import QuickConnection
 from taskmq.transport.base import Wait
+from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 
-pytestmark = GROUP
+pytestmark = [GROUP, extended]
 
 
 @pytest.fixture

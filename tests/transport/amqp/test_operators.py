@@ -18,6 +18,7 @@ from taskmq.state import TaskState
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Line, Wait
+from tests.sizes import extended
 from tests.stores import rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
@@ -99,6 +100,7 @@ def full(kit: RealTime) -> Iterator[RealTime]:
     server.control("clear_policy", "full")
 
 
+@extended
 def test_a_dead_letter_that_the_broker_refuses_stays(full: RealTime) -> None:
     with pytest.raises(TransportError, match="506 RESOURCE_ERROR - a queue is at a length limit"):
         full.replay("A")

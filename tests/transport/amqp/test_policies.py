@@ -17,14 +17,14 @@ from taskmq.transport.amqp.migrate import AmqpMigrator
 from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.base import Find
 from taskmq.transport.registry import open_store
-from tests.sizes import every_nth_case
+from tests.sizes import every_nth_case, extended
 from tests.stores import rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.servers import free_port
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
 
-pytestmark = GROUP
+pytestmark = [GROUP, extended]
 
 DEAD = Find(states=[TaskState.FAILED])
 

@@ -12,11 +12,12 @@ from taskmq import App, OutcomeUnknown, TransportUnavailable
 from taskmq.cli.main import cli
 from taskmq.transport.amqp import claims, connection, held_delays
 from taskmq.transport.amqp.topology import ReadyList
+from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 from tests.transport.sql.helpers import claim
 
-pytestmark = GROUP
+pytestmark = [GROUP, extended]
 
 
 @pytest.fixture

@@ -17,10 +17,11 @@ from taskmq.transport.amqp import migrate
 from taskmq.transport.amqp.connection import BrokerConnection, message
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.base import Find
+from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.transport.amqp.real_time import RealTime
 
-pytestmark = GROUP
+pytestmark = [GROUP, extended]
 
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 1_000_000}
 TASK_QUEUE = {**QUORUM, "x-consumer-timeout": 10**10}

@@ -21,7 +21,7 @@ from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.message import Message
 from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.registry import open_store
-from tests.sizes import every_nth_case, exhaustive
+from tests.sizes import every_nth_case, exhaustive, extended
 from tests.support.redis_cluster import Node, RedisCluster, wait_until
 from tests.transport.redis.cluster_load import (
     LEASE,
@@ -33,6 +33,8 @@ from tests.transport.redis.cluster_load import (
     rejoin,
     replica_of,
 )
+
+pytestmark = extended
 
 
 @pytest.fixture(scope="module")

@@ -16,10 +16,13 @@ from taskmq.outcome import Ack
 from taskmq.testing.signals import Gate
 from taskmq.transport.base import Reserve, Settle, Settlement, Store, Wait
 from taskmq.transport.registry import open_store
+from tests.sizes import extended
 from tests.support.redis_cluster import wait_until
 from tests.support.servers import free_port, redis_server
 from tests.transport.redis.helpers import admin, own_server, publish, work_off
 from tests.transport.redis.proxy import Front
+
+pytestmark = extended
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])
 CLAIM = Reserve(queues=["q"], limit=1, worker="w")

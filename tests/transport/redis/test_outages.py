@@ -21,10 +21,12 @@ from taskmq.testing.signals import Record
 from taskmq.transport.base import Publish, Receipt, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis import transport
 from taskmq.transport.registry import open_store
-from tests.sizes import every_nth_case
+from tests.sizes import every_nth_case, extended
 from tests.support.servers import redis_server
 from tests.transport.redis.helpers import admin, message, own_server, publish, work_off
 from tests.transport.redis.proxy import Front
+
+pytestmark = extended
 
 RESTARTS = 10
 SECOND = 1_000_000

@@ -10,12 +10,14 @@ import pytest
 
 from taskmq.errors import ConfigError, TransportUnavailable
 from taskmq.transport.registry import open_store
-from tests.sizes import every_nth_case
+from tests.sizes import every_nth_case, extended
 from tests.support.servers import free_port
 from tests.transport.redis.cluster_load import nothing_is_wrong
 from tests.transport.redis.helpers import certificates, publish, work_off
 from tests.transport.redis.promotions import CASES, promotion
 from tests.transport.redis.sentinels import NAME, Watched
+
+pytestmark = extended
 
 
 @pytest.fixture(scope="module")

@@ -19,9 +19,11 @@ from taskmq.transport.base import Find, Maintain, Publish, Reserve, Settle, Sett
 from taskmq.transport.redis.client import pipeline
 from taskmq.transport.redis.client.local_lua import Transaction
 from taskmq.transport.registry import open_store
-from tests.sizes import every_nth_case
+from tests.sizes import every_nth_case, extended
 from tests.support.servers import redis_server
 from tests.transport.redis.helpers import admin, everything, message, own_server, publish, work_off
+
+pytestmark = extended
 
 both_modes = pytest.mark.parametrize("lua", ["on", "off"])
 

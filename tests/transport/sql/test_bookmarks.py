@@ -19,9 +19,11 @@ from taskmq.transport.sql.postgresql import old_snapshots, statements
 from taskmq.transport.sql.postgresql.deleted_partitions import DELETE_PARTITIONS
 from taskmq.transport.sql.postgresql.variants import Mode, text_in
 from taskmq.transport.sql.statements.fragments import LEASE, TASK, first
-from tests.sizes import TEST_ALL
+from tests.sizes import TEST_ALL, extended
 from tests.support.sql_servers import postgres_server
 from tests.transport.sql.bookmark_kit import use_mode
+
+pytestmark = extended
 
 QUEUES = ["plain", "plain", "partitioned", "aging"]
 CODES = [f"{prefix}{number}" for prefix in ("", "!") for number in range(12)]

@@ -15,10 +15,13 @@ from taskmq.state import TaskState
 from taskmq.transport.base import MAX_COUNTED, MAX_SCANNED, Find, Line, Store, Wait
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import DUE, FAILED, READY, SUCCEEDED
+from tests.sizes import extended
 from tests.support.sql_fill import Server, SqliteFile
 from tests.transport.sql.helpers import message, publish_all
 from tests.transport.sql.reads import new_place, rows_read
 from tests.transport.sql.server_faults import shared_server
+
+pytestmark = extended
 
 MANY, PARTITIONS = 20_000, 5_000
 LINES, LATER, OTHERS = 1_000_000, 2_000_000, 3_000_000

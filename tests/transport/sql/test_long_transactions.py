@@ -14,7 +14,7 @@ from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_schema
 from taskmq.transport.sql.mysql import user_transaction as mysql_transaction
 from taskmq.transport.sql.postgresql.user_transaction import MAX_SAVEPOINTS
-from tests.sizes import size
+from tests.sizes import extended, size
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 from tests.transport.sql.helpers import work_off
@@ -39,6 +39,7 @@ def make_long(db, connection):
     return [db.send.using(connection=connection).enqueue().id for _ in range(MAX_SAVEPOINTS + 1)]
 
 
+@extended
 def test_concurrent_transactions_each_keep_one_count_row(db):
     transactions, calls = size((4, 40), (12, 1000))
     all_open = threading.Barrier(transactions, timeout=120)

@@ -20,11 +20,14 @@ from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.operations import due
 from taskmq.transport.sql.statements import queue_ranking
 from taskmq.transport.sql.transport import SqlTransport
+from tests.sizes import extended
 from tests.stores import STORES
 from tests.support.sql_fill import SqliteFile, fill_queues
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all
 from tests.transport.sql.reads import OF_QUEUES, new_place, rows_read
 from tests.transport.sql.server_faults import shared_server
+
+pytestmark = extended
 
 QUEUES = 2000
 

@@ -29,10 +29,12 @@ from taskmq.transport.sql.mysql.settings import Settings
 from taskmq.transport.sql.operations.due import RECORDS
 from taskmq.transport.sql.operations.retention import OLD_RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
-from tests.sizes import size
+from tests.sizes import extended, size
 from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.transport.sql.helpers import churn, claim, message, publish_all
 from tests.transport.sql.reads import new_place, rows_read
+
+pytestmark = extended
 
 READY, LATER, PARTITIONS = size((30_000, 20_000, 10_000), (150_000, 100_000, 50_000))
 FAR = 1 << 60

@@ -22,6 +22,7 @@ from taskmq.errors import ConfigError, TransportError
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.schema.tables import ENGINES, metadata
+from tests.sizes import extended
 from tests.support.mariadb_server import MariadbServer
 from tests.support.sql_fill import Server
 from tests.support.waiting import until
@@ -29,6 +30,8 @@ from tests.transport.sql.earlier_schema import FIRST, MARIADB, POSTGRESQL, Earli
 from tests.transport.sql.helpers import acknowledge, claim, publish, work_off
 from tests.transport.sql.online_migration import migrator, run
 from tests.transport.sql.server_faults import FaultableServer, shared_server
+
+pytestmark = extended
 
 TASKS = 1500
 """More than are filled in at a time."""

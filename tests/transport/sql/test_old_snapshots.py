@@ -14,11 +14,14 @@ from taskmq import Limit
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.postgresql import old_snapshots
 from taskmq.transport.sql.postgresql.variants import Mode
+from tests.sizes import extended
 from tests.support.pgbouncer import pgbouncer
 from tests.support.sql_servers import PostgresServer, postgres_server, programs
 from tests.support.waiting import until
 from tests.transport.sql.bookmark_kit import use_mode
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all, work_off
+
+pytestmark = extended
 
 PAGES = "SELECT sum(heap_blks_hit+heap_blks_read+idx_blks_hit+idx_blks_read) FROM pg_statio_user_tables"
 UNDO_MIGRATION = (

@@ -22,7 +22,7 @@ from taskmq.message import Message
 from taskmq.state import TaskState
 from taskmq.transport.base import Finding, Publish, Store, WorkerInfo
 from taskmq.transport.registry import open_schema, open_store
-from tests.sizes import every_nth_case
+from tests.sizes import every_nth_case, extended
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, work_off
 from tests.transport.sql.server_faults import (
@@ -33,6 +33,8 @@ from tests.transport.sql.server_faults import (
     private_server,
     shared_server,
 )
+
+pytestmark = extended
 
 BOTH = ["postgresql", "mariadb"]
 RECOVERY = 5.0

@@ -31,10 +31,12 @@ from taskmq.transport.sql.postgresql.dialect import COUNTS, DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.settings import PLANS
 from taskmq.transport.sql.statements.fragments import claimable
-from tests.sizes import every_nth_case, size
+from tests.sizes import every_nth_case, extended, size
 from tests.support.sql_servers import PostgresServer, postgres_server
 from tests.transport.sql.helpers import churn, message, publish_all, work_off
 from tests.transport.sql.reads import new_place
+
+pytestmark = extended
 
 READY, LATER, PARTITIONS = size((30_000, 20_000, 10_000), (150_000, 100_000, 50_000))
 

@@ -21,11 +21,14 @@ from taskmq.transport.sql.networked import timeouts
 from taskmq.transport.sql.operations.queue_admin import read_configs
 from taskmq.transport.sql.postgresql import pipeline
 from taskmq.transport.sql.session import Session
+from tests.sizes import extended
 from tests.support.mysqldb import need_mysqldb
 from tests.support.silent_proxy import SilentProxy
 from tests.support.waiting import until
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all, work_off
 from tests.transport.sql.server_faults import FaultableServer, Mariadb, private_server, shared_server
+
+pytestmark = extended
 
 
 @pytest.fixture(params=["postgresql", "mariadb"])

@@ -11,9 +11,11 @@ import pytest
 
 from taskmq import App, Retry, TaskFailed
 from taskmq.worker.services import health
-from tests.sizes import every_nth_case
+from tests.sizes import every_nth_case, extended
 from tests.support.processes import is_running
 from tests.support.waiting import until
+
+pytestmark = extended
 
 PROJECT = """
 import atexit, ctypes, os, random, shutil, signal, subprocess, sys, tempfile, threading, time
