@@ -328,4 +328,10 @@ FAULTS = {
         "str(item.delivery.token), False,",
         tests("conformance/test_server.py", "started or mark"),
     ),
+    "server: a late renewal restores a finished delivery": PlantedFault(
+        "server/workers/session.py",
+        "claimed_task.has_ended = True",
+        "pass",
+        tests("server/test_late_renewals.py", "claims_the_next_task"),
+    ),
 }

@@ -30,8 +30,9 @@ async def renew(
     renewals = lifecycle.renewal_requests(session, items, progress)
     reserve = node.settings.reserve_ms * 1000
     keeping = (store, session.session_id, renewals, reserve)
+    earlier_records = [session.held.get((item.task_id, item.epoch)) for item in items]
     results, now = await node.on_behalf(environment, "vital", lifecycle.keep, *keeping)
-    fields, overdue_steps = lifecycle.apply_renewals(session, renewals, results, now)
+    fields, overdue_steps = lifecycle.apply_renewals(session, renewals, earlier_records, results, now)
     if overdue_steps:
         await node.on_behalf(environment, "steps", store.steps, session.session_id, overdue_steps)
         node.task_waiters.notify(step.task_id for step in overdue_steps)

@@ -287,14 +287,21 @@ def keep(
 
 
 def apply_renewals(
-    session: Session, renewals: Sequence[RenewLease], results: Sequence[RenewResult], now: int
+    session: Session,
+    renewals: Sequence[RenewLease],
+    earlier_records: Sequence[HeldTask | None],
+    results: Sequence[RenewResult],
+    now: int,
 ) -> tuple[Reply, list[Step]]:
-    """Return the fields of ``apply_renewals``, and the steps that end attempts past their timeout or deadline."""
+    """Return the fields of ``renewed``, and the steps that end attempts past their timeout or deadline.
+
+    ``earlier_records`` are the session's records of the deliveries before the call to the store.
+    """
     lost: list[Reply] = []
     cancel: list[Reply] = []
     leases: list[int] = []
     ends: list[Step] = []
-    for request, result in zip(renewals, results, strict=True):
+    for request, earlier_record, result in zip(renewals, earlier_records, results, strict=True):
         token = (request.task_id, request.epoch)
         task_fields: Reply = {"task_id": request.task_id, "epoch": request.epoch}
         claimed_task = session.held.get(token)
@@ -310,9 +317,11 @@ def apply_renewals(
                     else retry_timeout(request, claimed_task)
                 )
             continue
-        if claimed_task is None:
-            claimed_task = session.held[token] = HeldTask("", request.lease, 0.0, started=result.started)
-        claimed_task.until = until_of(max(0, result.lease_until - now))
+        until = until_of(max(0, result.lease_until - now))
+        if claimed_task is not None:
+            claimed_task.until = until
+        elif earlier_record is None or not earlier_record.has_ended:
+            session.held[token] = HeldTask("", request.lease, until, started=result.started)
         if result.cancel:
             cancel.append(task_fields | {"reason": "user"})
         if result.started and result.lease_until - now >= request.lease:  # otherwise a timeout or deadline shortened it

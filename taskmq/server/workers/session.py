@@ -53,6 +53,8 @@ class HeldTask:
     """Whether finishing it may unblock other tasks: it has a partition or a resource key, or that is unknown."""
     leaving: bool = False
     """Whether its finish has been submitted to the store."""
+    has_ended: bool = False
+    """Whether the delivery was finished, released or lost. A renewal that began earlier must not restore it."""
 
     def begun(self, ago: int, now: int) -> None:
         """Set ``over_at`` for an attempt that started ``ago`` microseconds before the store's time ``now``."""
@@ -132,8 +134,9 @@ class Session:
         return claimed_task
 
     def drop(self, token: Token) -> None:
-        """Remove a delivery from the session."""
-        if self.held.pop(token, None) is not None:
+        """Remove a delivery that has ended from the session."""
+        if (claimed_task := self.held.pop(token, None)) is not None:
+            claimed_task.has_ended = True
             self.freed.set()
 
 
