@@ -9,6 +9,8 @@ INSTALL = $(BIN)/pip install --quiet --disable-pip-version-check --no-compile
 # servers and timeouts, so two processes per core finish soonest.
 ARGS ?=
 N    ?= $(shell $(PYTHON) -c 'import os; print(min(8, 2 * os.cpu_count()))')
+# The marker expression by which test and test-extended divide the tests.
+MARKS :=
 
 # The tests start about a thousand Python processes, which would each recompile every module.
 unexport PYTHONDONTWRITEBYTECODE

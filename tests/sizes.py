@@ -38,7 +38,7 @@ extended = pytest.mark.extended
 exhaustive = pytest.mark.exhaustive
 """Marks a test that only ``make test-all`` runs, because it repeats another one with a different driver or size."""
 every_nth_case = pytest.mark.every_nth_case
-"""``@every_nth_case(3)`` makes ``make test`` run a third of the cases of a test that repeats one situation."""
+"""``@every_nth_case(3)`` makes CI run a third of the cases of a test that repeats one situation."""
 
 _VARIANT_STORE = re.compile(r"mariadb|redis-cluster|nolua")
 """The stores that share most of their code with PostgreSQL or Redis, as they appear in the id of a test's case."""
@@ -64,7 +64,7 @@ def omitted_tests(items: Sequence[pytest.Item]) -> Iterator[pytest.Item]:
     """Yield the tests that only ``make test-all`` runs at this commit.
 
     Besides the marked tests, these are the cases on a variant store, for two of three tests that run on other stores
-    too.
+    too. An extended test keeps those cases.
     """
     cases_by_test: dict[str, list[pytest.Item]] = {}
     for item in items:

@@ -42,7 +42,7 @@ def is_public(module: str, name: str) -> bool:
 
 
 def drop_unchanged_tests(path: Path, current_path: Path) -> None:
-    """Remove the tests that the checkout has unchanged, because ``make test`` runs them."""
+    """Remove the tests that the checkout has unchanged, because CI runs them."""
     if not current_path.exists():
         return
     tree = ast.parse(path.read_text())

@@ -20,6 +20,8 @@ ENDINGS = {
     "release": lambda task: {"type": "release", "items": [token(task)]},
 }
 
+pytestmark = [pytest.mark.parametrize("renewal", RENEWALS), pytest.mark.parametrize("ending", ENDINGS)]
+
 
 @contextmanager
 def delayed_renewal(worker, message, monkeypatch):
@@ -44,10 +46,9 @@ def delayed_renewal(worker, message, monkeypatch):
     assert worker.answer(ref)["lost"] == []
 
 
-@pytest.fixture(params=[f"{renewal}-{ending}" for renewal in RENEWALS for ending in ENDINGS])
-def idle_worker(request, tenant, monkeypatch):
+@pytest.fixture
+def idle_worker(renewal, ending, tenant, monkeypatch):
     """Yield a worker with one slot, whose delivery has ended during a renewal."""
-    renewal, ending = request.param.split("-")
     tenant.submit("first")
     with Socket(tenant) as worker:
         worker.hello(capacity=1)
