@@ -332,6 +332,6 @@ FAULTS = {
         "server/workers/session.py",
         "claimed_task.has_ended = True",
         "pass",
-        tests("server/test_late_renewals.py", "claims_the_next_task"),
+        tests("server/test_late_results.py", "claims_the_next_task"),
     ),
 }

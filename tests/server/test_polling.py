@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import closing
+from datetime import datetime, timedelta
 from http.client import HTTPConnection
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -29,7 +31,7 @@ def say(server: Running, step: str, **fields: Any) -> tuple[int, dict[str, Any]]
 
 def claimed(server: Running, **fields: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     """The session, and a task that it names."""
-    status, data = say(server, "claim", **WORKER, **fields)
+    status, data = say(server, "claim", **WORKER | fields)
     assert status == 200, data
     (task,) = data["tasks"]
     return {"session_id": data["session_id"]}, task
@@ -133,13 +135,34 @@ def test_renewing_worker_counts_as_alive(tenant: Running) -> None:
     assert seen() > before
 
 
-def test_the_next_request_may_reach_another_server(tmp_path: Path) -> None:
-    """What one has dispatched another one starts and ends, with the task's own retry policy."""
-    with running(tmp_path) as first_node, running(tmp_path, node="n2") as second:
-        two = second.seen_by(first_node.token, first_node.environment)
-        created = first_node.submit("k", retry={"base_ms": 3_600_000, "jitter": False, "cap_ms": 86_400_000})
+@pytest.fixture(scope="module")
+def two_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Running, Running]]:
+    folder = tmp_path_factory.mktemp("two_nodes")
+    with running(folder) as first_node, running(folder, node="n2") as other_node:
+        second_node = other_node.seen_by(first_node.token, first_node.environment)
+        with closing(second_node.http):
+            yield first_node, second_node
+
+
+def test_task_keeps_its_options_whichever_server_gets_each_request(two_nodes: tuple[Running, Running]) -> None:
+    first_node = two_nodes[0]
+    assert first_node.http.post("/v1/queues", json={"name": "long", "lease_ms": 120_000}).status_code == 201
+    retry = {"base_ms": 3_600_000, "jitter": False, "cap_ms": 86_400_000}
+    for number, (start_node, renew_node, finish_node) in enumerate(itertools.product(two_nodes, repeat=3)):
+        created = first_node.submit(f"k{number}", queue="long", retry=retry)
+        session, task = claimed(first_node, queues=["long"])
+        assert say(start_node, "start", **session, **token(task))[1]["lease_ms"] == 120_000
+        assert say(renew_node, "renew", **session, items=[token(task)])[1]["lease_ms"] == 120_000
+        retry_time = say(finish_node, "finish", **session, **token(task), outcome="retry")[1]["available_at"]
+        assert datetime.fromisoformat(retry_time) >= datetime.fromisoformat(created["available_at"]) + timedelta(
+            hours=1
+        )
+
+
+def test_timeout_ends_each_task_that_another_server_has_started(two_nodes: tuple[Running, Running]) -> None:
+    first_node, second_node = two_nodes
+    for key in "ab":
+        first_node.submit(key, timeout_ms=1000, max_attempts=1)
         session, task = claimed(first_node)
-        assert say(two, "start", **session, **token(task))[0] == 200
-        assert say(two, "finish", **session, **token(task), outcome="retry")[1]["state"] == "RETRYING"
-        assert first_node.task(created["task_id"])["available_at"] > created["available_at"]
-        two.http.close()
+        assert say(second_node, "start", **session, **token(task))[0] == 200
+        assert first_node.task(task["task_id"], 15_000)["state"] == "FAILED"

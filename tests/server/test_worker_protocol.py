@@ -11,6 +11,7 @@ import pytest
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
+from taskmq import App
 from taskmq.server.permissions import Grant
 from taskmq.server.workers import hub
 from tests.server.kit import Running, Socket, running, token
@@ -38,6 +39,15 @@ def test_large_integers_survive_task_lifecycle(tenant: Running, worker: Socket) 
     assert (finished["type"], finished["state"]) == ("finished", "SUCCEEDED")
     done = tenant.task(created["task_id"], 5000)
     assert (done["state"], done["result"], done["attempt"]) == ("SUCCEEDED", {"n": 9007199254740993}, 1)
+
+
+def test_task_from_an_app_waits_for_a_worker_that_gets_all_its_arguments(tenant: Running, worker: Socket) -> None:
+    with App(tenant.url, credentials=tenant.credentials()) as app:
+        handle = app.ref("h", queue="initial").enqueue(3, 5)
+    assert worker.claim() == []
+    (hold,) = tenant.http.get(f"/v1/tasks/{handle.id}/why").json()["data"]["holds"]
+    assert hold["rule"] == "handler_unknown"
+    assert "start taskmq worker" in hold["text"]
 
 
 def test_imminent_timeout_does_not_shorten_other_leases(tenant: Running, worker: Socket) -> None:

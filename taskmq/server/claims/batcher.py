@@ -56,7 +56,7 @@ class _BatchRequest:
     steps: Sequence[Step] = ()
     claims: Callable[[], Sequence[Reserve]] | None = None
     urgent: bool = False
-    """Whether it concerns a task with a timeout or a deadline."""
+    """Whether it concerns a drain, or a task with a timeout or a deadline."""
     given_up: bool = False
     """Whether the caller has stopped waiting. Any tasks claimed for it are handed back."""
 

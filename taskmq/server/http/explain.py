@@ -80,7 +80,9 @@ def _of_workers(resources: Resources, store: ServingStore, identity: Identity, i
         sessions = active(connection, identity.environment_id, since)
     if not sessions and not library_workers:
         return [_hold("no_worker", "no worker is connected")]
-    pair = [info.handler, info.version or "v1"]
+    if not info.version:
+        return [_hold("handler_unknown", "an App has enqueued the task: start taskmq worker with its handler")]
+    pair = [info.handler, info.version]
     if not any(pair in session.info.get("capabilities", ()) for session in sessions):
         return [_hold("handler_unknown", "no connected worker has its handler and version")]
     return []

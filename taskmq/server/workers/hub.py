@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import socket
@@ -353,13 +352,15 @@ class Hub:
             session_rows.end(connection, session_id, time.time_ns() // 1000)
 
     async def give_back_reservations(self, session: Session) -> None:
-        """Hand back the session's unstarted tasks immediately."""
-        store = self.node.stores.of(session.environment_id)
+        """Hand back the session's unstarted tasks. The batcher first applies the starts that have already arrived."""
         reserved = [token for token, claimed_task in session.held.items() if not claimed_task.started]
         if reserved:
             work = [HandBack(*token) for token in reserved]
-            with contextlib.suppress(TaskMQError, TimeoutError, RuntimeError):
-                await self.node.on_behalf(session.environment_id, "steps", store.steps, session.session_id, work)
+            results: asyncio.Queue[object] = asyncio.Queue()
+            exchange = self.node.claims.exchange(session.identity.application_id, session.environment_id)
+            exchange.steps(session.session_id, work, results.put_nowait, urgent=True)
+            if isinstance(error := await results.get(), Exception):
+                log.warning("could not hand back reserved tasks; their reservations will expire: %r", error)
             for token in reserved:
                 claimed_task = session.held.get(token)
                 if claimed_task is not None and not claimed_task.started:
@@ -422,7 +423,7 @@ class Hub:
         if connection.outbound.is_stalled(now, settings.write_stall):
             connection.close(1008, "SLOW_CONSUMER")
         if session is not None:
-            session.room()
+            session.drop_expired()
             self._check_drained(session)
 
     async def _check_tokens(self) -> None:

@@ -24,7 +24,6 @@ import msgspec
 from msgspec import UNSET
 
 from taskmq._protocol import strict_json
-from taskmq._protocol.tasks import RETRY_DEFAULTS, RetryPolicy
 from taskmq._protocol.times import format_time, parse_time
 from taskmq._utils.randomness import system_random
 from taskmq.outcome import Ack, Dead, Defer, Retry
@@ -321,6 +320,7 @@ def apply_renewals(
         if claimed_task is not None:
             claimed_task.until = until
         elif earlier_record is None or not earlier_record.has_ended:
+            # This node's record has expired, but the store has not reclaimed the task.
             session.held[token] = HeldTask("", request.lease, until, started=result.started)
         if result.cancel:
             cancel.append(task_fields | {"reason": "user"})
@@ -346,10 +346,6 @@ def remember_options(claimed_task: HeldTask, info: TaskInfo, now: int) -> None:
     extras = extras_of(info)
     if isinstance(extras.get("deadline"), str):
         claimed_task.deadline = parse_time(extras["deadline"])
-    if isinstance(extras.get("timeout_ms"), int):
-        claimed_task.timeout = extras["timeout_ms"] * 1000
-    retry = extras.get("retry")
-    if isinstance(retry, dict):
-        claimed_task.retry = RetryPolicy(**{name: retry[name] for name in RETRY_DEFAULTS if name in retry}).wire()
+    claimed_task.timeout, claimed_task.retry = info.timeout, info.retry
     if info.started and info.started_at is not None:
         claimed_task.begun(now - info.started_at, now)

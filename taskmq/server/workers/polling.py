@@ -31,7 +31,7 @@ from taskmq.server.workers import messages, replies
 from taskmq.server.workers.connection import Connection
 from taskmq.server.workers.hub import Hub
 from taskmq.server.workers.outbound import Outbound
-from taskmq.server.workers.session import Session
+from taskmq.server.workers.session import HeldTask, Session, Token
 
 ReplyFields = dict[str, Any]
 """The encoded fields of a reply. ``tasks`` is a list of encoded tasks."""
@@ -230,13 +230,29 @@ def _look_up(hub: Hub, identity: Identity, session_id: str) -> Session | None:
     if not hub.node.access(identity).may_continue(session_id, record.info):
         return None
     capabilities = frozenset((handler, version) for handler, version in record.info["capabilities"])
-    session = Session(
+    return Session(
         session_id=session_id, identity=identity, token="", worker_id=record.worker_id, capabilities=capabilities,
         capacity=record.info["capacity"], keys=record.info["resource_keys"], polls=True,
     )  # fmt: skip
-    for delivery in hub.node.stores.of(record.environment_id).held(session_id):
-        session.held[delivery.task_id, delivery.epoch] = hub.remembered(session, delivery)
-    return session
+
+
+async def _load_deliveries(hub: Hub, session: Session, items: list[messages.Item]) -> None:
+    """Read the lease, timeout and retry policy of each delivery that another node has dispatched."""
+    session.drop_expired()  # other nodes may have finished these deliveries
+    missing_tokens = {(item.task_id, item.epoch) for item in items} - session.held.keys()
+    if not missing_tokens:
+        return
+
+    def read_records() -> dict[Token, HeldTask]:
+        return {
+            token: hub.remembered(session, delivery)
+            for delivery in hub.node.stores.of(session.environment_id).held(session.session_id)
+            if (token := (delivery.task_id, delivery.epoch)) in missing_tokens
+        }
+
+    records = await hub.node.on_behalf(session.environment_id, "vital", read_records)
+    for token, record in records.items():
+        session.held.setdefault(token, record)
 
 
 # ── routes ──
@@ -295,7 +311,10 @@ async def release(call: Call) -> Reply:
 async def _handle(call: Call, kind: str) -> Reply:
     fields = {name: value for name, value in call.fields.items() if name != "session_id"}
     message = await call.by_size(messages.read, {**fields, "type": kind, "ref": 1})
-    reply = await _new_connection(call, await _find(call)).ask(message, call.size)
+    session = await _find(call)
+    connection = _new_connection(call, session)
+    await _load_deliveries(connection.hub, session, messages.deliveries(message))
+    reply = await connection.ask(message, call.size)
     return Reply(raw=strict_json.pack({"data": reply}))
 
 

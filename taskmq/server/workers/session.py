@@ -101,11 +101,15 @@ class Session:
         """The id of the session's environment."""
         return self.identity.environment_id
 
-    def room(self) -> int:
-        """Drop expired deliveries, and return how many more tasks the worker can take."""
+    def drop_expired(self) -> None:
+        """Remove the deliveries that this node has not renewed in time."""
         now = time.monotonic()
         for token in [token for token, claimed_task in self.held.items() if claimed_task.until < now]:
             del self.held[token]
+
+    def room(self) -> int:
+        """Drop expired deliveries, and return how many more tasks the worker can take."""
+        self.drop_expired()
         return self.capacity - sum(not claimed_task.leaving for claimed_task in self.held.values())
 
     def is_running(self) -> bool:
