@@ -138,8 +138,8 @@ def _metrics_and_loggers() -> Iterator[str]:
     for file in PACKAGE.rglob("*.py"):
         for call in (node for node in ast.walk(ast.parse(file.read_text())) if isinstance(node, ast.Call)):
             name = call.args[0].value if call.args and isinstance(call.args[0], ast.Constant) else None
-            function = ast.unparse(call.func)
             if isinstance(name, str) and name.startswith("taskmq"):
+                function = ast.unparse(call.func)
                 if function.endswith("getLogger"):
                     yield f"logger {name}"
                 elif re.search("Counter|[Gg]auge|Histogram", function):

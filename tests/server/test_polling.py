@@ -166,3 +166,16 @@ def test_timeout_ends_each_task_that_another_server_has_started(two_nodes: tuple
         session, task = claimed(first_node)
         assert say(second_node, "start", **session, **token(task))[0] == 200
         assert first_node.task(task["task_id"], 15_000)["state"] == "FAILED"
+
+
+def test_server_drops_its_expired_record_of_a_task_that_another_server_has_finished(two_nodes) -> None:
+    first_node, second_node = two_nodes
+    for key in "cd":
+        first_node.submit(key)
+        session, task = claimed(first_node)
+        assert say(second_node, "start", **session, **token(task))[0] == 200
+        assert say(first_node, "finish", **session, **token(task), outcome="success")[0] == 200
+        records = second_node.application.hub.sessions[session["session_id"]].held
+        for record in list(records.values()):
+            record.until = 0
+    assert list(records) == [(task["task_id"], task["epoch"])]

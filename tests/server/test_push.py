@@ -17,6 +17,7 @@ import pytest
 from click.testing import CliRunner
 from sqlalchemy import select, text
 
+from taskmq import App
 from taskmq._protocol.webhooks import signature_headers
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError
@@ -90,6 +91,13 @@ def test_a_task_is_delivered_and_its_answer_is_the_result(tenant: Running) -> No
         assert (pushed_task["priority"], heard.headers["webhook-id"]) == (3, task["task_id"])
         done = tenant.task(task["task_id"], wait_ms=10_000)
         assert (done["state"], done["result"]) == ("SUCCEEDED", {"doubled": 18014398509481986})
+
+
+def test_task_from_an_app_is_delivered_with_its_first_argument(tenant: Running) -> None:
+    with receiving(lambda request: say(2 * request.event["data"])) as receiver:
+        push(tenant, receiver.url)
+        with App(tenant.url, credentials=tenant.credentials()) as app:
+            assert app.ref("double", queue="initial").enqueue(21).result(timeout=30) == 42
 
 
 def test_response_status_determines_outcome(tenant: Running) -> None:
