@@ -322,6 +322,12 @@ FAULTS = {
         "result = None",
         tests("conformance/test_amqp_state.py", "result"),
     ),
+    "rabbitmq: a busy worker returns a task until it is evicted": PlantedFault(
+        "transport/amqp/claims.py",
+        "buffer.is_often_returned = True",
+        "pass",
+        tests("transport/amqp/test_policies.py", "behind_urgent_tasks"),
+    ),
     "server: a renewal does not report the start": PlantedFault(
         "client/store.py",
         "str(item.delivery.token), item.started,",

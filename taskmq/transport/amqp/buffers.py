@@ -19,6 +19,13 @@ from taskmq.transport.amqp.records import StoredTask
 from taskmq.transport.amqp.topology import ReadyList
 
 
+def count_returns(properties: pika.BasicProperties) -> int:
+    """Return how often a message was requeued."""
+    headers = properties.headers or {}
+    # Since RabbitMQ 4.3, only x-acquired-count includes hand-backs, which must also increase the epoch.
+    return int(headers.get("x-acquired-count") or headers.get("x-delivery-count", 0))
+
+
 class ReceivedMessage:
     """A message that was delivered from the broker queue ``source``.
 
@@ -55,14 +62,12 @@ class ReceivedMessage:
     def __init__(
         self, generation: int, tag: int, properties: pika.BasicProperties, task: StoredTask, source: str
     ) -> None:
-        headers = properties.headers or {}
         self.generation = generation
         self.source = source
         self.tag = tag
         self.task = task
-        # Since RabbitMQ 4.3, only x-acquired-count includes hand-backs, which must also increase the epoch.
-        self.returns = int(headers.get("x-acquired-count") or headers.get("x-delivery-count", 0))
-        self.arrived_at = death[1] if headers and (death := last_death(properties)) else None
+        self.returns = count_returns(properties)
+        self.arrived_at = death[1] if properties.headers and (death := last_death(properties)) else None
         self.open = True
         self.worker = ""
         self.epoch = 0
@@ -86,10 +91,11 @@ class ReadyListBuffer:
         consumers: The consumers whose messages are buffered.
         retired: Earlier consumers whose channels may still be open.
         empty: Whether a poll found nothing and a consumer has stayed below its prefetch limit since.
+        is_often_returned: Whether the ready list may hold a message that was returned ``MAX_RETURNS`` times.
 
     """
 
-    __slots__ = ("consumers", "empty", "name", "ready", "ready_list", "retired")
+    __slots__ = ("consumers", "empty", "is_often_returned", "name", "ready", "ready_list", "retired")
 
     def __init__(self, ready_list: ReadyList, name: str) -> None:
         self.ready_list = ready_list
@@ -97,12 +103,18 @@ class ReadyListBuffer:
         self.consumers: list[Consumer] = []
         self.retired: list[Consumer] = []
         self.empty = False
+        self.is_often_returned = False
         self.ready: deque[ReceivedMessage] = deque()
 
     @property
     def can_receive(self) -> bool:
         """Whether a consumer would receive a new message immediately."""
         return any(consumer.has_room for consumer in self.consumers)
+
+    @property
+    def needs_polling(self) -> bool:
+        """Whether only a poll can fetch the next message, because the ready list gets no new consumer."""
+        return self.is_often_returned and not self.can_receive
 
     @property
     def expects(self) -> bool:

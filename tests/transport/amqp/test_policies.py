@@ -12,10 +12,10 @@ import pytest
 
 from taskmq.errors import ConfigError, StoreFull, TaskMQError
 from taskmq.state import TaskState
-from taskmq.transport.amqp import delay_queues
+from taskmq.transport.amqp import claims, delay_queues
 from taskmq.transport.amqp.migrate import AmqpMigrator
 from taskmq.transport.amqp.rpc import get_requests
-from taskmq.transport.base import Find
+from taskmq.transport.base import Find, Wait
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case, extended
 from tests.stores import rabbitmq, rabbitmq_with_state
@@ -80,6 +80,44 @@ def test_delivery_limit_survives_many_process_starts_and_dead_letter_listings(un
         assert [task.id for task in kit.store.find(DEAD).tasks] == [kit.id("A")]
     with closing(kit.open()) as other:
         assert kit.soon(1, store=other) == ["B"]
+
+
+def run_urgent_tasks(kit, names):
+    """Wait for urgent tasks and run them so slowly that all other buffered tasks return to the broker."""
+    kit.publish(*names, priority=5)
+    assert kit.store.wait(Wait(queues=["q"], timeout=30))
+    time.sleep(3 * claims.BUFFER_TIMEOUT)
+    until(lambda: not kit.store._claims.has_buffered(["q"]) and not kit.store._claims._is_returning(lambda _: True))
+    assert sorted(kit.claim(len(names))) == sorted(names)
+    kit.ack(*names)
+    time.sleep(3 * claims.BUFFER_TIMEOUT)
+
+
+@pytest.mark.parametrize("claim_size", [1, claims.LARGE_CLAIM + 1], ids=["polling", "prefetching"])
+def test_task_behind_urgent_tasks_stays_below_the_delivery_limit(under, claim_size):
+    kit = under("limited", lambda _, folder: rabbitmq(None, folder))  # the broker dates an eviction
+    kit.publish("A", "B")
+    for number in range(15):
+        run_urgent_tasks(kit, [f"U{number}.{index}" for index in range(claim_size)])
+    assert [task.reason for task in kit.store.find(DEAD).tasks] == []
+    assert kit.store.wait(Wait(queues=["q"], timeout=30))
+    assert sorted(kit.soon(2)) == ["A", "B"]  # the broker orders them by their last return
+    assert kit.claim() == []
+    assert not kit.store.wait(Wait(queues=["q"], timeout=0.1))
+    kit.publish("C")
+    assert kit.store.wait(Wait(queues=["q"], timeout=30))
+
+
+def test_prefetched_task_does_not_overtake_an_urgent_task_that_was_often_returned(under, monkeypatch):
+    kit = under("limited")
+    kit.publish("A", priority=3)
+    for number in range(10):
+        run_urgent_tasks(kit, [f"U{number}"])
+    monkeypatch.setattr(claims, "BUFFER_TIMEOUT", 60)
+    kit.publish("B")
+    kit.store.wait(Wait(queues=["q"], timeout=30))
+    until(lambda: kit.store._claims.has_buffered(["q"]))
+    assert kit.claim(claims.LARGE_CLAIM + 1) == ["A", "B"]
 
 
 @pytest.mark.parametrize("factory", [rabbitmq, rabbitmq_with_state])
