@@ -324,7 +324,7 @@ FAULTS = {
     ),
     "rabbitmq: a busy worker returns a task until it is evicted": PlantedFault(
         "transport/amqp/claims.py",
-        "buffer.is_often_returned = True",
+        "buffer.is_poll_only = True",
         "pass",
         tests("transport/amqp/test_policies.py", "behind_urgent_tasks"),
     ),

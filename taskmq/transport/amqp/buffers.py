@@ -91,11 +91,11 @@ class ReadyListBuffer:
         consumers: The consumers whose messages are buffered.
         retired: Earlier consumers whose channels may still be open.
         empty: Whether a poll found nothing and a consumer has stayed below its prefetch limit since.
-        is_often_returned: Whether the ready list may hold a message that was returned ``MAX_RETURNS`` times.
+        is_poll_only: Whether the list gets no new consumer, because a message was returned ``MAX_RETURNS`` times.
 
     """
 
-    __slots__ = ("consumers", "empty", "is_often_returned", "name", "ready", "ready_list", "retired")
+    __slots__ = ("consumers", "empty", "is_poll_only", "name", "ready", "ready_list", "retired")
 
     def __init__(self, ready_list: ReadyList, name: str) -> None:
         self.ready_list = ready_list
@@ -103,7 +103,7 @@ class ReadyListBuffer:
         self.consumers: list[Consumer] = []
         self.retired: list[Consumer] = []
         self.empty = False
-        self.is_often_returned = False
+        self.is_poll_only = False
         self.ready: deque[ReceivedMessage] = deque()
 
     @property
@@ -114,7 +114,7 @@ class ReadyListBuffer:
     @property
     def needs_polling(self) -> bool:
         """Whether only a poll can fetch the next message, because the ready list gets no new consumer."""
-        return self.is_often_returned and not self.can_receive
+        return self.is_poll_only and not self.can_receive
 
     @property
     def expects(self) -> bool:

@@ -29,8 +29,8 @@ LAYOUT = 2
 """The queue arguments that new namespaces get. RabbitMQ cannot change the arguments of an existing queue, so a
 namespace keeps layout 1, which has no protection against policies, until ``migrate.py`` rebuilds its queues."""
 MAX_RETURNS = 5
-"""After this many returns, readers renew a message and workers stop buffering it, so that no policy's
-``delivery-limit`` removes it."""
+"""After this many returns, readers renew a message and workers stop buffering it, because each return counts
+against a policy's ``delivery-limit``."""
 
 HandlerVersion = tuple[str, str]
 """A handler and its version."""

@@ -14,6 +14,7 @@ from taskmq.errors import ConfigError, StoreFull, TaskMQError
 from taskmq.state import TaskState
 from taskmq.transport.amqp import claims, delay_queues
 from taskmq.transport.amqp.migrate import AmqpMigrator
+from taskmq.transport.amqp.queue_registry import counts
 from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.base import Find, Wait
 from taskmq.transport.registry import open_store
@@ -86,8 +87,10 @@ def run_urgent_tasks(kit, names):
     """Wait for urgent tasks and run them so slowly that all other buffered tasks return to the broker."""
     kit.publish(*names, priority=5)
     assert kit.store.wait(Wait(queues=["q"], timeout=30))
-    time.sleep(3 * claims.BUFFER_TIMEOUT)
-    until(lambda: not kit.store._claims.has_buffered(["q"]) and not kit.store._claims._is_returning(lambda _: True))
+    urgent_list = f"{kit.store._names.prefix}.q.q.5"
+    until(lambda: not any(buffer.consumers or buffer.ready for buffer in kit.store._claims._buffers))
+    until(lambda: not kit.store._claims._is_returning(lambda _: True))
+    until(lambda: counts(kit.store._work_link, [urgent_list])[urgent_list] == len(names))
     assert sorted(kit.claim(len(names))) == sorted(names)
     kit.ack(*names)
     time.sleep(3 * claims.BUFFER_TIMEOUT)
@@ -114,10 +117,16 @@ def test_prefetched_task_does_not_overtake_an_urgent_task_that_was_often_returne
     for number in range(10):
         run_urgent_tasks(kit, [f"U{number}"])
     monkeypatch.setattr(claims, "BUFFER_TIMEOUT", 60)
-    kit.publish("B")
+    claim_size = claims.LARGE_CLAIM + 1
+    later_names = [f"A{number}" for number in range(2 * claim_size)]
+    kit.publish(*later_names, priority=3)
+    kit.publish(*(f"B{number}" for number in range(claim_size)))
     kit.store.wait(Wait(queues=["q"], timeout=30))
     until(lambda: kit.store._claims.has_buffered(["q"]))
-    assert kit.claim(claims.LARGE_CLAIM + 1) == ["A", "B"]
+    assert kit.claim(claim_size) == ["A", *later_names[: claim_size - 1]]
+    (buffer,) = (buffer for buffer in kit.store._claims._buffers if buffer.ready_list.priority == 3)
+    until(lambda: len(buffer.ready) >= claim_size)  # the list is prefetched again
+    assert kit.claim(claim_size) == later_names[claim_size - 1 : -1]
 
 
 @pytest.mark.parametrize("factory", [rabbitmq, rabbitmq_with_state])
