@@ -60,6 +60,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
     assert "COPY --from=build /opt/taskmq /opt/taskmq" in final
     for step in steps:
         shell_command = re.sub(r"/(src|opt)\b", rf"{root}/\1", step)
+        shell_command = re.sub(r"^python ", "python3 ", shell_command)  # unlike the base image, Debian has no python
         subprocess.run(
             shell_command,
             shell=True,
