@@ -328,6 +328,12 @@ FAULTS = {
         "pass",
         tests("transport/amqp/test_policies.py", "behind_urgent_tasks"),
     ),
+    "rabbitmq: a prefetched backlog starves a ready list without a consumer": PlantedFault(
+        "transport/amqp/claims.py",
+        "(buffer.ready or self._needs_poll(buffer))",
+        "buffer.ready",
+        tests("transport/amqp/test_prefetching.py", "highest_waiting_priority"),
+    ),
     "server: a renewal does not report the start": PlantedFault(
         "client/store.py",
         "str(item.delivery.token), item.started,",

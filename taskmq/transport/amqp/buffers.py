@@ -112,11 +112,6 @@ class ReadyListBuffer:
         return any(consumer.has_room for consumer in self.consumers)
 
     @property
-    def needs_polling(self) -> bool:
-        """Whether only a poll can fetch the next message, because the ready list gets no new consumer."""
-        return self.is_poll_only and not self.can_receive
-
-    @property
     def expects(self) -> bool:
         """Whether more prefetched deliveries may be in transit."""
         return not self.empty and any(consumer.credit > 1 for consumer in self.consumers)
