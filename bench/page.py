@@ -1,7 +1,7 @@
 """Run the benchmarks of ``bench/sections.py``, and write ``docs/benchmarks.md`` and its chart.
 
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
-Omissions and failed commands are listed below the table. A run takes 20 to 40 minutes on two cores.
+Omissions and failed commands are listed below the table. A run takes 25 to 60 minutes on two cores.
 
     python -m bench.page [--try]
 

@@ -118,7 +118,7 @@ and {throughput[pgqueuer, PostgreSQL at 5 ms]} times as many if a round trip tak
 long to start as with pgqueuer, and the worker needs {cpu[pgqueuer, PostgreSQL]} times the CPU time. Single enqueues \
 run at {single[pgqueuer, PostgreSQL]} times pgqueuer's rate. They run at {single[huey, Redis]} times huey's rate on \
 Redis, and on SQLite at {single[huey, SQLite]} times its rate, or {flushed[huey, SQLite]} times if both flush each \
-commit to disk.
+commit to disk. With such flushes, they run at {flushed[taskmq-py, SQLite]} times the rate of taskmq-py.
 
 To estimate what your own store sustains, see [Capacity planning](capacity.md)."""
 """The page's introduction. Each placeholder is taskmq's figure divided by that of a library on a store."""
