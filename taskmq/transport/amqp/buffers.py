@@ -92,10 +92,11 @@ class ReadyListBuffer:
         retired: Earlier consumers whose channels may still be open.
         empty: Whether a poll found nothing and a consumer has stayed below its prefetch limit since.
         is_poll_only: Whether the list gets no new consumer, because a message was returned ``MAX_RETURNS`` times.
+        last_turn: The number of the last turn that ``QueueSelector`` counted for the list.
 
     """
 
-    __slots__ = ("consumers", "empty", "is_poll_only", "name", "ready", "ready_list", "retired")
+    __slots__ = ("consumers", "empty", "is_poll_only", "last_turn", "name", "ready", "ready_list", "retired")
 
     def __init__(self, ready_list: ReadyList, name: str) -> None:
         self.ready_list = ready_list
@@ -104,6 +105,7 @@ class ReadyListBuffer:
         self.retired: list[Consumer] = []
         self.empty = False
         self.is_poll_only = False
+        self.last_turn = 0
         self.ready: deque[ReceivedMessage] = deque()
 
     @property
@@ -123,11 +125,15 @@ class ReadyListBuffer:
 
 
 class QueueSelector:
-    """Weighted fair selection among queues at one priority, as in docs/model.md but counted per process."""
+    """Weighted fair selection among queues at one priority, as in docs/model.md but counted per process.
+
+    The ready lists of one queue, which differ in their handlers, share that queue's turns equally.
+    """
 
     def __init__(self) -> None:
         self.weights: dict[str, int] = {}
         self._served: dict[str, float] = {}
+        self._turn_count = 0
 
     def next(self, buffers: Sequence[ReadyListBuffer]) -> ReadyListBuffer:
         """Return the ready list whose turn it is."""
@@ -141,14 +147,17 @@ class QueueSelector:
             key=lambda buffer: (
                 max(shares[buffer.ready_list.queue], floor),
                 buffer.ready_list.queue,
-                buffer.ready_list.pair or ("",),
+                buffer.last_turn,
             ),
         )
 
     def _share(self, queue: str) -> float:
         return self._served.get(queue, 0.0) / self.weights.get(queue, 1)
 
-    def count_turn(self, queue: str, competitors: Collection[str]) -> None:
-        """Count a turn for ``queue``. ``competitors`` are the queues that competed for the turn."""
-        floor = max(map(self._share, competitors), default=0.0) - CATCH_UP
+    def count_turn(self, buffer: ReadyListBuffer, candidates: Collection[ReadyListBuffer]) -> None:
+        """Count a turn for a ready list and its queue. ``candidates`` are all lists that competed for the turn."""
+        self._turn_count += 1
+        buffer.last_turn = self._turn_count
+        queue = buffer.ready_list.queue
+        floor = max(self._share(candidate.ready_list.queue) for candidate in candidates) - CATCH_UP
         self._served[queue] = max(self._served.get(queue, 0.0), floor * self.weights.get(queue, 1)) + 1

@@ -1,4 +1,4 @@
-"""A worker that prefetches a backlog keeps the priorities and weights of all other tasks."""
+"""A worker that prefetches a backlog still claims all other tasks in their turn."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ from tests.support.waiting import until
 pytestmark = GROUP
 
 STEPS = 60
+FIXED_CHANNELS = RESERVED_CHANNELS + 2
+"""The channels that no consumer gets: the reserved ones, the main one and the one for polling."""
 
 
 @pytest.fixture(autouse=True)
@@ -24,12 +26,13 @@ def _always_prefetch(monkeypatch):
     """Make every claim a prefetching one, however slow the machine is."""
     monkeypatch.setattr(claims, "FAST_CLAIMS", -1)
     monkeypatch.setattr(claims, "BUFFER_TIMEOUT", 600)
+    monkeypatch.setattr(claims, "PROBE_TIMEOUT", 60)
 
 
 def wait_for_deliveries(kit, waiting_counts):
     """Wait until the worker knows each (queue, priority), and no task is in transit to one of its consumers."""
 
-    def is_delivered(queue, priority):
+    def has_nothing_in_transit(queue, priority):
         return any(
             len(buffer.ready) == waiting_counts[queue, priority] or not buffer.can_receive
             for buffer in kit.store._claims._buffers
@@ -39,7 +42,7 @@ def wait_for_deliveries(kit, waiting_counts):
     acknowledgements_sent = Event()
     kit.store._work_link.do(acknowledgements_sent.set)
     until(acknowledgements_sent.is_set)
-    until(lambda: not kit.store._claims._probed_since and all(is_delivered(*key) for key in waiting_counts))
+    until(lambda: all(has_nothing_in_transit(*key) for key in waiting_counts))
 
 
 @pytest.mark.parametrize("consumer_channels", [2, 100])
@@ -47,19 +50,22 @@ def wait_for_deliveries(kit, waiting_counts):
 def test_each_claim_takes_the_highest_waiting_priority(kit, seed, consumer_channels):
     """New priorities appear during a backlog, and running tasks fill the consumers of the others."""
     for node in kit.store._settings.nodes:
-        node.channel_max = RESERVED_CHANNELS + 2 + consumer_channels
+        node.channel_max = FIXED_CHANNELS + consumer_channels
     random, producer = Random(seed), kit.open()
     kit.publish(*(f"0 {number}" for number in range(2 * STEPS)), store=producer)
     waiting_counts = Counter({("q", 0): 2 * STEPS})
     running_names = []
     for step in range(STEPS):
         (name,) = kit.claim()
-        _, highest_priority = max(+waiting_counts)
+        highest_priority = max(priority for (_, priority), count in waiting_counts.items() if count)
         assert int(name.split()[0]) == highest_priority, f"step {step}"
         waiting_counts["q", highest_priority] -= 1
-        running_names.append(name)
-        if not highest_priority or random.random() < 0.3:
-            kit.ack(running_names.pop(random.randrange(len(running_names)) if highest_priority else -1))
+        if highest_priority:
+            running_names.append(name)
+        else:
+            kit.ack(name)
+        if running_names and random.random() < 0.3:
+            kit.ack(running_names.pop(0))
         if random.random() < 0.2:
             priority, count = random.randint(1, 4), random.randint(1, 5)
             names = [f"{priority} {step}.{number}" for number in range(count)]
@@ -85,3 +91,23 @@ def test_resumed_queue_gets_its_turn_during_a_backlog(kit):
     kit.configure("other", paused=False)
     wait_for_deliveries(kit, {("q", 0): 9, ("other", 0): 1})
     assert sorted(kit.claim_one_by_one(2, "q", "other")) == ["A1", "B"]
+
+
+def test_larger_claim_for_a_new_priority_keeps_the_order_of_the_backlog(kit):
+    kit.publish(*(f"A{number}" for number in range(10)))
+    assert kit.claim() == ["A0"]
+    kit.publish("U", priority=5)
+    wait_for_deliveries(kit, {("q", 0): 9, ("q", 5): 1})
+    assert kit.claim(3) == ["U", "A1", "A2"]
+
+
+@pytest.mark.parametrize("fast_claims", [-1, 1000], ids=["prefetching", "polling"])
+def test_tasks_that_another_worker_could_not_run_get_their_turns_during_a_backlog(kit, monkeypatch, fast_claims):
+    monkeypatch.setattr(claims, "FAST_CLAIMS", fast_claims)
+    kit.publish("B0", "B1", handler="b")
+    kit.publish("C0", "C1", handler="c")
+    old_worker = kit.open()
+    assert kit.claim(4, store=old_worker, handlers=[("a", "")]) == []
+    old_worker.close()
+    kit.publish(*(f"A{number}" for number in range(10)), handler="a")
+    assert sorted(kit.claim(3)) == ["A0", "B0", "C0"]
