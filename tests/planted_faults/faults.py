@@ -330,8 +330,8 @@ FAULTS = {
     ),
     "rabbitmq: a prefetched backlog starves a ready list without a consumer": PlantedFault(
         "transport/amqp/claims.py",
-        "(buffer.ready or self._needs_poll(buffer))",
-        "buffer.ready",
+        "not (buffer.is_fully_buffered or self._is_unresponsive(buffer))",
+        "False",
         tests("transport/amqp/test_prefetching.py", "highest_waiting_priority"),
     ),
     "server: a renewal does not report the start": PlantedFault(

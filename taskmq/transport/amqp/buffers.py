@@ -93,10 +93,21 @@ class ReadyListBuffer:
         empty: Whether a poll found nothing and a consumer has stayed below its prefetch limit since.
         is_poll_only: Whether the list gets no new consumer, because a message was returned ``MAX_RETURNS`` times.
         last_turn: The number of the last turn that ``QueueSelector`` counted for the list.
+        waiting_since: The monotonic time since which the buffered messages have waited for a turn.
 
     """
 
-    __slots__ = ("consumers", "empty", "is_poll_only", "last_turn", "name", "ready", "ready_list", "retired")
+    __slots__ = (
+        "consumers",
+        "empty",
+        "is_poll_only",
+        "last_turn",
+        "name",
+        "ready",
+        "ready_list",
+        "retired",
+        "waiting_since",
+    )
 
     def __init__(self, ready_list: ReadyList, name: str) -> None:
         self.ready_list = ready_list
@@ -106,6 +117,7 @@ class ReadyListBuffer:
         self.empty = False
         self.is_poll_only = False
         self.last_turn = 0
+        self.waiting_since = 0.0
         self.ready: deque[ReceivedMessage] = deque()
 
     @property
@@ -116,7 +128,7 @@ class ReadyListBuffer:
     @property
     def expects(self) -> bool:
         """Whether more prefetched deliveries may be in transit."""
-        return not self.empty and any(consumer.credit > 1 for consumer in self.consumers)
+        return not self.empty and any(consumer.credit > 1 and consumer.has_room for consumer in self.consumers)
 
     @property
     def is_fully_buffered(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 from random import Random
 from threading import Event
@@ -76,8 +77,10 @@ def test_each_claim_takes_the_highest_waiting_priority(kit, seed, consumer_chann
 
 def test_urgent_task_is_claimed_while_running_tasks_fill_its_consumer(kit):
     urgent_names = [f"U{number}" for number in range(6)]
-    kit.publish("A")
+    kit.publish("A0", "A1")
+    assert kit.claim() == ["A0"]
     kit.publish(*urgent_names, priority=5)
+    wait_for_deliveries(kit, {("q", 0): 1, ("q", 5): len(urgent_names)})
     for count, name in enumerate(urgent_names, 1):
         assert kit.claim() == [name]
         wait_for_deliveries(kit, {("q", 0): 1, ("q", 5): len(urgent_names) - count})
@@ -111,3 +114,32 @@ def test_tasks_that_another_worker_could_not_run_get_their_turns_during_a_backlo
     old_worker.close()
     kit.publish(*(f"A{number}" for number in range(10)), handler="a")
     assert sorted(kit.claim(3)) == ["A0", "B0", "C0"]
+
+
+@pytest.mark.parametrize("claim_size", [1, 8])
+def test_buffered_tasks_wait_for_urgent_tasks_that_are_in_transit(kit, claim_size):
+    kit.publish(*(f"A{number}" for number in range(50)))
+    kit.ack(*kit.claim(claim_size))
+    urgent_names = [f"U{number}" for number in range(400)]
+    kit.publish(*urgent_names, priority=5)
+    wait_for_deliveries(kit, {("q", 5): len(urgent_names)})
+    claimed_names = []
+    while len(claimed_names) < len(urgent_names):
+        names = kit.claim(claim_size)
+        kit.ack(*names)
+        claimed_names += names
+        time.sleep(0)  # let the I/O thread send the acknowledgements
+    assert set(claimed_names[: len(urgent_names)]) == set(urgent_names)
+
+
+def test_urgent_backlog_does_not_withhold_buffered_tasks_from_other_workers(kit, monkeypatch):
+    kit.publish("A0", "A1", queue="other")
+    assert kit.claim(1, "q", "other") == ["A0"]
+    kit.ack("A0")
+    kit.publish(*(f"U{number}" for number in range(10)), priority=5)
+    wait_for_deliveries(kit, {("other", 0): 1, ("q", 5): 10})
+    monkeypatch.setattr(claims, "TURN_TIMEOUT", 0)
+    kit.store._work_link.do(kit.store._claims._requeue_if_unused)
+    until(lambda: not kit.store._claims.has_buffered(["other"]))
+    assert kit.claim(1, "q", "other") == ["U0"]
+    assert kit.soon(1, "other", store=kit.open()) == ["A1"]
