@@ -92,7 +92,7 @@ class ReadyListBuffer:
         retired: Earlier consumers whose channels may still be open.
         empty: Whether a poll found nothing and a consumer has stayed below its prefetch limit since.
         is_poll_only: Whether the list gets no new consumer, because a message was returned ``MAX_RETURNS`` times.
-        last_turn: The number of the last turn that ``QueueSelector`` counted for the list.
+        last_turn_number: The number of the last turn that ``QueueSelector`` counted for the list.
         waiting_since: The monotonic time since which the buffered messages have waited for a turn.
 
     """
@@ -101,7 +101,7 @@ class ReadyListBuffer:
         "consumers",
         "empty",
         "is_poll_only",
-        "last_turn",
+        "last_turn_number",
         "name",
         "ready",
         "ready_list",
@@ -116,7 +116,7 @@ class ReadyListBuffer:
         self.retired: list[Consumer] = []
         self.empty = False
         self.is_poll_only = False
-        self.last_turn = 0
+        self.last_turn_number = 0
         self.waiting_since = 0.0
         self.ready: deque[ReceivedMessage] = deque()
 
@@ -159,7 +159,7 @@ class QueueSelector:
             key=lambda buffer: (
                 max(shares[buffer.ready_list.queue], floor),
                 buffer.ready_list.queue,
-                buffer.last_turn,
+                buffer.last_turn_number,
             ),
         )
 
@@ -169,7 +169,7 @@ class QueueSelector:
     def count_turn(self, buffer: ReadyListBuffer, candidates: Collection[ReadyListBuffer]) -> None:
         """Count a turn for a ready list and its queue. ``candidates`` are all lists that competed for the turn."""
         self._turn_count += 1
-        buffer.last_turn = self._turn_count
+        buffer.last_turn_number = self._turn_count
         queue = buffer.ready_list.queue
         floor = max(self._share(candidate.ready_list.queue) for candidate in candidates) - CATCH_UP
         self._served[queue] = max(self._served.get(queue, 0.0), floor * self.weights.get(queue, 1)) + 1

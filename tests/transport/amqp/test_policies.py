@@ -124,9 +124,9 @@ def test_prefetched_task_does_not_overtake_an_urgent_task_that_was_often_returne
     kit.store.wait(Wait(queues=["q"], timeout=30))
     until(lambda: kit.store._claims.has_buffered(["q"]))
     assert kit.claim(claim_size) == ["A", *later_names[: claim_size - 1]]
-    assert kit.claim(claim_size) == later_names[claim_size - 1 : -1]
     (buffer,) = (buffer for buffer in kit.store._claims._buffers if buffer.ready_list.priority == 3)
-    until(lambda: buffer.ready)  # the list is prefetched again
+    until(lambda: len(buffer.ready) >= claim_size)  # the list is prefetched again
+    assert kit.claim(claim_size) == later_names[claim_size - 1 : -1]
 
 
 @pytest.mark.parametrize("factory", [rabbitmq, rabbitmq_with_state])

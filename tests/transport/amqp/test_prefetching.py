@@ -126,6 +126,7 @@ def test_buffered_tasks_wait_for_urgent_tasks_that_are_in_transit(kit, claim_siz
     claimed_names = []
     while len(claimed_names) < len(urgent_names):
         names = kit.claim(claim_size)
+        assert names
         kit.ack(*names)
         claimed_names += names
         time.sleep(0)  # let the I/O thread send the acknowledgements
@@ -143,3 +144,18 @@ def test_urgent_backlog_does_not_withhold_buffered_tasks_from_other_workers(kit,
     until(lambda: not kit.store._claims.has_buffered(["other"]))
     assert kit.claim(1, "q", "other") == ["U0"]
     assert kit.soon(1, "other", store=kit.open()) == ["A1"]
+
+
+def test_queue_that_is_dropped_during_a_claim_gets_no_consumer(kit, monkeypatch):
+    kit.publish("A", "B", "C")
+    process_claims, flush_steps = kit.store._claims, claims.flush_steps
+
+    def unsubscribe_and_flush(consumers):
+        process_claims._queues = frozenset()
+        process_claims.arrange()
+        return flush_steps(consumers)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(claims, "flush_steps", unsubscribe_and_flush)
+        assert kit.claim() == ["A"]
+    assert kit.claim(2, store=kit.open()) == ["B", "C"]
