@@ -76,6 +76,11 @@ def _are_different_deliveries(first: StoredTask, second: StoredTask) -> bool:
     return first.created_at == second.created_at and first.epoch != second.epoch
 
 
+def _is_outcome_of(ended_task: StoredTask, task: StoredTask, epoch: int) -> bool:
+    """Return whether ``ended_task`` was recorded by the delivery of ``task`` with this epoch, or by a later one."""
+    return ended_task.created_at == task.created_at and ended_task.epoch >= epoch
+
+
 class StateDatabase:
     """The state database of one namespace."""
 
@@ -223,21 +228,25 @@ class StateDatabase:
 
         return self._write(work)
 
-    def running(self, started: Sequence[tuple[StoredTask, str, Progress | None]], until: int) -> None:
-        """Record that these tasks are running, with leases that end at ``until``."""
+    def running(self, started: Sequence[tuple[StoredTask, int, str, Progress | None]], until: int) -> None:
+        """Record that these tasks are running, with leases that end at ``until``.
+
+        Each task comes with its delivery's epoch, its worker and its progress. A renewal can arrive after the outcome
+        of its delivery, and then changes nothing.
+        """
         now = self._now()
 
         def work(connection: Connection) -> None:
-            ids = [task.id for task, _, _ in started]
+            ids = [task.id for task, *_ in started]
             existing_ids = set(connection.scalars(select(tasks.c.id).where(self._in_namespace, tasks.c.id.in_(ids))))
             new = [
                 self._row(task, TaskState.RUNNING) | {"placed": 1, "copy": task.copy, "started_at": now}
-                for task, _, _ in started
+                for task, *_ in started
                 if task.id not in existing_ids
             ]
             if new:
                 connection.execute(insert(tasks), new)
-            for task, worker, progress in started:
+            for task, epoch, worker, progress in started:
                 values: dict[str, Any] = {
                     "state": "RUNNING",
                     "worker": worker,
@@ -248,7 +257,11 @@ class StateDatabase:
                 if progress is not None:
                     values["progress"] = msgspec.json.encode(progress).decode()
                 conditions = self._in_namespace, tasks.c.id == task.id, _HAS_NOT_SUCCEEDED
-                connection.execute(update(tasks).where(*conditions).values(values))
+                change = update(tasks).where(*conditions).values(values)
+                if connection.execute(change.where(tasks.c.state.not_in(ENDED))).rowcount == 0:
+                    stored_body = connection.scalar(select(tasks.c.body).where(*conditions).with_for_update())
+                    if stored_body is not None and not _is_outcome_of(decode(stored_body), task, epoch):
+                        connection.execute(change)
 
         self._write(work)
 

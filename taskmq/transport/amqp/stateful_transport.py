@@ -174,7 +174,7 @@ class StatefulAmqpTransport(AmqpTransport):
             until = max(until for _, until in reported_renewals)
             self._state_db.running(
                 [
-                    (item.task, item.worker, renewal.progress)
+                    (item.task, renewal.delivery.epoch, item.worker, renewal.progress)
                     for item, (renewal, _) in zip(messages, reported_renewals, strict=True)
                 ],
                 until,

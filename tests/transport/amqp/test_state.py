@@ -83,6 +83,24 @@ def test_task_that_waits_for_its_next_run_is_not_listed_as_running(app: App, end
     assert (handle.state(), handle.info().worker) == (TaskState.RETRYING, None)
 
 
+@pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)
+def test_late_renewal_does_not_overwrite_a_failure(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    handle = app.ref("work", queue="q").enqueue()
+    deliveries: list[Delivery] = []
+    claim = Reserve(queues=["q"], limit=1, worker="w", lease=HOUR)
+    until(lambda: deliveries.extend(app.store.reserve(claim).deliveries) or deliveries)
+    record_running = app.store._state_db.running
+
+    def fail_and_record_running(*arguments):
+        app.store.settle(Settle(items=[Settlement(deliveries[0], outcome.Dead("max_attempts", "OSError"))]))
+        record_running(*arguments)
+
+    monkeypatch.setattr(app.store._state_db, "running", fail_and_record_running)
+    app.store.extend(Extend(items=[Renewal(deliveries[0], started=True)]))
+
+    assert handle.state() is TaskState.FAILED
+
+
 def test_interrupted_keyed_publish_is_completed_on_retry(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the publisher dies between key and broker, the next publish with the key sends the task, and it runs once."""
     ran: list[int] = []
