@@ -334,6 +334,12 @@ FAULTS = {
         "False",
         tests("transport/amqp/test_prefetching.py", "highest_waiting_priority"),
     ),
+    "rabbitmq: ordered tasks take turns with more urgent tasks": PlantedFault(
+        "transport/amqp/claim_slots.py",
+        "min(ordered_turns, self.ordered_counts[priority])",
+        "min(ordered_turns, self.ordered_counts.total())",
+        tests("transport/amqp/test_claim_order.py", "priority_order"),
+    ),
     "server: a renewal does not report the start": PlantedFault(
         "client/store.py",
         "str(item.delivery.token), item.started,",

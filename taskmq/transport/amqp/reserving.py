@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -19,6 +20,7 @@ from taskmq.message import Delivery
 from taskmq.policy.lease import DIED, POISON
 from taskmq.transport.amqp import policies, settle
 from taskmq.transport.amqp.buffers import ReceivedMessage
+from taskmq.transport.amqp.claim_slots import ClaimSlots, priority_order
 from taskmq.transport.amqp.delay_queues import remaining_delay
 from taskmq.transport.amqp.records import UNREADABLE, delivery
 from taskmq.transport.amqp.rpc import Steps
@@ -42,8 +44,8 @@ class AmqpReserving(AmqpSettling):
 
     _last_claimed: dict[tuple[str, int], int]
     """When the last claimed task became ready, by queue and priority."""
-    _rounds_up_ordered_share: bool
-    """Alternates, so that claims of an odd size favour each kind of task in turn."""
+    _claimed_counts: Counter[int]
+    """The number of tasks that this process has claimed, by priority."""
 
     def reserve(self, params: Reserve) -> Reserved:
         accepts, now = self._handler_filter(params), self.now()
@@ -79,48 +81,39 @@ class AmqpReserving(AmqpSettling):
         return messages
 
     def _take(self, params: Reserve, accepts: Callable[[HandlerVersion], bool]) -> tuple[list[ReceivedMessage], bool]:
-        """Return tasks in priority order, and whether more may be available.
-
-        At equal priority, half of the tasks come from ordered partitions as long as both kinds are available.
-        """
-        queues, limit = params.queues, params.limit
+        """Return tasks in priority order (``claim_slots.py``), and whether more may be available."""
 
         def reads_ready_list(pair: HandlerVersion) -> bool:
             return accepts(pair) and self._has_handler(params.worker, pair[0])
 
-        self._shards.record_demand()
         with self._claims.lock:
-            ordered_priority = self._shards.highest_ready_priority(queues, accepts)
-        messages: list[ReceivedMessage] = []
-        has_more = False
-        if ordered_priority is not None:
-            self._rounds_up_ordered_share = not self._rounds_up_ordered_share
-            with self._claims.lock:
-                messages += self._shards.take(queues, (limit + self._rounds_up_ordered_share) // 2, accepts)
-        if len(messages) < limit:
-            try:
-                unordered, has_more = self._claims.take(
-                    queues, limit - len(messages), reads_ready_list, ordered_priority or 0
-                )
-            except BaseException:
-                # Shards have their own connections. If those survive, the partitions would stay busy forever.
-                self._finish([SettleResult(message, message.task, is_requeued=True) for message in messages])
-                raise
-            messages += unordered
-        return messages + self._take_ordered(params, accepts, limit - len(messages)), has_more
+            ordered_counts = self._shards.count_ready(params.queues, accepts)
+            slots = ClaimSlots(params.limit, ordered_counts, self._claimed_counts.copy())
+        unpartitioned, has_more = self._claims.take(params.queues, slots, reads_ready_list)
+        # A task that is still in transit may be as urgent as the last one, and no ordered task may overtake it.
+        min_priority = unpartitioned[-1].task.priority if unpartitioned and has_more else 0
+        ordered = self._take_ordered(params, accepts, params.limit - len(unpartitioned), min_priority)
+        messages = sorted(ordered + unpartitioned, key=priority_order)
+        with self._claims.lock:
+            self._claimed_counts.update(message.task.priority for message in messages)
+            took_only_more_urgent = messages and ordered_counts and messages[-1].task.priority > max(ordered_counts)
+            if not took_only_more_urgent:
+                self._shards.record_demand()
+        # If the counted ordered tasks went to another worker meanwhile, their slots remain to be filled.
+        return messages, has_more or (len(messages) < params.limit and len(ordered) < ordered_counts.total())
 
     def _take_ordered(
-        self, params: Reserve, accepts: Callable[[HandlerVersion], bool], limit: int
+        self, params: Reserve, accepts: Callable[[HandlerVersion], bool], limit: int, min_priority: int
     ) -> list[ReceivedMessage]:
         """Fill the remaining slots from ordered partitions."""
         if not limit or not self._shards.serves_any(params.queues):
             return []
         with self._claims.lock:
-            messages = self._shards.take(params.queues, limit, accepts)
+            messages = self._shards.take(params.queues, limit, accepts, min_priority)
         if not messages and limit == params.limit:
             self._sync_shards(params.queues)
             with self._claims.lock:
-                messages = self._shards.take(params.queues, limit, accepts)
+                messages = self._shards.take(params.queues, limit, accepts, min_priority)
         return [*messages]
 
     def _sync_shards(self, queues: Sequence[str]) -> None:

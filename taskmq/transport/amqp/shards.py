@@ -17,9 +17,9 @@ The order depends on three rules:
 
 The first worker receives all shards. About once a second, each worker compares its number of active shards with its
 fair share. If it has too many, it stops starting tasks from one shard, waits for the running ones, drops the socket and
-reconnects as a standby consumer. It also releases a shard with ready tasks if all its slots are busy or it cannot run
-those tasks. It never releases a shard in which a last attempt is waiting to continue, because the broker has only that
-task's crash guard (``crash_guard.py``), which has no position in the shard.
+reconnects as a standby consumer. It also releases a shard with ready tasks if it cannot run those tasks, or if all its
+slots are busy or go to more urgent tasks. It never releases a shard in which a last attempt is waiting to continue,
+because the broker has only that task's crash guard (``crash_guard.py``), which has no position in the shard.
 
 This state belongs to the I/O thread. Other threads access the partition buffers under the lock of ``claims.py``.
 """
@@ -51,7 +51,7 @@ PREFETCH_LIMIT = 64
 CLAIM_BITS = 20
 """The number of low bits of an epoch that count the claims between two redeliveries of a message."""
 SATURATION_TIMEOUT = 1.0
-"""Seconds for which a worker that makes no claims keeps a shard with ready tasks."""
+"""Seconds for which a worker keeps a shard with ready tasks while it claims nothing, or only more urgent tasks."""
 MAX_BALANCING_RETURNS = 5
 """A shard is not handed over for load balancing once one of its messages has been returned this often. Each handover
 counts against the ``delivery-limit`` that a policy may set."""
@@ -314,7 +314,7 @@ class Shards:
         self._changed = changed
         self._queues: dict[str, list[Shard]] = {}
         self._last_demand_at = time.monotonic()
-        """When a worker of this process last had a free slot."""
+        """When a worker of this process last had a slot that an ordered task could compete for."""
         self._enrolled: set[str] = set()
         """Queues for which this worker is counted as a member."""
         self._balancing = False
@@ -462,20 +462,20 @@ class Shards:
         return any(queue in self._queues for queue in queues)
 
     def record_demand(self) -> None:
-        """Record that a worker is ready for more tasks."""
+        """Record that a worker has a slot that an ordered task can compete for."""
         self._last_demand_at = time.monotonic()
 
-    def highest_ready_priority(self, queues: Collection[str], accepts: Callable[[HandlerVersion], bool]) -> int | None:
-        """Return the highest priority among the tasks that may start, or None if there are none."""
+    def count_ready(self, queues: Collection[str], accepts: Callable[[HandlerVersion], bool]) -> Counter[int]:
+        """Return the number of tasks that may start, by priority."""
         now = time.monotonic()
         shards = (shard for queue in queues for shard in self._queues.get(queue, ()))
         first_tasks = (buffer.messages[0].task for shard in shards for buffer in shard.ready_buffers(now))
-        return max((task.priority for task in first_tasks if accepts((task.handler, task.version))), default=None)
+        return Counter(task.priority for task in first_tasks if accepts((task.handler, task.version)))
 
     def take(
-        self, queues: Collection[str], limit: int, accepts: Callable[[HandlerVersion], bool]
+        self, queues: Collection[str], limit: int, accepts: Callable[[HandlerVersion], bool], min_priority: int
     ) -> list[ShardMessage]:
-        """Claim the first task of up to ``limit`` partitions, highest priority first."""
+        """Claim the first task of up to ``limit`` partitions, from the highest priority down to ``min_priority``."""
         now = time.monotonic()
         runnable_buffers: list[PartitionBuffer] = []
         for queue in queues:
@@ -486,7 +486,7 @@ class Shards:
                     for buffer in ready_buffers
                     if accepts((buffer.messages[0].task.handler, buffer.messages[0].task.version))
                 ]
-                runnable_buffers += runnable
+                runnable_buffers += [buffer for buffer in runnable if buffer.messages[0].task.priority >= min_priority]
                 if runnable or not ready_buffers:
                     shard.unrunnable_since = None
                     shard.unrunnable_timeout = UNRUNNABLE_TIMEOUT if runnable else shard.unrunnable_timeout

@@ -228,7 +228,7 @@ class StateDatabase:
 
         return self._write(work)
 
-    def running(self, started: Sequence[tuple[StoredTask, int, str, Progress | None]], until: int) -> None:
+    def record_running(self, started: Sequence[tuple[StoredTask, int, str, Progress | None]], until: int) -> None:
         """Record that these tasks are running, with leases that end at ``until``.
 
         Each task comes with its delivery's epoch, its worker and its progress. A renewal can arrive after the outcome

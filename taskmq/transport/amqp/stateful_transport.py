@@ -172,7 +172,7 @@ class StatefulAmqpTransport(AmqpTransport):
         if reported_renewals:
             messages: list[ReceivedMessage] = [renewal.delivery.token for renewal, _ in reported_renewals]
             until = max(until for _, until in reported_renewals)
-            self._state_db.running(
+            self._state_db.record_running(
                 [
                     (item.task, renewal.delivery.epoch, item.worker, renewal.progress)
                     for item, (renewal, _) in zip(messages, reported_renewals, strict=True)

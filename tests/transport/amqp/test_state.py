@@ -89,13 +89,13 @@ def test_late_renewal_does_not_overwrite_a_failure(app: App, monkeypatch: pytest
     deliveries: list[Delivery] = []
     claim = Reserve(queues=["q"], limit=1, worker="w", lease=HOUR)
     until(lambda: deliveries.extend(app.store.reserve(claim).deliveries) or deliveries)
-    record_running = app.store._state_db.running
+    record_running = app.store._state_db.record_running
 
     def fail_and_record_running(*arguments):
         app.store.settle(Settle(items=[Settlement(deliveries[0], outcome.Dead("max_attempts", "OSError"))]))
         record_running(*arguments)
 
-    monkeypatch.setattr(app.store._state_db, "running", fail_and_record_running)
+    monkeypatch.setattr(app.store._state_db, "record_running", fail_and_record_running)
     app.store.extend(Extend(items=[Renewal(deliveries[0], started=True)]))
 
     assert handle.state() is TaskState.FAILED

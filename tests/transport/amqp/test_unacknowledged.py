@@ -60,7 +60,7 @@ def test_failed_claim_still_returns_settle_results(kit: RealTime, monkeypatch: p
         kit.store.settle_and_reserve(Settle(items=[]), claim_params)
 
 
-def test_failed_claim_releases_the_ordered_tasks_it_had_taken(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_claim_leaves_ordered_tasks_available(kit: RealTime, monkeypatch: pytest.MonkeyPatch) -> None:
     """The connection for unpartitioned tasks can fail while those of the ordered partitions stay up."""
     kit.publish("A", partition="!a")
     until(lambda: kit.store.wait(Wait(queues=["q"], timeout=1)))
