@@ -14,7 +14,7 @@ from typing import NamedTuple
 from taskmq.transport.amqp.buffers import ReceivedMessage
 
 
-def priority_order(message: ReceivedMessage) -> int:
+def priority_sort_key(message: ReceivedMessage) -> int:
     """Return the sort key that puts the most urgent message first."""
     return -message.task.priority
 
@@ -32,7 +32,9 @@ class ClaimSlots(NamedTuple):
         """Return how many unpartitioned tasks of this priority may follow ``messages``, which are in priority order."""
         if not self.ordered_counts:
             return self.limit - len(messages)
-        limit = self.limit - sum(count for other, count in self.ordered_counts.items() if other > priority)
-        shared_slots = max(0, limit - bisect_left(messages, -priority, key=priority_order))
+        remaining_slots = self.limit - sum(
+            count for ordered_priority, count in self.ordered_counts.items() if ordered_priority > priority
+        )
+        shared_slots = max(0, remaining_slots - bisect_left(messages, -priority, key=priority_sort_key))
         ordered_turns = (shared_slots + 1 - self.claimed_counts[priority] % 2) // 2
-        return max(0, limit - min(ordered_turns, self.ordered_counts[priority]) - len(messages))
+        return max(0, remaining_slots - min(ordered_turns, self.ordered_counts[priority]) - len(messages))

@@ -20,7 +20,7 @@ from taskmq.message import Delivery
 from taskmq.policy.lease import DIED, POISON
 from taskmq.transport.amqp import policies, settle
 from taskmq.transport.amqp.buffers import ReceivedMessage
-from taskmq.transport.amqp.claim_slots import ClaimSlots, priority_order
+from taskmq.transport.amqp.claim_slots import ClaimSlots, priority_sort_key
 from taskmq.transport.amqp.delay_queues import remaining_delay
 from taskmq.transport.amqp.records import UNREADABLE, delivery
 from taskmq.transport.amqp.rpc import Steps
@@ -93,14 +93,13 @@ class AmqpReserving(AmqpSettling):
         # A task that is still in transit may be as urgent as the last one, and no ordered task may overtake it.
         min_priority = unpartitioned[-1].task.priority if unpartitioned and has_more else 0
         ordered = self._take_ordered(params, accepts, params.limit - len(unpartitioned), min_priority)
-        messages = sorted(ordered + unpartitioned, key=priority_order)
+        messages = sorted(ordered + unpartitioned, key=priority_sort_key)
+        is_full = len(messages) == params.limit
         with self._claims.lock:
             self._claimed_counts.update(message.task.priority for message in messages)
-            took_only_more_urgent = messages and ordered_counts and messages[-1].task.priority > max(ordered_counts)
-            if not took_only_more_urgent:
-                self._shards.record_demand()
+            self._shards.record_demand(messages[-1].task.priority if messages and is_full else min_priority)
         # If the counted ordered tasks went to another worker meanwhile, their slots remain to be filled.
-        return messages, has_more or (len(messages) < params.limit and len(ordered) < ordered_counts.total())
+        return messages, has_more or (not is_full and len(ordered) < ordered_counts.total())
 
     def _take_ordered(
         self, params: Reserve, accepts: Callable[[HandlerVersion], bool], limit: int, min_priority: int

@@ -17,9 +17,12 @@ The order depends on three rules:
 
 The first worker receives all shards. About once a second, each worker compares its number of active shards with its
 fair share. If it has too many, it stops starting tasks from one shard, waits for the running ones, drops the socket and
-reconnects as a standby consumer. It also releases a shard with ready tasks if it cannot run those tasks, or if all its
-slots are busy or go to more urgent tasks. It never releases a shard in which a last attempt is waiting to continue,
-because the broker has only that task's crash guard (``crash_guard.py``), which has no position in the shard.
+reconnects as a standby consumer. It also releases a shard with ready tasks if all its slots are busy or it cannot run
+those tasks. It never releases a shard in which a last attempt is waiting to continue, because the broker has only that
+task's crash guard (``crash_guard.py``), which has no position in the shard.
+
+If all of a worker's slots go to more urgent tasks, the same is usually true of the other workers, and a handover would
+only add returns. Such a *starved* shard is released only while another worker's heartbeat shows a slot for its tasks.
 
 This state belongs to the I/O thread. Other threads access the partition buffers under the lock of ``claims.py``.
 """
@@ -51,7 +54,7 @@ PREFETCH_LIMIT = 64
 CLAIM_BITS = 20
 """The number of low bits of an epoch that count the claims between two redeliveries of a message."""
 SATURATION_TIMEOUT = 1.0
-"""Seconds for which a worker keeps a shard with ready tasks while it claims nothing, or only more urgent tasks."""
+"""Seconds for which a shard's ready tasks may wait for a slot before the worker considers a handover."""
 MAX_BALANCING_RETURNS = 5
 """A shard is not handed over for load balancing once one of its messages has been returned this often. Each handover
 counts against the ``delivery-limit`` that a policy may set."""
@@ -313,8 +316,8 @@ class Shards:
         self._names = names
         self._changed = changed
         self._queues: dict[str, list[Shard]] = {}
-        self._last_demand_at = time.monotonic()
-        """When a worker of this process last had a slot that an ordered task could compete for."""
+        self._last_demand_at = {0: time.monotonic()}
+        """When a worker of this process last had a free slot, by the lowest priority that could get the slot."""
         self._enrolled: set[str] = set()
         """Queues for which this worker is counted as a member."""
         self._balancing = False
@@ -408,7 +411,7 @@ class Shards:
                 is_unrunnable = (
                     shard.unrunnable_since is not None and now - shard.unrunnable_since > shard.unrunnable_timeout
                 )
-                is_saturated = now - self._last_demand_at > SATURATION_TIMEOUT and shard in movable
+                is_saturated = now - max(self._last_demand_at.values()) > SATURATION_TIMEOUT and shard in movable
                 if has_ready_tasks and shard.is_idle() and (is_unrunnable or is_saturated):
                     shard.is_releasing = True
                     if is_unrunnable:
@@ -461,9 +464,27 @@ class Shards:
         """Return whether this process consumes the shards of any of these queues."""
         return any(queue in self._queues for queue in queues)
 
-    def record_demand(self) -> None:
-        """Record that a worker has a slot that an ordered task can compete for."""
-        self._last_demand_at = time.monotonic()
+    def record_demand(self, min_priority: int = 0) -> None:
+        """Record that a worker has a slot for a task of this priority or a higher one."""
+        self._last_demand_at[min_priority] = time.monotonic()
+
+    def last_min_priority(self) -> int:
+        """Return the lowest priority that could get the most recent free slot."""
+        return max(self._last_demand_at, key=self._last_demand_at.__getitem__)
+
+    def starved_shards(self) -> dict[Shard, int]:
+        """Return the releasable shards whose tasks lose every slot to more urgent ones, with their highest priority."""
+        now = time.monotonic()
+        min_priority = min(
+            (priority for priority, demand_at in self._last_demand_at.items() if now - demand_at <= SATURATION_TIMEOUT),
+            default=self.last_min_priority(),
+        )
+        starved = {}
+        for shard in self._all_shards():
+            priorities = [buffer.messages[0].task.priority for buffer in shard.ready_buffers(now)]
+            if priorities and max(priorities) < min_priority and shard.is_idle() and not shard.holds_guarded_task():
+                starved[shard] = max(priorities)
+        return starved
 
     def count_ready(self, queues: Collection[str], accepts: Callable[[HandlerVersion], bool]) -> Counter[int]:
         """Return the number of tasks that may start, by priority."""

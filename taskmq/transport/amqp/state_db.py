@@ -231,8 +231,8 @@ class StateDatabase:
     def record_running(self, started: Sequence[tuple[StoredTask, int, str, Progress | None]], until: int) -> None:
         """Record that these tasks are running, with leases that end at ``until``.
 
-        Each task comes with its delivery's epoch, its worker and its progress. A renewal can arrive after the outcome
-        of its delivery, and then changes nothing.
+        Each task comes with its delivery's epoch, its worker and its progress. A renewal can arrive after its delivery
+        has finished the task, and then changes nothing.
         """
         now = self._now()
 

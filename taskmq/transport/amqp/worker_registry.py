@@ -15,6 +15,7 @@ import msgspec
 
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.randomness import system_random
+from taskmq._utils.validation import covers
 from taskmq.errors import TransportUnavailable
 from taskmq.transport.amqp import browse
 from taskmq.transport.amqp.connection import BrokerConnection, message
@@ -46,6 +47,12 @@ class Row(msgspec.Struct):
     waiting: list[Waiting] = []
     claimed: list[tuple[str, int, int]] = []
     """For each queue and priority, when the task that the worker claimed last had become ready."""
+    min_priority: int = 0
+    """The lowest priority with which an ordered task could get the worker's most recent free slot."""
+
+    def has_slot_for(self, queue: str, priority: int) -> bool:
+        """Return whether the worker would start an ordered task of this queue and priority."""
+        return self.worker is not None and priority >= self.min_priority and covers(self.worker.queues, queue)
 
 
 _decode = msgspec.json.Decoder(Row).decode
@@ -66,10 +73,17 @@ class WorkerRegistry:
         self._last_confirm: threading.Event | None = None
         """Set when the last heartbeat has been confirmed or has failed."""
 
-    def write(self, worker: WorkerInfo, ttl: int, waiting: list[Waiting], claimed: list[tuple[str, int, int]]) -> None:
+    def write(
+        self,
+        worker: WorkerInfo,
+        ttl: int,
+        waiting: list[Waiting],
+        claimed: list[tuple[str, int, int]],
+        min_priority: int,
+    ) -> None:
         """Publish a worker's heartbeat."""
         now, self._ttl = self._now(), max(ttl, self._ttl)
-        self._post(Row(worker.id, now, now + ttl, worker, waiting, claimed), ttl)
+        self._post(Row(worker.id, now, now + ttl, worker, waiting, claimed, min_priority), ttl)
 
     def mark_stopped(self, worker_id: str) -> None:
         """Record that a worker has stopped."""

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from itertools import count
 from random import Random
 
 import pytest
 
-from taskmq.transport.amqp import claims
+from taskmq.transport.amqp import claims, shards
+from taskmq.transport.base import WorkerInfo
 from tests.sizes import size
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
@@ -23,10 +23,11 @@ def _claim_mode(request, monkeypatch):
     monkeypatch.setattr(claims, "BUFFER_TIMEOUT", 600)
     monkeypatch.setattr(claims, "TURN_TIMEOUT", 600)
     monkeypatch.setattr(claims, "PROBE_TIMEOUT", 60)
+    monkeypatch.setattr(claims, "MAX_PREFETCH", 3)  # a larger claim must not replace a consumer and return its tasks
 
 
 def publish_ordered(kit, priorities, queue="q"):
-    """Publish each task in an ordered partition of its own, and wait until the worker has received all of them."""
+    """Publish each task in a separate ordered partition, and wait until the worker has received all of them."""
     for name, priority in priorities.items():
         kit.publish(name, partition=f"!{name}", priority=priority, queue=queue)
     kit.store._claims.subscribe([queue])
@@ -78,16 +79,34 @@ def test_regular_urgent_tasks_do_not_use_up_the_turns_of_one_kind(kit, limit):
     assert kinds == "OUOUOU"
 
 
-def test_worker_with_an_urgent_backlog_releases_its_ordered_partitions(kit):
-    numbers, other_worker = count(), kit.open()
-    kit.publish(*(f"U{next(numbers)}" for _ in range(20)), priority=5)
+def send_heartbeat(store, worker_id, queues):
+    worker = WorkerInfo(
+        id=worker_id, host="host", pid=1, queues=queues, pool="thread", concurrency=1, version="", started_at=0
+    )
+    store.heartbeat(worker, 600_000_000)
+    store.workers()  # waits until the broker has confirmed the heartbeat
+
+
+def test_busy_workers_release_a_starved_shard_only_for_a_worker_with_a_free_slot(kit, monkeypatch):
+    monkeypatch.setattr(shards, "MAX_BALANCING_RETURNS", 0)  # no other rule may move the shard
+    monkeypatch.setattr(shards, "SATURATION_TIMEOUT", 0)
+    kit.publish(*(f"U{number}" for number in range(20)), priority=5)
     publish_ordered(kit, {"O": 0}, queue="other")
+    busy_stores = {"first": kit.store, "second": kit.open()}
+    for store in busy_stores.values():
+        assert kit.claim(1, "q", "other", store=store)[0].startswith("U")
+    send_heartbeat(kit.open(), "unrelated", ["unrelated"])
 
-    def other_worker_claims_ordered_task():
-        kit.publish(f"U{next(numbers)}", priority=5)
-        (name,) = kit.claim(1, "q", "other")
-        assert name != "O"
-        kit.ack(name)
-        return kit.claim(1, "other", store=other_worker) == ["O"]
+    def send_busy_heartbeats():
+        for worker_id, store in busy_stores.items():
+            send_heartbeat(store, worker_id, ["q", "other"])
 
-    until(other_worker_claims_ordered_task)
+    send_busy_heartbeats()
+    send_busy_heartbeats()
+    (shard,) = kit.store._shards.starved_shards()
+    assert shard.max_delivery_count() == 0
+
+    idle_store = kit.open()
+    assert kit.claim(1, "other", store=idle_store) == []
+    send_heartbeat(idle_store, "idle", ["other"])
+    until(lambda: send_busy_heartbeats() or kit.claim(1, "other", store=idle_store) == ["O"])

@@ -101,6 +101,24 @@ def test_late_renewal_does_not_overwrite_a_failure(app: App, monkeypatch: pytest
     assert handle.state() is TaskState.FAILED
 
 
+def test_later_delivery_replaces_a_recorded_failure(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The broker delivers a task again if its worker stops between recording the failure and acknowledging it."""
+    handle = app.ref("work", queue="q").enqueue()
+    deliveries: list[Delivery] = []
+    claim = Reserve(queues=["q"], limit=1, worker="w", lease=HOUR)
+    until(lambda: deliveries.extend(app.store.reserve(claim).deliveries) or deliveries)
+    with monkeypatch.context() as patch:
+        patch.setattr(app.store, "_apply_results", lambda results, _: app.store._record_outcomes(results))
+        app.store.settle(Settle(items=[Settlement(deliveries[0], outcome.Dead("max_attempts", "OSError"))]))
+    assert handle.state() is TaskState.FAILED
+
+    app.store._work_link.do(app.store._claims._put_back, [deliveries.pop().token])
+    until(lambda: deliveries.extend(app.store.reserve(claim).deliveries) or deliveries)
+    app.store.extend(Extend(items=[Renewal(deliveries[0], started=True)]))
+
+    assert handle.state() is TaskState.RUNNING
+
+
 def test_interrupted_keyed_publish_is_completed_on_retry(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the publisher dies between key and broker, the next publish with the key sends the task, and it runs once."""
     ran: list[int] = []
