@@ -473,9 +473,18 @@ def _declare_lock(queue: str, channel: Channel) -> Steps[bool]:
     return True
 
 
-def acquire_lock(link: BrokerConnection, name: str) -> bool:
-    """Try to acquire a named lock. The lock is an exclusive queue, so it is released when the connection closes."""
-    return link.ask(partial(_declare_lock, name))
+def acquire_lock(link: BrokerConnection, name: str, *, release_if_late: bool = False) -> bool:
+    """Try to acquire a named lock. The lock is an exclusive queue, so it is released when the connection closes.
+
+    ``release_if_late`` releases a lock that the broker grants after this call has timed out. That also ends a later
+    acquisition on the same connection, so it is only suitable for a lock that protects no write.
+    """
+
+    def on_late_result(is_acquired: bool) -> None:
+        if is_acquired and release_if_late:
+            link.start(partial(_delete, name), lambda *_: None)
+
+    return link.ask(partial(_declare_lock, name), on_late_result=on_late_result)
 
 
 def release_lock(link: BrokerConnection, name: str) -> None:

@@ -45,7 +45,7 @@ from taskmq._utils.randomness import system_random
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.channels import ConsumerChannel
 from taskmq.transport.amqp.connection import BrokerConnection, drop
-from taskmq.transport.amqp.records import decode_task
+from taskmq.transport.amqp.records import StoredTask, decode_task
 from taskmq.transport.amqp.topology import QUORUM, SHARDS, HandlerVersion, Names
 from taskmq.transport.amqp.worker_registry import Waiting
 
@@ -472,8 +472,8 @@ class Shards:
         """Return the lowest priority that could get the most recent free slot."""
         return max(self._last_demand_at, key=self._last_demand_at.__getitem__)
 
-    def starved_shards(self) -> dict[Shard, int]:
-        """Return the releasable shards whose tasks lose every slot to more urgent ones, with their highest priority."""
+    def starved_shards(self) -> dict[Shard, list[StoredTask]]:
+        """Return the releasable shards whose tasks lose every slot to more urgent ones, with their ready tasks."""
         now = time.monotonic()
         min_priority = min(
             (priority for priority, demand_at in self._last_demand_at.items() if now - demand_at <= SATURATION_TIMEOUT),
@@ -481,9 +481,10 @@ class Shards:
         )
         starved = {}
         for shard in self._all_shards():
-            priorities = [buffer.messages[0].task.priority for buffer in shard.ready_buffers(now)]
-            if priorities and max(priorities) < min_priority and shard.is_idle() and not shard.holds_guarded_task():
-                starved[shard] = max(priorities)
+            tasks = [buffer.messages[0].task for buffer in shard.ready_buffers(now)]
+            is_starved = bool(tasks) and all(task.priority < min_priority for task in tasks)
+            if is_starved and shard.is_idle() and not shard.holds_guarded_task():
+                starved[shard] = tasks
         return starved
 
     def count_ready(self, queues: Collection[str], accepts: Callable[[HandlerVersion], bool]) -> Counter[int]:

@@ -20,6 +20,7 @@ from taskmq.errors import TransportUnavailable
 from taskmq.transport.amqp import browse
 from taskmq.transport.amqp.connection import BrokerConnection, message
 from taskmq.transport.amqp.queue_registry import acquire_lock, release_lock
+from taskmq.transport.amqp.records import StoredTask
 from taskmq.transport.amqp.topology import Names
 from taskmq.transport.base import WorkerInfo
 
@@ -50,9 +51,14 @@ class Row(msgspec.Struct):
     min_priority: int = 0
     """The lowest priority with which an ordered task could get the worker's most recent free slot."""
 
-    def has_slot_for(self, queue: str, priority: int) -> bool:
-        """Return whether the worker would start an ordered task of this queue and priority."""
-        return self.worker is not None and priority >= self.min_priority and covers(self.worker.queues, queue)
+    def has_slot_for(self, task: StoredTask) -> bool:
+        """Return whether the worker would start this ordered task."""
+        return (
+            self.worker is not None
+            and task.priority >= self.min_priority
+            and covers(self.worker.queues, task.queue)
+            and (not self.worker.handlers or task.handler in self.worker.handlers)
+        )
 
 
 _decode = msgspec.json.Decoder(Row).decode
@@ -118,7 +124,7 @@ class WorkerRegistry:
     @contextmanager
     def _exclusive(self) -> Iterator[None]:
         lock, deadline = self._names.lock("workers"), time.monotonic() + LOCK_TIMEOUT
-        while not acquire_lock(self._link, lock):
+        while not acquire_lock(self._link, lock, release_if_late=True):
             if time.monotonic() > deadline:
                 raise TransportUnavailable(f"timed out while another client reads {self._names.workers}; try again")
             time.sleep(RETRY_DELAY * system_random.uniform(0.5, 1.5))

@@ -7,13 +7,16 @@ from random import Random
 
 import pytest
 
+from taskmq.errors import OutcomeUnknown
 from taskmq.transport.amqp import claims, shards
 from taskmq.transport.base import WorkerInfo
 from tests.sizes import size
-from tests.support.rabbitmq_server import GROUP
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 
 pytestmark = GROUP
+
+HEARTBEAT_TTL = 600_000_000
 
 
 @pytest.fixture(autouse=True, params=[-1, 10**6], ids=["prefetching", "polling"])
@@ -79,11 +82,19 @@ def test_regular_urgent_tasks_do_not_use_up_the_turns_of_one_kind(kit, limit):
     assert kinds == "OUOUOU"
 
 
-def send_heartbeat(store, worker_id, queues):
+def send_heartbeat(store, worker_id, queues, handlers=()):
     worker = WorkerInfo(
-        id=worker_id, host="host", pid=1, queues=queues, pool="thread", concurrency=1, version="", started_at=0
+        id=worker_id,
+        host="host",
+        pid=1,
+        queues=queues,
+        pool="thread",
+        concurrency=1,
+        version="",
+        started_at=0,
+        handlers=handlers,
     )
-    store.heartbeat(worker, 600_000_000)
+    store.heartbeat(worker, HEARTBEAT_TTL)
     store.workers()  # waits until the broker has confirmed the heartbeat
 
 
@@ -96,6 +107,7 @@ def test_busy_workers_release_a_starved_shard_only_for_a_worker_with_a_free_slot
     for store in busy_stores.values():
         assert kit.claim(1, "q", "other", store=store)[0].startswith("U")
     send_heartbeat(kit.open(), "unrelated", ["unrelated"])
+    send_heartbeat(kit.open(), "outdated", ["other"], handlers=["another handler"])
 
     def send_busy_heartbeats():
         for worker_id, store in busy_stores.items():
@@ -110,3 +122,26 @@ def test_busy_workers_release_a_starved_shard_only_for_a_worker_with_a_free_slot
     assert kit.claim(1, "other", store=idle_store) == []
     send_heartbeat(idle_store, "idle", ["other"])
     until(lambda: send_busy_heartbeats() or kit.claim(1, "other", store=idle_store) == ["O"])
+
+
+@pytest.mark.parametrize("_claim_mode", [-1], indirect=True)
+def test_alarm_neither_blocks_heartbeats_nor_leaves_the_worker_registry_locked(kit, monkeypatch):
+    monkeypatch.setattr(shards, "SATURATION_TIMEOUT", 0)
+    server, store = rabbitmq_server(), kit.store
+    send_heartbeat(store, "busy", ["q"])
+    (worker,) = store.workers()
+    kit.publish("U", priority=5)
+    publish_ordered(kit, {"O": 0})
+    server.alarm("memory", True)
+    try:
+        until(lambda: store.heartbeat(worker, HEARTBEAT_TTL) or store._publish_link.is_blocked)
+        assert kit.claim() == ["U"]
+        with monkeypatch.context() as patch:
+            patch.setattr(store._publish_link, "timeout", 0.3)
+            with pytest.raises(OutcomeUnknown):
+                store._worker_registry.read()
+            patch.setattr(store._worker_registry, "read", lambda: pytest.fail("the heartbeat waits for the broker"))
+            store.heartbeat(worker, HEARTBEAT_TTL)
+    finally:
+        server.alarm("memory", False)
+    assert [worker.id for worker in kit.open().workers()] == ["busy"]
