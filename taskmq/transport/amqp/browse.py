@@ -17,7 +17,8 @@ from pika.exceptions import ChannelClosedByBroker
 
 from taskmq.state import TaskState
 from taskmq.transport.amqp.broker_clock import last_death
-from taskmq.transport.amqp.connection import BrokerConnection, OutgoingMessage, has_alarm
+from taskmq.transport.amqp.confirms import OutgoingMessage
+from taskmq.transport.amqp.connection import BrokerConnection, has_alarm
 from taskmq.transport.amqp.records import EVICTED, StoredTask, decode
 from taskmq.transport.amqp.rpc import Steps, get_requests, publish_requests
 from taskmq.transport.amqp.topology import MAX_RETURNS

@@ -17,7 +17,7 @@ import msgspec
 from pika.channel import Channel
 
 from taskmq.transport.amqp.broker_clock import BrokerClock
-from taskmq.transport.amqp.connection import OutgoingMessage
+from taskmq.transport.amqp.confirms import OutgoingMessage
 from taskmq.transport.amqp.queue_registry import QueueRegistry, RegistryContents
 from taskmq.transport.amqp.records import StoredTask, outgoing_message
 from taskmq.transport.amqp.rpc import Steps

@@ -13,7 +13,8 @@ from taskmq.errors import OutcomeUnknown
 from taskmq.message import Message
 from taskmq.transport.amqp import unsupported
 from taskmq.transport.amqp.buffers import ReceivedMessage
-from taskmq.transport.amqp.connection import ConfirmTimeout, OutgoingMessage
+from taskmq.transport.amqp.confirms import OutgoingMessage
+from taskmq.transport.amqp.connection import ConfirmTimeout
 from taskmq.transport.amqp.delay_queues import DelayQueues
 from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.records import StoredTask, outgoing_message, to_stored_task

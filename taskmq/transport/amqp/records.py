@@ -12,7 +12,8 @@ from taskmq._utils import envelope
 from taskmq._utils.ids import new_id
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery, Message
 from taskmq.state import Attempt, TaskInfo, TaskState
-from taskmq.transport.amqp.connection import OutgoingMessage, message
+from taskmq.transport.amqp.confirms import OutgoingMessage
+from taskmq.transport.amqp.connection import message
 from taskmq.transport.task_info import envelope_fields
 
 MILLISECOND = 1000

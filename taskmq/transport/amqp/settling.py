@@ -15,7 +15,7 @@ from taskmq.policy.lease import DIED, MAX_ATTEMPTS
 from taskmq.state import TaskState
 from taskmq.transport.amqp import settle
 from taskmq.transport.amqp.buffers import ReceivedMessage, by_channel
-from taskmq.transport.amqp.connection import OutgoingMessage
+from taskmq.transport.amqp.confirms import OutgoingMessage
 from taskmq.transport.amqp.crash_detection import AmqpCrashDetection
 from taskmq.transport.amqp.records import MILLISECOND, StoredTask, outgoing_message
 from taskmq.transport.amqp.settle import SettleResult
