@@ -340,6 +340,12 @@ FAULTS = {
         "min(ordered_turns, self.ordered_counts.total())",
         tests("transport/amqp/test_claim_order.py", "priority_order"),
     ),
+    "rabbitmq: a new channel overtakes unconfirmed messages": PlantedFault(
+        "transport/amqp/confirms.py",
+        "if self._batches_by_tag:",
+        "if False:",
+        tests("transport/amqp/test_rejections.py", "missing_confirm"),
+    ),
     "server: a renewal does not report the start": PlantedFault(
         "client/store.py",
         "str(item.delivery.token), item.started,",

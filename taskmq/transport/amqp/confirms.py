@@ -3,11 +3,15 @@
 RabbitMQ 3.10 remembers a queue's leader for each channel. If that node is down when a channel first publishes to the
 queue, the broker rejects the channel's messages for the queue until the node returns, even after a new leader has been
 elected. The channel is therefore replaced after a rejection. The connection stays open, because it may hold locks.
+
+The broker keeps the order of messages only within a channel. Once the replacement is ready, new batches wait until all
+earlier messages are confirmed or rejected.
 """
 
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -18,9 +22,12 @@ from pika.exceptions import ChannelClosedByBroker
 
 from taskmq.errors import OutcomeUnknown, TaskMQError
 from taskmq.transport.amqp.frames import QuickConnection
+from taskmq.transport.reconnect import ServerUnreachable
 
 REPLACEMENT_DELAY = 0.5
-"""Seconds between a rejection and the opening of a new channel. This limits the channels that a full queue causes."""
+"""Seconds between a rejection and the opening of a new channel. This limits replacements while a queue is full."""
+DRAIN_TIMEOUT = 1.0
+"""Seconds after which waiting batches use the old channel, so that an unresponsive queue cannot block the others."""
 
 
 class OutgoingMessage(NamedTuple):
@@ -73,13 +80,14 @@ class Publisher:
         self._is_replacing = False
         self._replacement: Channel | None = None
         """The next channel, once it is ready."""
+        self._waiting_batches: deque[PendingBatch] = deque()
         self._enable_confirms(main_channel, on_ready)
 
     def publish(self, batch: PendingBatch) -> None:
         """Send a batch without waiting for its confirms."""
-        # The broker keeps the order of messages only within a channel, so all earlier messages must be confirmed.
-        if self._replacement is not None and not self._batches_by_tag:
-            self._switch_to(self._replacement)
+        if self._replacement is not None:
+            self._waiting_batches.append(batch)
+            return
         publish, batches, tag = self._channel.basic_publish, self._batches_by_tag, self._last_tag
         batch.first_tag = tag + 1
         for exchange, key, properties, body in batch.messages:
@@ -93,6 +101,8 @@ class Publisher:
         batches, self._batches_by_tag = set(self._batches_by_tag.values()), {}
         for batch in batches:
             batch.end(OutcomeUnknown(f"RabbitMQ disconnected before confirming: {reason}"))
+        while self._waiting_batches:
+            self._waiting_batches.popleft().end(ServerUnreachable(f"RabbitMQ disconnected: {reason}; nothing was sent"))
 
     def _enable_confirms(self, channel: Channel, on_ready: Callable[[], None]) -> None:
         channel.add_on_return_callback(self._on_return)
@@ -125,6 +135,7 @@ class Publisher:
         if is_rejected and not self._is_replacing:
             self._is_replacing = True
             self._connection.ioloop.call_later(REPLACEMENT_DELAY, self._open_replacement)
+        self._switch_if_drained()
 
     # ── replacing the channel ──
 
@@ -140,13 +151,27 @@ class Publisher:
 
     def _on_replacement_ready(self, channel: Channel) -> None:
         self._replacement = channel
+        self._connection.ioloop.call_later(DRAIN_TIMEOUT, partial(self._end_replacement, channel))
+        self._switch_if_drained()
 
     def _on_replacement_close(self, _channel: Channel, error: BaseException) -> None:
         if isinstance(error, ChannelClosedByBroker):
             self._on_failure(error)
 
-    def _switch_to(self, channel: Channel) -> None:
-        if self._channel is not self._main_channel and self._channel.is_open:
-            self._channel.close()
-        self._channel, self._replacement, self._is_replacing = channel, None, False
-        self._last_tag, self._lowest_unconfirmed_tag = 0, 1
+    def _switch_if_drained(self) -> None:
+        if self._replacement is not None and not self._batches_by_tag:
+            self._end_replacement(self._replacement)
+
+    def _end_replacement(self, replacement: Channel) -> None:
+        """Switch to the replacement, or discard it if confirms are missing. Then send the waiting batches."""
+        if replacement is not self._replacement or not self._connection.is_open:
+            return
+        if self._batches_by_tag:
+            replacement.close()
+        else:
+            if self._channel is not self._main_channel:
+                self._channel.close()
+            self._channel, self._last_tag, self._lowest_unconfirmed_tag = replacement, 0, 1
+        self._replacement, self._is_replacing = None, False
+        while self._waiting_batches:
+            self.publish(self._waiting_batches.popleft())

@@ -5,13 +5,15 @@ from __future__ import annotations
 import uuid
 from contextlib import ExitStack, closing
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
-from taskmq.errors import OutcomeUnknown, StoreFull
-from taskmq.transport.amqp.confirms import PendingBatch
+from taskmq.errors import OutcomeUnknown, StoreFull, TransportUnavailable
+from taskmq.transport.amqp import confirms
+from taskmq.transport.amqp.confirms import PendingBatch, Publisher
 from taskmq.transport.amqp.connection import BrokerConnection, message
-from taskmq.transport.amqp.queue_registry import acquire_lock
+from taskmq.transport.amqp.queue_registry import acquire_lock, counts
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.topology import QUORUM
 from tests.sizes import extended
@@ -93,24 +95,54 @@ def test_replacing_the_channel_keeps_locks_and_leaks_no_channel():
         until(lambda: free_channels - link.connection.free_channels <= 2)  # the current channel and its replacement
 
 
-def test_unconfirmed_batch_postpones_the_replacement():
+@pytest.fixture
+def draining(monkeypatch):
+    """Yield a connection whose replacement is ready while a confirm is delayed, and a batch that was sent then."""
+    delayed_confirms, on_confirm = [], Publisher._on_confirm
+
+    def delay_first_ack(publisher, frame):
+        if frame.method.NAME == "Basic.Ack" and not delayed_confirms:
+            delayed_confirms.append(partial(on_confirm, publisher, frame))
+        else:
+            on_confirm(publisher, frame)
+
+    monkeypatch.setattr(Publisher, "_on_confirm", delay_first_ack)
+    monkeypatch.setattr(confirms, "DRAIN_TIMEOUT", 3600)
     with connect(rabbitmq_server()) as link:
         full_queue, queue = declare_queue(link, ALWAYS_FULL), declare_queue(link, QUORUM)
-        publisher, batches = link._publisher, [PendingBatch([message(queue, b"", "id")]) for _ in range(2)]
-        assert not try_publish(link, full_queue)
-        until(lambda: publisher._replacement)
+        link.post([message(queue, b"", "first")])
+        until(lambda: delayed_confirms)
+        link.do(link._publisher._open_replacement)
+        until(lambda: link._publisher._replacement)
+        batch = PendingBatch([message(queue, b"", "second")])
+        link.do(link._publish, batch)
+        assert counts(link, [queue]) == {queue: 1}
+        yield SimpleNamespace(link=link, batch=batch, full_queue=full_queue, deliver_confirm=delayed_confirms[0])
 
-        def publish_around_the_replacement():
-            replacement, publisher._replacement = publisher._replacement, None
-            publisher.publish(batches[0])
-            publisher._on_replacement_ready(replacement)
-            publisher.publish(batches[1])
 
-        link.do(publish_around_the_replacement)
-        until(lambda: all(batch.done.is_set() for batch in batches))
-        assert publisher._channel is link.channel
-        assert try_publish(link, queue)
-        assert publisher._channel is not link.channel
+def test_new_batch_waits_for_earlier_confirms_and_then_uses_the_replacement(draining):
+    link, batch = draining.link, draining.batch
+    link.do(draining.deliver_confirm)
+    until(batch.done.is_set)
+    assert batch.error is None
+    assert link._publisher._channel is not link.channel
+
+
+def test_missing_confirm_cancels_the_replacement_until_the_next_rejection(draining):
+    link, batch = draining.link, draining.batch
+    link.do(link._publisher._end_replacement, link._publisher._replacement)  # as after DRAIN_TIMEOUT
+    until(batch.done.is_set)
+    assert batch.error is None
+    assert link._publisher._channel is link.channel
+
+    link.do(draining.deliver_confirm)
+    replace_channel(link, draining.full_queue)
+
+
+def test_lost_connection_reports_that_a_waiting_batch_was_not_sent(draining):
+    draining.link.reconnect()
+    until(draining.batch.done.is_set)
+    assert isinstance(draining.batch.error, TransportUnavailable)
 
 
 def test_connection_recovers_when_the_broker_closes_the_replacement():
