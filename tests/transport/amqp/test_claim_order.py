@@ -144,4 +144,5 @@ def test_alarm_neither_blocks_heartbeats_nor_leaves_the_worker_registry_locked(k
             store.heartbeat(worker, HEARTBEAT_TTL)
     finally:
         server.alarm("memory", False)
+    until(lambda: all(call.done.is_set() for call in store._publish_link._calls))  # the broker grants the lock
     assert [worker.id for worker in kit.open().workers()] == ["busy"]

@@ -9,13 +9,15 @@ import textwrap
 import threading
 import uuid
 from collections import defaultdict
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from taskmq import App
 from taskmq.errors import OutcomeUnknown, TransportError
-from taskmq.transport.amqp.rpc import get_requests
+from taskmq.transport.amqp import connection
+from taskmq.transport.amqp.rpc import BrokerCall, get_requests
 from taskmq.transport.amqp.transport import AmqpTransport
 from tests.sizes import exhaustive
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
@@ -150,3 +152,25 @@ def test_a_worker_killed_in_an_ordered_partition_breaks_no_order(tmp_path: Path)
         assert len(ran) <= 13, f"{code} repeats more than what ran: {ran}"
     app.store.flush()
     app.close()
+
+
+def test_result_that_arrives_at_the_timeout_is_passed_on_once(kit, monkeypatch):
+    late_results = []
+
+    class CallThatTimesOutWhenDone(BrokerCall):
+        def __init__(self, work, *, own_channel, then):
+            has_ended = threading.Event()
+            super().__init__(work, own_channel=own_channel, then=lambda call: (then(call), has_ended.set()))
+            self.done.wait = lambda timeout: not has_ended.wait(timeout)
+
+    def work(channel):
+        yield partial(channel.basic_qos, prefetch_count=1)
+        return "result"
+
+    link = kit.store._publish_link
+    with monkeypatch.context() as patch:
+        patch.setattr(connection, "BrokerCall", CallThatTimesOutWhenDone)
+        with pytest.raises(OutcomeUnknown):
+            link.ask(work, on_late_result=late_results.append)
+    assert link.ask(work) == "result"
+    assert late_results == ["result"]
