@@ -108,3 +108,13 @@ def test_interrupted_migration_continues_and_keeps_tasks_in_order(old, monkeypat
     with pytest.raises(StoreFull):  # noqa: PT012
         for number in range(30):
             old.publish(f"T{number}")
+
+
+def test_heartbeat_without_min_priority_is_read(kit):
+    now, registry = kit.store.now(), kit.store._worker_registry
+    kit.publish("A")  # creates the namespace
+    worker = {"id": "old", "host": "host", "pid": 1, "queues": ["q"], "pool": "thread", "concurrency": 1}
+    worker |= {"version": "1.1.0", "started_at": now}
+    row = {"id": "old", "seen_at": now, "until": now + 3600 * 10**6, "worker": worker, "waiting": [], "claimed": []}
+    kit.store._publish_link.publish([message(kit.store._names.workers, json.dumps(row).encode(), "old")])
+    assert [(row.id, row.min_priority) for row in registry.read()] == [("old", 0)]
