@@ -96,7 +96,7 @@ def test_replacing_the_channel_keeps_locks_and_leaks_no_channel():
 
 
 @pytest.fixture
-def draining(monkeypatch):
+def pending_switch(monkeypatch):
     """Yield a connection whose replacement is ready while a confirm is delayed, and a batch that was sent then."""
     delayed_confirms, on_confirm = [], Publisher._on_confirm
 
@@ -120,29 +120,29 @@ def draining(monkeypatch):
         yield SimpleNamespace(link=link, batch=batch, full_queue=full_queue, deliver_confirm=delayed_confirms[0])
 
 
-def test_new_batch_waits_for_earlier_confirms_and_then_uses_the_replacement(draining):
-    link, batch = draining.link, draining.batch
-    link.do(draining.deliver_confirm)
+def test_new_batch_waits_for_earlier_confirms_and_then_uses_the_replacement(pending_switch):
+    link, batch = pending_switch.link, pending_switch.batch
+    link.do(pending_switch.deliver_confirm)
     until(batch.done.is_set)
     assert batch.error is None
     assert link._publisher._channel is not link.channel
 
 
-def test_missing_confirm_cancels_the_replacement_until_the_next_rejection(draining):
-    link, batch = draining.link, draining.batch
+def test_missing_confirm_cancels_the_replacement_until_the_next_rejection(pending_switch):
+    link, batch = pending_switch.link, pending_switch.batch
     link.do(link._publisher._end_replacement, link._publisher._replacement)  # as after DRAIN_TIMEOUT
     until(batch.done.is_set)
     assert batch.error is None
     assert link._publisher._channel is link.channel
 
-    link.do(draining.deliver_confirm)
-    replace_channel(link, draining.full_queue)
+    link.do(pending_switch.deliver_confirm)
+    replace_channel(link, pending_switch.full_queue)
 
 
-def test_lost_connection_reports_that_a_waiting_batch_was_not_sent(draining):
-    draining.link.reconnect()
-    until(draining.batch.done.is_set)
-    assert isinstance(draining.batch.error, TransportUnavailable)
+def test_lost_connection_reports_that_a_waiting_batch_was_not_sent(pending_switch):
+    pending_switch.link.reconnect()
+    until(pending_switch.batch.done.is_set)
+    assert isinstance(pending_switch.batch.error, TransportUnavailable)
 
 
 def test_connection_recovers_when_the_broker_closes_the_replacement():
