@@ -25,6 +25,8 @@ from tests.torture.rig import DidNotHappen, wait_for
 from tests.torture.stores import Place
 
 RECOVERY_TIMEOUT = 30.0
+STATE_POLL_INTERVAL = 0.1
+"""Seconds between polls of several tasks, which must stay below a server's limit of 200 requests a second."""
 
 
 class Deployment:
@@ -128,7 +130,11 @@ def long_outage(deployment: Deployment) -> Verdict:
         verdict.lost.append("the task of the worker that died during the outage did not return")
     verdict.rests.append(time.monotonic() - returned_at)
     (deployment.folder / "release").touch()
-    wait_for(lambda: all(handle.state().terminal for handle in handles), "the tasks never finished")
+    wait_for(
+        lambda: all(handle.state().terminal for handle in handles),
+        "the tasks never finished",
+        interval=STATE_POLL_INTERVAL,
+    )
     for label, handle in zip(labels[:-1], handles, strict=False):
         starts = [attempt for name, attempt in deployment.events("start") if name == label]
         if starts != ["1"] or handle.info().attempt != 1:

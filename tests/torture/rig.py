@@ -71,13 +71,13 @@ class Member:
         self.process.wait()
 
 
-def wait_for(done: Callable[[], object], description: str, timeout: float = TIMEOUT) -> None:
-    """Look until it is so; raises DidNotHappen."""
+def wait_for(done: Callable[[], object], description: str, timeout: float = TIMEOUT, interval: float = LOOK) -> None:
+    """Poll until ``done`` returns a true value. Raise DidNotHappen after the timeout."""
     end = time.monotonic() + timeout
     while not done():
         if time.monotonic() > end:
             raise DidNotHappen(description)
-        time.sleep(LOOK)
+        time.sleep(interval)
 
 
 class Rig:
@@ -241,9 +241,14 @@ class Rig:
 
     def _rests(self) -> bool:
         """Return whether work has stopped. A broker does not count tasks that are in flight."""
-        before = self.scene.look().done.total()
+        previous_count = self._progress_count()
         time.sleep(REST)
-        return self.scene.look().done.total() == before
+        return self._progress_count() == previous_count
+
+    def _progress_count(self) -> int:
+        """Count enqueues and finished tasks, including the ticks that a schedule makes up after a clock jump."""
+        scene = self.scene.look()
+        return scene.done.total() + scene.ticks.total()
 
     def end(self) -> None:
         """Leave no process behind, whatever has happened."""
