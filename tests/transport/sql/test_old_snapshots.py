@@ -74,19 +74,23 @@ def run_tasks(store, count, shape="plain"):
     return store._engine._snapshots.mode
 
 
+def count_pages(server, action):
+    """Return the pages that a new store touches for an action. A session reports its statistics when it ends."""
+    (before,) = server.execute(PAGES)[0]
+    with closing(open_store(server.url())) as store:
+        action(store)
+    sessions = "SELECT 1 FROM pg_stat_activity WHERE application_name='taskmq'"
+    until(lambda: not server.execute(sessions))
+    return int(server.execute(PAGES)[0][0] - before)
+
+
 @pytest.mark.parametrize("shape", SHAPES)
 def test_cost_of_a_task_stays_low_while_a_snapshot_is_old(stack, shape):
     server = start_server(stack)
     open_schema(server.url()).up()
 
     def pages_for(count):
-        """Return the pages that tasks touch. A session reports its statistics when it ends."""
-        (before,) = server.execute(PAGES)[0]
-        with closing(open_store(server.url())) as store:
-            run_tasks(store, count, shape)
-        sessions = "SELECT 1 FROM pg_stat_activity WHERE application_name='taskmq'"
-        until(lambda: not server.execute(sessions))
-        return int(server.execute(PAGES)[0][0] - before)
+        return count_pages(server, lambda store: run_tasks(store, count, shape))
 
     pages_for(400)
     usual_pages = pages_for(1000)
@@ -95,6 +99,22 @@ def test_cost_of_a_task_stays_low_while_a_snapshot_is_old(stack, shape):
     early_pages = pages_for(1000)
     pages_for(3000)
     assert pages_for(1000) < min(2 * usual_pages, 1.1 * early_pages)
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_new_connection_does_not_read_the_dead_rows_that_an_old_snapshot_keeps(stack, shape):
+    server = start_server(stack)
+    server.execute("ALTER SYSTEM SET autovacuum=off")  # its pages would be counted too
+    server.execute("SELECT pg_reload_conf()")
+    open_schema(server.url()).up()
+    hold_snapshot(stack, server)
+
+    def connection_pages_after(task_count):
+        count_pages(server, lambda store: run_tasks(store, task_count, shape))
+        return count_pages(server, lambda store: store.get(["unknown"]))
+
+    early_pages = connection_pages_after(200)
+    assert connection_pages_after(2000) < 2 * early_pages
 
 
 def test_bookmarks_and_rows_of_idle_keys_are_kept_only_while_a_snapshot_is_old(stack, tmp_path):

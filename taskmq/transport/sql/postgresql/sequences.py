@@ -17,12 +17,18 @@ log = logging.getLogger("taskmq")
 
 # Selects each sequence whose last value is below the highest value in use. A partition's id comes from ``taskmq_seq``
 # if it is below 2**61, and from ``taskmq_flow_seq`` if it is below 2**62 (CUSTOMER_IDS).
+# Tasks and partitions are read only above the last value, because an old snapshot keeps their deleted rows below it.
 BEHIND = """
+WITH last_values(seq, flow_seq) AS (
+  SELECT coalesce(pg_sequence_last_value('taskmq_seq'), 0),
+    greatest(pg_sequence_last_value('taskmq_flow_seq'), 1::bigint<<61))
 SELECT name::text, highest FROM (VALUES
   ('taskmq_seq'::regclass, greatest(
-    (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id<1::bigint<<61),
-    (SELECT max(seq) FROM taskmq_tasks), (SELECT seq FROM taskmq_history ORDER BY id DESC LIMIT 1))),
-  ('taskmq_flow_seq', (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id>1::bigint<<61 AND flow_id<1::bigint<<62)),
+    (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id>(SELECT seq FROM last_values) AND flow_id<1::bigint<<61),
+    (SELECT max(seq) FROM taskmq_tasks WHERE seq>(SELECT seq FROM last_values)),
+    (SELECT seq FROM taskmq_history ORDER BY id DESC LIMIT 1))),
+  ('taskmq_flow_seq',
+    (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id>(SELECT flow_seq FROM last_values) AND flow_id<1::bigint<<62)),
   (pg_get_serial_sequence('taskmq_queues', 'queue_id')::regclass, (SELECT max(queue_id) FROM taskmq_queues)),
   (pg_get_serial_sequence('taskmq_handlers', 'handler_id')::regclass, (SELECT max(handler_id) FROM taskmq_handlers))
 ) used(name, highest) WHERE NOT pg_is_in_recovery() AND highest>coalesce(pg_sequence_last_value(name), 0)
