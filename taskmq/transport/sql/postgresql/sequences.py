@@ -17,7 +17,7 @@ log = logging.getLogger("taskmq")
 
 # Selects each sequence whose last value is below the highest value in use. A partition's id comes from ``taskmq_seq``
 # if it is below 2**61, and from ``taskmq_flow_seq`` if it is below 2**62 (CUSTOMER_IDS).
-# Tasks and partitions are read only above the last value, because an old snapshot keeps their deleted rows below it.
+# The query skips the ids up to the last value, where an old snapshot keeps the rows of deleted tasks and partitions.
 BEHIND = """
 WITH last_values(seq, flow_seq) AS (
   SELECT coalesce(pg_sequence_last_value('taskmq_seq'), 0),
