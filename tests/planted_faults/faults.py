@@ -344,7 +344,7 @@ FAULTS = {
         "transport/amqp/confirms.py",
         "if self._batches_by_tag:",
         "if False:",
-        tests("transport/amqp/test_rejections.py", "missing_confirm"),
+        tests("transport/amqp/test_rejections.py", "uses_the_old_channel"),
     ),
     "server: a renewal does not report the start": PlantedFault(
         "client/store.py",

@@ -5,7 +5,8 @@ queue, the broker rejects the channel's messages for the queue until the node re
 elected. The channel is therefore replaced after a rejection. The connection stays open, because it may hold locks.
 
 The broker keeps the order of messages only within a channel. Once the replacement is ready, new batches wait until all
-earlier messages are confirmed or rejected.
+earlier messages are confirmed or rejected. If that wait times out, the old channel stays in use at least until the
+oldest of those messages is confirmed or rejected.
 """
 
 from __future__ import annotations
@@ -78,13 +79,15 @@ class Publisher:
         """The batch of each unconfirmed message, by the tag that the broker's confirm will carry."""
         self._last_tag, self._lowest_unconfirmed_tag = 0, 1
         self._is_replacing = False
+        self._overdue_tag: int | None = None
+        """The oldest message that was unconfirmed when the last replacement timed out."""
         self._replacement: Channel | None = None
         """The next channel, once it is ready."""
         self._waiting_batches: deque[PendingBatch] = deque()
         self._enable_confirms(main_channel, on_ready)
 
     def publish(self, batch: PendingBatch) -> None:
-        """Send a batch without waiting for its confirms."""
+        """Send a batch without waiting for its confirms, or queue the batch while the channel is being replaced."""
         if self._replacement is not None:
             self._waiting_batches.append(batch)
             return
@@ -132,7 +135,7 @@ class Publisher:
             self._lowest_unconfirmed_tag <= confirmed_tag and self._lowest_unconfirmed_tag not in self._batches_by_tag
         ):
             self._lowest_unconfirmed_tag += 1
-        if is_rejected and not self._is_replacing:
+        if is_rejected and not self._is_replacing and self._overdue_tag not in self._batches_by_tag:
             self._is_replacing = True
             self._connection.ioloop.call_later(REPLACEMENT_DELAY, self._open_replacement)
         self._switch_if_drained()
@@ -166,6 +169,7 @@ class Publisher:
         """Switch to the replacement, or discard it if confirms are missing. Then send the waiting batches."""
         if replacement is not self._replacement or not self._connection.is_open:
             return
+        self._overdue_tag = min(self._batches_by_tag, default=None)
         if self._batches_by_tag:
             replacement.close()
         else:

@@ -96,28 +96,36 @@ def test_replacing_the_channel_keeps_locks_and_leaks_no_channel():
 
 
 @pytest.fixture
-def pending_switch(monkeypatch):
-    """Yield a connection whose replacement is ready while a confirm is delayed, and a batch that was sent then."""
+def missing_confirm(monkeypatch):
+    """Yield a connection with one message whose confirm is delayed until the test delivers it."""
     delayed_confirms, on_confirm = [], Publisher._on_confirm
 
     def delay_first_ack(publisher, frame):
         if frame.method.NAME == "Basic.Ack" and not delayed_confirms:
             delayed_confirms.append(partial(on_confirm, publisher, frame))
         else:
+            frame.method.multiple = False  # a later confirm would otherwise include the delayed one
             on_confirm(publisher, frame)
 
     monkeypatch.setattr(Publisher, "_on_confirm", delay_first_ack)
-    monkeypatch.setattr(confirms, "DRAIN_TIMEOUT", 3600)
     with connect(rabbitmq_server()) as link:
         full_queue, queue = declare_queue(link, ALWAYS_FULL), declare_queue(link, QUORUM)
         link.post([message(queue, b"", "first")])
         until(lambda: delayed_confirms)
-        link.do(link._publisher._open_replacement)
-        until(lambda: link._publisher._replacement)
-        batch = PendingBatch([message(queue, b"", "second")])
-        link.do(link._publish, batch)
-        assert counts(link, [queue]) == {queue: 1}
-        yield SimpleNamespace(link=link, batch=batch, full_queue=full_queue, deliver_confirm=delayed_confirms[0])
+        yield SimpleNamespace(link=link, queue=queue, full_queue=full_queue, deliver_confirm=delayed_confirms[0])
+
+
+@pytest.fixture
+def pending_switch(missing_confirm, monkeypatch):
+    """Return a connection whose replacement is ready while a confirm is delayed, and a batch that was sent then."""
+    monkeypatch.setattr(confirms, "DRAIN_TIMEOUT", 3600)
+    link, queue = missing_confirm.link, missing_confirm.queue
+    link.do(link._publisher._open_replacement)
+    until(lambda: link._publisher._replacement)
+    batch = PendingBatch([message(queue, b"", "second")])
+    link.do(link._publish, batch)
+    assert counts(link, [queue]) == {queue: 1}
+    return SimpleNamespace(batch=batch, **vars(missing_confirm))
 
 
 def test_new_batch_waits_for_earlier_confirms_and_then_uses_the_replacement(pending_switch):
@@ -128,15 +136,27 @@ def test_new_batch_waits_for_earlier_confirms_and_then_uses_the_replacement(pend
     assert link._publisher._channel is not link.channel
 
 
-def test_missing_confirm_cancels_the_replacement_until_the_next_rejection(pending_switch):
+def test_waiting_batch_uses_the_old_channel_after_the_timeout(pending_switch):
     link, batch = pending_switch.link, pending_switch.batch
     link.do(link._publisher._end_replacement, link._publisher._replacement)  # as after DRAIN_TIMEOUT
     until(batch.done.is_set)
     assert batch.error is None
     assert link._publisher._channel is link.channel
 
-    link.do(pending_switch.deliver_confirm)
-    replace_channel(link, pending_switch.full_queue)
+
+def test_missing_confirm_delays_other_queues_only_once(missing_confirm):
+    link, publisher = missing_confirm.link, missing_confirm.link._publisher
+    assert not try_publish(link, missing_confirm.full_queue)
+    assert try_publish(link, missing_confirm.queue)  # the I/O thread has now finished handling the rejection
+    until(lambda: not publisher._is_replacing)
+    assert publisher._channel is link.channel
+
+    assert not try_publish(link, missing_confirm.full_queue)
+    assert try_publish(link, missing_confirm.queue)
+    assert not publisher._is_replacing
+
+    link.do(missing_confirm.deliver_confirm)
+    replace_channel(link, missing_confirm.full_queue)
 
 
 def test_lost_connection_reports_that_a_waiting_batch_was_not_sent(pending_switch):
