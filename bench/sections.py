@@ -114,7 +114,7 @@ taskmq runs {throughput[celery, Redis]} times as many tasks as Celery, and {thro
 many as Dramatiq. On PostgreSQL, it runs {throughput[pgqueuer, PostgreSQL]} times as many as pgqueuer on one machine, \
 and {throughput[pgqueuer, PostgreSQL at 5 ms]} times as many if a round trip takes 5 ms.
 
-**Other libraries are better at single tasks.** On PostgreSQL, a task takes {latency[pgqueuer, PostgreSQL]} times as \
+**Some libraries are better at single tasks.** On PostgreSQL, a task takes {latency[pgqueuer, PostgreSQL]} times as \
 long to start as with pgqueuer, and the worker needs {cpu[pgqueuer, PostgreSQL]} times the CPU time. Single enqueues \
 run at {single[pgqueuer, PostgreSQL]} times pgqueuer's rate. They run at {single[huey, Redis]} times huey's rate on \
 Redis, and on SQLite at {single[huey, SQLite]} times its rate, or {flushed[huey, SQLite]} times if both flush each \
