@@ -65,7 +65,7 @@ def test_published_summary_agrees_with_its_tables() -> None:
         for row, ratio in rows.items()
         if (ratio > 1 if "latency" in column or "CPU" in column else ratio < 1)
     }
-    paragraph = PAGE.read_text().partition("**Other libraries are better")[2].partition("\n\n")[0]
+    paragraph = PAGE.read_text().partition("**Some libraries are better")[2].partition("\n\n")[0]
     assert [library for library in better_libraries if library not in paragraph] == []
 
 
