@@ -110,6 +110,15 @@ def to_stored_task(message: Message, now: int) -> StoredTask:
     )
 
 
+def limit_delay(task: StoredTask, delay: int, now: int) -> StoredTask:
+    """Return the task with a due time that is at most ``delay`` microseconds from now.
+
+    ``available_at`` may come from a clock that is ahead of this process's clock. The difference must not become a delay
+    when the task is published again.
+    """
+    return msgspec.structs.replace(task, available_at=min(task.available_at, now + delay))
+
+
 def outgoing_message(task: StoredTask, key: str, exchange: str = "", **properties: Any) -> OutgoingMessage:
     """Return the task as a persistent broker message."""
     return message(key, encode(task), task.id, exchange, **properties)

@@ -146,12 +146,12 @@ class AmqpReserving(AmqpSettling):
         if task.broker_due is not None:  # the task comes from a delay queue
             if remaining := remaining_delay(task, message.arrived_at):
                 log.error("a policy with message-ttl released task %s early; %s", task.id, policies.EXEMPTION)
-                return SettleResult(
-                    message, msgspec.structs.replace(task, released_early=True, available_at=now + remaining)
-                )
+                delayed_task = msgspec.structs.replace(task, released_early=True, available_at=now + remaining)
+                return SettleResult(message, delayed_task, delay=remaining)
             task.broker_due, task.released_early = None, False
         if task.later:  # the delay is longer than one pass through the delay queues
-            return SettleResult(message, msgspec.structs.replace(task, later=0, available_at=now + task.later))
+            delayed_task = msgspec.structs.replace(task, later=0, available_at=now + task.later)
+            return SettleResult(message, delayed_task, delay=task.later)
         if not accepts((task.handler, task.version)):
             return SettleResult(message, task, changes_list=True)
         return None
