@@ -117,6 +117,9 @@ class History:
         """For each step of a workflow, the steps that must finish first."""
         self.ticks: defaultdict[str, defaultdict[int, set[str]]] = defaultdict(lambda: defaultdict(set))
         """The ids of the tasks that ran, by schedule and second of the tick."""
+        self.tick_runs: list[Event] = []
+        self.machine_offset: int | None = None
+        """The machine's time of day minus its monotonic time, from the process that injects the faults."""
         self.long_events: list[Event] = []
         self._runs: dict[tuple[str, int], Run] = {}
         self._calls: list[Call] = []
@@ -148,6 +151,7 @@ class History:
 
     def _tick(self, event: Event) -> None:
         self.ticks[event["schedule"]][event["second"]].add(event["task"])
+        self.tick_runs.append(event)
 
     def _long(self, event: Event) -> None:
         self.long_events.append(event)
@@ -184,6 +188,7 @@ class History:
 
     def _fault(self, event: Event) -> None:
         self.faults.append(Fault(event["kind"], event["victim"], event["begin"], event["end"]))
+        self.machine_offset = event["wall"] - event["at"]
 
     # ── what a fault did ──
 
@@ -254,7 +259,7 @@ def judge(events: Iterable[Event], lease: float, faults: int = 1) -> Verdict:
         runs=len(history.runs),
         lost=[*_lost(history), *_lost_ticks(history), *long_tasks.lost()],
         repeated=[*_repeated(history), *_invented(history), *_repeated_ticks(history), *long_tasks.repeated()],
-        disordered=[*_early(history), *_disordered(history), *_early_steps(history)],
+        disordered=[*_early(history), *_early_ticks(history), *_disordered(history), *_early_steps(history)],
         rests=list(_rests(history)),
     )
 
@@ -293,6 +298,16 @@ def _lost_ticks(history: History) -> Iterator[str]:
         for second in range(min(ticks), max(ticks), TICK_SECONDS):
             if second not in ticks:
                 yield f"tick {second} of schedule {schedule} never ran"
+
+
+def _early_ticks(history: History) -> Iterator[str]:
+    """Report the ticks that ran before their second by the machine's clock, which is also the store's."""
+    if history.machine_offset is None:
+        return
+    for event in history.tick_runs:
+        seconds_early = event["second"] - round((event["at"] + history.machine_offset) / SECOND)
+        if seconds_early > 0:
+            yield f"tick {event['second']} of schedule {event['schedule']} ran {seconds_early} s early"
 
 
 def _repeated_ticks(history: History) -> Iterator[str]:

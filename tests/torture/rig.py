@@ -246,7 +246,7 @@ class Rig:
         return self._progress_count() == previous_count
 
     def _progress_count(self) -> int:
-        """Count enqueues and finished tasks, including the ticks that a schedule makes up after a clock jump."""
+        """Count enqueues and finished tasks, including the tasks of schedules."""
         scene = self.scene.look()
         return scene.done.total() + scene.ticks.total()
 

@@ -225,11 +225,14 @@ def behind_server(folder: Path, faults: Sequence[str], worker: str = "worker", v
 
 @contextmanager
 def rabbitmq(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
-    """Use a dedicated broker with a state file, so that keys deduplicate repeated enqueues."""
+    """Use a dedicated broker with a state database, so that keys deduplicate repeated enqueues."""
+    state = f"sqlite:///{folder}/state.db"
+    if "clock" in faults:  # processes with different clocks are on different machines, and cannot share a file
+        state = postgres_server().url(postgres_server().place(str(folder)))
     server = RabbitServer()
     try:
         proxy = Proxy(("127.0.0.1", server.port)) if _behind_proxy(faults) else None
-        url = server.url(heartbeat="2", state=f"sqlite:///{folder}/state.db")
+        url = server.url(heartbeat="2", state=state)
         place = Place(url, Restart(server.kill, server.start), stall=server.freeze, alarm=server.alarm)
         if proxy is not None:
             place.lead_through(proxy, url.replace(str(server.port), str(proxy.port)))

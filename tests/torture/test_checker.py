@@ -233,3 +233,10 @@ def test_missing_tick_is_lost_and_second_task_of_a_tick_is_repeated(story: Story
     verdict = story.verdict()
     assert verdict.lost == ["tick 11 of schedule s never ran"]
     assert verdict.repeated == ["tick 12 of schedule s produced 2 tasks"]
+
+
+def test_tick_that_runs_before_its_second_is_early_whatever_the_workers_clock_shows(story: Story) -> None:
+    story.seconds = 99
+    story.tell(B, "tick", schedule="punctual", second=100, task="a", wall=0)
+    story.tell(B, "tick", schedule="early", second=701, task="b", wall=701 * 10**9)
+    assert story.verdict().disordered == ["tick 701 of schedule early ran 600 s early"]

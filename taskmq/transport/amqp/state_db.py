@@ -30,6 +30,7 @@ from taskmq.errors import TransportError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.transport.amqp.records import StoredTask, decode, encode, info
+from taskmq.transport.amqp.state_clock import StateClock
 from taskmq.transport.amqp.tables import metadata, schedules, tasks
 from taskmq.transport.base import Find, Found
 from taskmq.transport.idempotency import refusal
@@ -86,13 +87,17 @@ class StateDatabase:
 
     def __init__(self, url: str, namespace: str, now: Callable[[], int]) -> None:
         self._database = open_database(url)
+        self.clock = StateClock(self._database.read_clock) if self._database.has_server else None
+        """The server's clock. All processes that share a SQLite file already have the same clock."""
         self._namespace = namespace
         self._now = now
         self._in_namespace = tasks.c.namespace == namespace
         self._closed = False
 
     def open(self) -> None:
-        """Create the tables if they do not exist."""
+        """Read the server's clock, and create the tables if they do not exist."""
+        if self.clock is not None:
+            self.clock.synchronize()
         with self._database.write() as connection:
             try:
                 metadata.create_all(connection)

@@ -60,6 +60,7 @@ class StatefulAmqpTransport(AmqpTransport):
         super().__init__(settings, namespace, clock)
         self.capabilities = Capabilities(durable=True, shared=True, waiting=False, reruns=True)
         self._state_db = StateDatabase(url, namespace, self.now)
+        self._clock = clock or self._state_db.clock
         self._dead_letter_counts: dict[str, int] = {}
         self._lost_checked_at = 0
         self._lost_ids: set[str] = set()

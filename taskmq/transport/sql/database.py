@@ -11,6 +11,7 @@ from sqlalchemy import Connection, Engine, create_engine, event
 from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.pool import QueuePool
 
+from taskmq._utils.clock import monotonic
 from taskmq._utils.urls import check_url, with_own_scheme, without_secrets
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 
@@ -134,6 +135,22 @@ class Database:
         """Open a read-only transaction."""
         with self._connection() as connection, connection.begin():
             yield connection
+
+    @property
+    def has_server(self) -> bool:
+        """Whether the database is on a server, which has its own clock."""
+        return self.engine.dialect.name != "sqlite"
+
+    def read_clock(self) -> tuple[int, float, float]:
+        """Return the server's time in microseconds, and the values of ``monotonic`` before and after the query."""
+        if self.engine.dialect.name == "postgresql":
+            from taskmq.transport.sql.postgresql.statements import NOW
+        else:
+            from taskmq.transport.sql.mysql.statements import NOW
+        with self.read() as connection:
+            sent_at = monotonic()
+            server_time = connection.exec_driver_sql(NOW).scalar_one()
+            return int(server_time), sent_at, monotonic()
 
     def close(self) -> None:
         """Close the idle connections now, and the others when their transactions end."""

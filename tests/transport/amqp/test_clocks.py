@@ -1,4 +1,4 @@
-"""A process with a wrong clock neither adds nor removes a delay when it publishes a task again."""
+"""A process whose clock is behind adds no delay when it publishes a task again, and a retry keeps its delay."""
 
 from __future__ import annotations
 
