@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -9,9 +10,11 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import Connection, Engine, create_engine, event
 from sqlalchemy.exc import ArgumentError, DBAPIError, IntegrityError, OperationalError
-from sqlalchemy.pool import QueuePool
+from sqlalchemy.exc import TimeoutError as PoolTimeout
+from sqlalchemy.pool import Pool, QueuePool
 
 from taskmq._utils.clock import monotonic
+from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import check_url, with_own_scheme, without_secrets
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 
@@ -23,6 +26,8 @@ _DIALECTS = {
     "mysql+mysqldb": "mysql+mysqldb",
     "mariadb+mysqldb": "mysql+mysqldb",
 }
+_inherited_pools: list[Pool] = []
+"""Pools inherited through a fork. They are kept because garbage collection could close the parent's sessions."""
 
 
 def _open(url: str) -> Engine:
@@ -114,6 +119,15 @@ class Database:
         self.url = url
         self.engine = _open(url)
         self._closed = False
+        self._pid = os.getpid()
+        renew_in_forks(self, Database._replace_inherited_pool)
+
+    def _replace_inherited_pool(self) -> None:
+        """Give a forked process its own connections, and leave those of its parent open."""
+        if self._pid != os.getpid():
+            _inherited_pools.append(self.engine.pool)
+            self.engine.dispose(close=False)
+            self._pid = os.getpid()
 
     @contextmanager
     def _connection(self) -> Iterator[Connection]:
@@ -165,6 +179,8 @@ def map_errors() -> Iterator[None]:
         yield
     except OperationalError as error:
         raise TransportUnavailable(f"the database cannot be reached or is locked: {error.orig}") from error
+    except PoolTimeout as error:
+        raise TransportUnavailable("all of this process's connections to the database are busy; try again") from error
     except IntegrityError:
         raise
     except DBAPIError as error:

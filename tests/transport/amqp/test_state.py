@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import gc
+import multiprocessing
 import threading
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,7 +16,7 @@ import pytest
 from sqlalchemy import text, update
 
 from taskmq import App, Retry, TaskState, outcome
-from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed
+from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed, TransportUnavailable
 from taskmq.message import Delivery
 from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
@@ -223,3 +226,37 @@ def test_success_stands_if_its_acknowledgement_is_lost_and_the_task_runs_again(t
         assert not kit.settle("paid", late_outcome)
         assert (kit.state("paid"), kit.info("paid").result) == (TaskState.SUCCEEDED, "first")
         assert kit.stats().dead == 0
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.parametrize(
+    ("app", "query"),
+    [("postgresql", "SELECT pg_backend_pid()"), ("mariadb", "SELECT connection_id()")],
+    indirect=["app"],
+)
+def test_forked_process_has_its_own_connection_to_the_state_database(app: App, query: str) -> None:
+    def session_id() -> int:
+        with app.store._state_db._read() as connection:
+            return connection.exec_driver_sql(query).scalar_one()
+
+    def run_child() -> None:
+        assert session_id() != parent_session_id
+        app.close()
+        gc.collect()
+
+    parent_session_id = session_id()
+    child = multiprocessing.get_context("fork").Process(target=run_child)
+    child.start()
+    child.join()
+    assert child.exitcode == 0
+    assert session_id() == parent_session_id
+
+
+def test_state_database_is_unavailable_while_all_its_connections_are_busy(app: App) -> None:
+    database = app.store._state_db._database
+    database.engine.pool._timeout = 0.01
+    with ExitStack() as transactions:
+        for _ in range(16):
+            transactions.enter_context(database.read())
+        with pytest.raises(TransportUnavailable, match="connections to the database are busy"):
+            app.ref("send").using(key="k").enqueue()
