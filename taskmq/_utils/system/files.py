@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import os
+import struct
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from taskmq._utils.system.features import WINDOWS
 from taskmq._utils.system.sockets import READ, poller
-
-if TYPE_CHECKING:
-    pass
 
 if sys.platform == "win32":
     import msvcrt
@@ -19,6 +18,8 @@ else:
     import fcntl
 
 
+_F_OFD_SETLKW = 38
+"""Linux's command for a lock that belongs to an open file. Builds of Python for an old glibc lack the name."""
 OPEN_FILES_CAN_BE_DELETED = not WINDOWS
 PRIVATE_FILE_FLAGS: int = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0)
 """Flags for ``os.open`` that reject a link, do not block on a FIFO, and do not translate line endings."""
@@ -42,6 +43,21 @@ else:
     def unlock_file(fd: int) -> None:
         """Release the lock that ``lock_file`` took."""
         fcntl.lockf(fd, fcntl.LOCK_UN)
+
+
+@contextmanager
+def block_write_locks(path: str) -> Iterator[None]:
+    """Keep every process, including this one, from taking a POSIX write lock on a file. Raises OSError.
+
+    Leaving the block drops all POSIX locks that this process has on the file.
+    """
+    with open(path, "rb") as file:
+        if sys.platform == "linux":
+            whole_file = struct.pack("h", fcntl.F_RDLCK).ljust(64, b"\0")  # a struct flock whose other fields are 0
+            fcntl.fcntl(file, _F_OFD_SETLKW, whole_file)
+        elif sys.platform != "win32":
+            fcntl.flock(file, fcntl.LOCK_SH)  # on macOS, this lock conflicts with POSIX locks
+        yield
 
 
 def create_without_opening(path: str, mode: int) -> None:

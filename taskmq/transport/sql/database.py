@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -30,8 +30,8 @@ _inherited_pools: list[Pool] = []
 """Pools inherited through a fork. They are kept because garbage collection could close the parent's sessions."""
 
 
-def _open(url: str) -> Engine:
-    """Return an engine. Raise ConfigError if the URL does not name a SQL database."""
+def _open(url: str) -> tuple[Engine, AbstractContextManager[None]]:
+    """Return an engine and the context in which to use it. Raise ConfigError if the URL names no SQL database."""
     check_url(url)
     url = with_own_scheme(url)
     parts = urlsplit(url)
@@ -42,7 +42,7 @@ def _open(url: str) -> Engine:
         if parts.scheme == "sqlite":
             return _open_sqlite(url)
         connect = _postgresql(url) if parts.scheme == "postgresql" else _mysql(url)
-        return create_engine(
+        engine = create_engine(
             f"{_DIALECTS[parts.scheme]}://",
             creator=connect,
             isolation_level="READ COMMITTED",
@@ -53,6 +53,7 @@ def _open(url: str) -> Engine:
         )
     except (ArgumentError, ModuleNotFoundError) as error:
         raise ConfigError(f"{without_secrets(url)!r} cannot be used: {error}") from error
+    return engine, nullcontext()
 
 
 def _postgresql(url: str) -> Callable[[], Any]:
@@ -86,19 +87,25 @@ def _mysql(url: str) -> Callable[[], Any]:
     return transactional
 
 
-def _open_sqlite(url: str) -> Engine:
+def _open_sqlite(url: str) -> tuple[Engine, AbstractContextManager[None]]:
     from taskmq.transport.sql.sqlite.connection import Settings, make_private
+    from taskmq.transport.sql.sqlite.forks import ForkGate, SqliteConnection, inherited_connections
 
-    settings = Settings(url)
+    settings, gate = Settings(url), ForkGate()
     engine = create_engine(
         f"sqlite:///{settings.path}",
-        connect_args={"timeout": min(settings.lock_timeout, 10.0), "check_same_thread": False},
+        connect_args={
+            "timeout": min(settings.lock_timeout, 10.0),
+            "check_same_thread": False,
+            "factory": SqliteConnection,
+        },
         poolclass=QueuePool,
         pool_size=8,
         max_overflow=8,
     )
 
     def prepare(connection: Any, _: Any) -> None:
+        gate.register(connection, settings.path)
         connection.isolation_level = None
         connection.execute("PRAGMA journal_mode=WAL")
         connection.execute(f"PRAGMA synchronous={settings.synchronous}")
@@ -106,10 +113,11 @@ def _open_sqlite(url: str) -> Engine:
     def begin(connection: Connection) -> None:
         connection.exec_driver_sql("BEGIN IMMEDIATE" if connection.get_execution_options().get("write") else "BEGIN")
 
+    event.listen(engine, "do_connect", lambda *_: inherited_connections.close())
     event.listen(engine, "do_connect", lambda *_: make_private(settings.path))
     event.listen(engine, "connect", prepare)
     event.listen(engine, "begin", begin)
-    return engine
+    return engine, gate
 
 
 class Database:
@@ -117,7 +125,7 @@ class Database:
 
     def __init__(self, url: str) -> None:
         self.url = url
-        self.engine = _open(url)
+        self.engine, self._fork_gate = _open(url)
         self._closed = False
         self._pid = os.getpid()
         renew_in_forks(self, Database._replace_inherited_pool)
@@ -132,7 +140,7 @@ class Database:
     @contextmanager
     def _connection(self) -> Iterator[Connection]:
         try:
-            with map_errors(), self.engine.connect() as connection:
+            with map_errors(), self._fork_gate, self.engine.connect() as connection:
                 yield connection
         finally:
             if self._closed:  # another thread closed the database while this one was using it

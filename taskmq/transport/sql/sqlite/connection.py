@@ -39,7 +39,7 @@ from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
 from taskmq.transport.sql.sqlite.errors import map_errors, translate
 from taskmq.transport.sql.sqlite.file_identity import FileIdentity
-from taskmq.transport.sql.sqlite.forks import ForkGate
+from taskmq.transport.sql.sqlite.forks import ForkGate, SqliteConnection, inherited_connections
 from taskmq.transport.sql.sqlite.ranking import WatchingRanker
 from taskmq.transport.sql.sqlite.session import SqliteSession
 from taskmq.transport.sql.sqlite.wakeup import Wakeup
@@ -126,7 +126,7 @@ class SqliteEngine:
         self._idle: deque[sqlite3.Connection] = deque()
         path = self.settings.path
         with explain_errors(path), self._gate:
-            self._connection = connect(self.settings)
+            self._connection = self._connect()
             self._turnstile = Turnstile(path, self.settings.lock_timeout)
             prepare_schema(self._connection, self._turnstile, path)
             self._files = FileIdentity(path, self._connection)
@@ -134,6 +134,11 @@ class SqliteEngine:
         self._writer = Writer(self._connection, self._turnstile, self._gate)
         self._session = SqliteSession(self._connection, self.namespace, self.clock)
         self._pid = os.getpid()  # set last, so that a forked child never uses its parent's connection
+
+    def _connect(self) -> sqlite3.Connection:
+        connection = connect(self.settings)
+        self._gate.register(connection, self.settings.path)
+        return connection
 
     def for_namespace(self, namespace: str) -> Self:
         self._check()
@@ -220,7 +225,7 @@ class SqliteEngine:
                 connection = self._idle.pop()
             except IndexError:
                 with self._gate:
-                    connection = connect(self.settings)
+                    connection = self._connect()
                     connection.execute("PRAGMA query_only=1")
             try:
                 yield connection
@@ -317,15 +322,7 @@ def make_private(path: str) -> None:
         system.create_without_opening(path, 0o660)
 
 
-class _Connection(sqlite3.Connection):
-    """A connection that closes when garbage collected. Few programs close their app, and Python 3.13 would warn."""
-
-    def __del__(self) -> None:
-        with suppress(sqlite3.ProgrammingError):  # it was never opened
-            self.close()
-
-
-def connect(settings: Settings) -> sqlite3.Connection:
+def connect(settings: Settings) -> SqliteConnection:
     """Connect to the file, creating it if necessary."""
     try:
         has_directory = S_ISDIR(Path(settings.path).parent.stat().st_mode)  # from Python 3.14, is_dir() hides errors
@@ -338,13 +335,14 @@ def connect(settings: Settings) -> sqlite3.Connection:
         ) from error
     if not has_directory:
         raise ConfigError(f"the directory of {settings.path} does not exist; create it first")
+    inherited_connections.close()
     make_private(settings.path)
     connection = sqlite3.connect(
         settings.path,
         timeout=OPEN_TIMEOUT,
         isolation_level=None,
         check_same_thread=False,
-        factory=_Connection,
+        factory=SqliteConnection,
         cached_statements=256,
     )
     # Connecting does not read the file, so the first statement fails if the file is not a database. Both statements can

@@ -219,17 +219,18 @@ class Wakeup:
         end = time.monotonic() + timeout
         wakes = self._wakes
         with reader() as connection:
-            sleeper = self._sleeper(connection)
+            with gate:
+                sleeper = self._sleeper(connection)
             self._sleepers.add(sleeper)  # before the first poll, so that no signal is missed
             try:
                 version, woken, due, busy = -1, True, 0.0, BusyFile()
                 while True:
-                    with gate:
-                        seen = _data_version(connection)
-                        if woken or seen != version or now() >= due:
+                    seen = _data_version(connection, gate)
+                    if woken or seen != version or now() >= due:
+                        with gate:
                             version, due = seen, poll(connection)
-                            if due == HAS_WORK:
-                                return True
+                        if due == HAS_WORK:
+                            return True
                     monotonic_now = time.monotonic()
                     if self._wakes != wakes or monotonic_now >= end:
                         return False
@@ -241,7 +242,7 @@ class Wakeup:
                         woken, written = sleeper.sleep(min(QUIET_POLL, end - monotonic_now))
                         if written:
                             busy.written(time.monotonic())
-                        elif not woken and _data_version(connection) != version and not sleeper.knew():
+                        elif not woken and _data_version(connection, gate) != version and not sleeper.knew():
                             # A commit arrived without an event, so this file system does not support inotify.
                             self._trusted = False
                             sleeper = self._exchange(sleeper)
@@ -274,5 +275,6 @@ class Wakeup:
         return polling_sleeper
 
 
-def _data_version(connection: sqlite3.Connection) -> int:
-    return int(connection.execute("PRAGMA data_version").fetchone()[0])
+def _data_version(connection: sqlite3.Connection, gate: AbstractContextManager[None]) -> int:
+    with gate:
+        return int(connection.execute("PRAGMA data_version").fetchone()[0])
