@@ -39,8 +39,8 @@ class Fence:
 
     def has_lost_task(self) -> bool:
         """Return whether the store says that the task was cancelled or has passed to another attempt."""
-        context = self._context
-        is_leased = time.time_ns() // 1000 < max(self._lease_until, context._delivery.lease_until)
+        context, delivery = self._context, self._context._delivery
+        is_leased = delivery._store_time() < max(self._lease_until, delivery.lease_until)
         if (is_leased and not context._cancelled) or not self._store().capabilities.records:
             return False
         while True:
@@ -52,6 +52,9 @@ class Fence:
                 if not (is_temporary and (self._may_wait or context._cancelled)):
                     return False
                 time.sleep(RETRY_DELAY)
+        if not self._store().capabilities.waiting:
+            # RabbitMQ records a delivery's epoch only when it ends, so a missing or older record proves nothing.
+            return task is not None and task.created_at == delivery.created_at and task.epoch > context.epoch
         if task is None or task.epoch != context.epoch:
             return True
         self._lease_until = task.lease_until or 0

@@ -92,7 +92,8 @@ class RetryStore:
         )
 
     def _has_failed_with_its_lease(self) -> bool:
-        if time.time_ns() // 1000 < self._context._delivery.lease_until:
+        delivery = self._context._delivery
+        if delivery._store_time() < delivery.lease_until:
             return False
         task = self._read_task()
         return task is not None and (task.state, task.error) == (TaskState.FAILED, DIED)
