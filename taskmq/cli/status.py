@@ -82,6 +82,7 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
             }
         )
         return
+    now = store.now()
     if by_priority:
         _echo_by_priority(queues)
     else:
@@ -93,21 +94,20 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
         limits = busy_limits(store, None, MAX_KEYS) if has_backlogs else []
         full = full_partitions(store, queues)
         rows = [
-            (*row, *(str(waits[row[0]][reason]) for reason in reasons))
-            for row in queue_rows(queues, limits, store.now() if limits or full else 0, full)
+            (*row, *(str(waits[row[0]][reason]) for reason in reasons)) for row in queue_rows(queues, limits, now, full)
         ]
         if sys.stdout.isatty():  # scripts may match the released heading
             columns = tuple("failed" if column == "dead" else column for column in columns)
         echo_table(columns, rows, numbers=(*_COUNTS, "failed", "oldest", "weight", *wait_columns))
     echo()
-    echo_table(_WORKER, map(_worker_row, workers), numbers=("pid", "slots", "running", "held"))
+    echo_table(_WORKER, (_worker_row(worker, now) for worker in workers), numbers=("pid", "slots", "running", "held"))
     for warning in warnings:
         echo(f"warning: {warning}", err=True)
 
 
-def _worker_row(worker: WorkerInfo) -> tuple[str, ...]:
+def _worker_row(worker: WorkerInfo, now: int) -> tuple[str, ...]:
     counts = (worker.pid, worker.pool, worker.concurrency, worker.running, worker.held)
-    seen = duration(max(0, time.time_ns() // 1000 - worker.seen_at))
+    seen = duration(max(0, now - worker.seen_at))
     return (worker.id, worker.host, *map(str, counts), f"{seen} ago", ",".join(worker.queues))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -70,7 +69,8 @@ def test_status_by_priority(taskmq: Taskmq, publish: Any) -> None:
     assert ran.lines[1].split("\t") == ["default", "3", "2", "0", "0", "0", "0", "0", "1", "0", "0", "0"]
 
 
-def test_status_shows_workers(taskmq: Taskmq, shop: Path) -> None:
+def test_status_shows_workers(taskmq: Taskmq, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("taskmq._utils.clock.SystemClock.now", lambda _: 10**15)  # the store's time, in 2001
     worker = WorkerInfo(
         id="w1", host="h", pid=7, queues=("a", "b"), pool="threads", concurrency=4, version="0", started_at=0, running=2
     )
@@ -78,7 +78,7 @@ def test_status_shows_workers(taskmq: Taskmq, shop: Path) -> None:
         store.heartbeat(worker, 60_000_000)
     *columns, seen, queues = taskmq("status", *IN_SHOP).lines[-1].split("\t")
     assert columns == ["w1", "h", "7", "threads", "4", "2", "0"]
-    assert (seen.endswith(" ago"), queues) == (True, "a,b")
+    assert (seen[0], seen.endswith(" ago"), queues) == ("0", True, "a,b")
 
 
 def test_status_as_json(taskmq: Taskmq, publish: Any) -> None:
@@ -99,7 +99,7 @@ def test_status_watch_refreshes_until_interrupted(taskmq: Taskmq, shop: Path, mo
             raise KeyboardInterrupt
 
     # Replace the command's reference to the module, because other threads of this process call time.sleep too.
-    monkeypatch.setattr("taskmq.cli.status.time", SimpleNamespace(sleep=pause, time_ns=time.time_ns))
+    monkeypatch.setattr("taskmq.cli.status.time", SimpleNamespace(sleep=pause))
     taskmq("queue", "pause", "q", *IN_SHOP)
     ran = taskmq("status", *IN_SHOP, "--watch", "--interval", "0.5", "--json")
     assert (ran.code, pauses, len(ran.json)) == (130, [0.5] * 3, 3)

@@ -135,7 +135,8 @@ class Publisher:
             self._lowest_unconfirmed_tag <= confirmed_tag and self._lowest_unconfirmed_tag not in self._batches_by_tag
         ):
             self._lowest_unconfirmed_tag += 1
-        if is_rejected and not self._is_replacing and self._overdue_tag not in self._batches_by_tag:
+        has_overdue_confirm = self._overdue_tag in self._batches_by_tag
+        if is_rejected and not self._is_replacing and not has_overdue_confirm:
             self._is_replacing = True
             self._connection.ioloop.call_later(REPLACEMENT_DELAY, self._open_replacement)
         self._switch_if_drained()

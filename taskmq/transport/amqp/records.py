@@ -110,7 +110,7 @@ def to_stored_task(message: Message, now: int) -> StoredTask:
     )
 
 
-def limit_delay(task: StoredTask, delay: int, now: int) -> StoredTask:
+def cap_delay(task: StoredTask, delay: int, now: int) -> StoredTask:
     """Return the task with a due time that is at most ``delay`` microseconds from now.
 
     ``available_at`` may come from a clock that is ahead of this process's clock. The difference must not become a delay

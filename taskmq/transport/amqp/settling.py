@@ -17,7 +17,7 @@ from taskmq.transport.amqp import settle
 from taskmq.transport.amqp.buffers import ReceivedMessage, by_channel
 from taskmq.transport.amqp.confirms import OutgoingMessage
 from taskmq.transport.amqp.crash_detection import AmqpCrashDetection
-from taskmq.transport.amqp.records import MILLISECOND, StoredTask, limit_delay, outgoing_message
+from taskmq.transport.amqp.records import MILLISECOND, StoredTask, cap_delay, outgoing_message
 from taskmq.transport.amqp.settle import SettleResult
 from taskmq.transport.amqp.shards import ShardMessage, Shards
 from taskmq.transport.amqp.topology import HandlerVersion
@@ -127,7 +127,7 @@ class AmqpSettling(AmqpCrashDetection):
             ):
                 continue
             result.is_requeued = False
-            task = result.task = limit_delay(task, result.delay, now)
+            task = result.task = cap_delay(task, result.delay, now)
             tasks.append((task, (task.handler, task.version) if result.changes_list else self._reserved_pair(message)))
         if dead_letters:
             with self._translated_errors():

@@ -25,12 +25,12 @@ ClockReading = tuple[int, float, float]
 
 
 class StateClock:
-    """An estimate of the server's time, accurate to one round trip."""
+    """An estimate of the server's time. Each reading corrects it, forward or back, to within one round trip."""
 
     def __init__(self, read_clock: Callable[[], ClockReading]) -> None:
         self._read_clock = read_clock
         self._last_attempt_at = time.time()
-        """The time of day, because the monotonic clock may not advance while a virtual machine is paused."""
+        """A wall-clock time, because the monotonic clock may not advance while a virtual machine is paused."""
         self._offset = time.time() - monotonic()
         """The server's time minus the monotonic time, in seconds."""
         renew_in_forks(self, StateClock._reset_process_state)

@@ -24,7 +24,7 @@ from taskmq.transport.amqp import unsupported
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.limitations import WITH_STATE_DB
 from taskmq.transport.amqp.queue_registry import UnresponsiveQueue, counts
-from taskmq.transport.amqp.records import EVICTED, StoredTask, limit_delay, to_stored_task
+from taskmq.transport.amqp.records import EVICTED, StoredTask, cap_delay, to_stored_task
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.settle import SettleResult
 from taskmq.transport.amqp.state_db import Ended, StateDatabase, is_held_back
@@ -48,7 +48,7 @@ MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.010, 0.250
 LOST_CHECK_INTERVAL = 5_000_000
 """Microseconds between two checks for tasks that died with their worker."""
 CLOCK_TOLERANCE = 300_000_000
-"""Microseconds by which the clock that wrote the end of a lease may be behind."""
+"""Microseconds by which the clock that wrote the end of a lease may be behind, as that of an older worker can."""
 
 
 class StatefulAmqpTransport(AmqpTransport):
@@ -86,7 +86,7 @@ class StatefulAmqpTransport(AmqpTransport):
             else {}
         )
         unsent_tasks = [acceptance.send for acceptance in accepted.values() if acceptance.send is not None]
-        send = {task.id: limit_delay(task, task.available_at - task.created_at, now) for task in unsent_tasks}
+        send = {task.id: cap_delay(task, task.available_at - task.created_at, now) for task in unsent_tasks}
         tasks = [task for message, task in batch if message.key is None or message.id in send]
         holder_tasks = [task for task_id, task in send.items() if task_id not in {task.id for task in tasks}]
         tasks = [send.get(task.id, task) for task in (*tasks, *holder_tasks)]
