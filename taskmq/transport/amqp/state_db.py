@@ -395,7 +395,7 @@ class StateDatabase:
         after = params.after
         while len(matches) <= params.limit:
             page = [*conditions, *([tasks.c.id < after] if after is not None else ())]
-            with self._read() as connection:
+            with self._read() as connection, self._database.long_timeout():
                 rows = connection.execute(select(tasks).where(*page).order_by(tasks.c.id.desc()).limit(BATCH)).all()
             matches += [task for task in map(self._info, rows) if _matches(task, params)]
             if len(rows) < BATCH:
@@ -437,9 +437,9 @@ class StateDatabase:
 
     def forget_queue(self, queue: str) -> None:
         """Delete all records of a queue, including their keys."""
-        self._write(
-            lambda connection: connection.execute(delete(tasks).where(self._in_namespace, tasks.c.queue == queue))
-        )
+        deletion = delete(tasks).where(self._in_namespace, tasks.c.queue == queue)
+        with self._database.long_timeout():
+            self._write(lambda connection: connection.execute(deletion))
 
     def flush(self) -> None:
         """Delete all records and schedules of this namespace."""
@@ -448,7 +448,8 @@ class StateDatabase:
             connection.execute(delete(tasks).where(self._in_namespace))
             connection.execute(delete(schedules).where(schedules.c.namespace == self._namespace))
 
-        self._write(work)
+        with self._database.long_timeout():
+            self._write(work)
 
     # ── schedules ──
 

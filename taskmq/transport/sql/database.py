@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -17,6 +19,7 @@ from taskmq._utils.clock import monotonic
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.urls import check_url, with_own_scheme, without_secrets
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
+from taskmq.transport.sql.networked.timeouts import LONG_TIMEOUT_FACTOR
 
 # SQLAlchemy's "mysql" dialect detects MySQL or MariaDB, whereas its "mariadb" dialect rejects MySQL.
 _DIALECTS = {
@@ -26,11 +29,12 @@ _DIALECTS = {
     "mysql+mysqldb": "mysql+mysqldb",
     "mariadb+mysqldb": "mysql+mysqldb",
 }
+_timeout_factor: ContextVar[float] = ContextVar("taskmq.database.timeout_factor", default=1)
 _inherited_pools: list[Pool] = []
 """Pools inherited through a fork. They are kept because garbage collection could close the parent's sessions."""
 
 
-def _open(url: str) -> tuple[Engine, AbstractContextManager[None]]:
+def _open(url: str, has_timeouts: bool) -> tuple[Engine, AbstractContextManager[None]]:
     """Return an engine and the context in which to use it. Raise ConfigError if the URL names no SQL database."""
     check_url(url)
     url = with_own_scheme(url)
@@ -41,36 +45,49 @@ def _open(url: str) -> tuple[Engine, AbstractContextManager[None]]:
     try:
         if parts.scheme == "sqlite":
             return _open_sqlite(url)
-        connect = _postgresql(url) if parts.scheme == "postgresql" else _mysql(url)
-        engine = create_engine(
-            f"{_DIALECTS[parts.scheme]}://",
-            creator=connect,
-            isolation_level="READ COMMITTED",
-            pool_pre_ping=True,
-            pool_size=8,
-            max_overflow=8,
-            pool_timeout=10,
-        )
+        if parts.scheme == "postgresql":
+            return _open_postgresql(url, has_timeouts), nullcontext()
+        return _server_engine(parts.scheme, _mysql(url)), nullcontext()
     except (ArgumentError, ModuleNotFoundError) as error:
         raise ConfigError(f"{without_secrets(url)!r} cannot be used: {error}") from error
-    return engine, nullcontext()
 
 
-def _postgresql(url: str) -> Callable[[], Any]:
-    """Return a connection factory that interprets the URL's options as the store does."""
-    import psycopg
+def _server_engine(scheme: str, connect: Callable[[], Any]) -> Engine:
+    return create_engine(
+        f"{_DIALECTS[scheme]}://",
+        creator=connect,
+        isolation_level="READ COMMITTED",
+        pool_pre_ping=True,
+        pool_size=8,
+        max_overflow=8,
+        pool_timeout=10,
+    )
 
+
+def _open_postgresql(url: str, has_timeouts: bool) -> Engine:
+    """Return an engine that interprets the URL's options as the store does."""
     from taskmq.transport.sql.postgresql.connection import plain_connection
     from taskmq.transport.sql.postgresql.settings import Settings
+    from taskmq.transport.sql.postgresql.timed_connection import TimedConnection
 
     settings = Settings(url)
 
     def connect() -> Any:
-        connection = plain_connection(settings, psycopg.Connection)
+        connection = plain_connection(settings, TimedConnection)
+        connection.read_timeout = lambda: settings.read_timeout * _timeout_factor.get() if has_timeouts else math.inf
         connection.autocommit = False
         return connection
 
-    return connect
+    def limit_idle_time(connection: Connection) -> None:
+        """Let the server release the locks of a silent writer. A pooler would not keep a session's setting."""
+        if connection.get_execution_options().get("write"):
+            milliseconds = math.ceil(settings.read_timeout * 1000)
+            connection.exec_driver_sql(f"SET LOCAL idle_in_transaction_session_timeout = {milliseconds}")
+
+    engine = _server_engine("postgresql", connect)
+    if has_timeouts:
+        event.listen(engine, "begin", limit_idle_time)
+    return engine
 
 
 def _mysql(url: str) -> Callable[[], Any]:
@@ -121,11 +138,15 @@ def _open_sqlite(url: str) -> tuple[Engine, AbstractContextManager[None]]:
 
 
 class Database:
-    """Runs transactions. Driver errors other than IntegrityError are converted to taskmq errors."""
+    """Runs transactions. Driver errors other than IntegrityError are converted to taskmq errors.
 
-    def __init__(self, url: str) -> None:
+    With ``has_timeouts``, the URL's ``read_timeout`` applies on PostgreSQL, as it always does on MySQL. Migrations must
+    run without that limit.
+    """
+
+    def __init__(self, url: str, *, has_timeouts: bool = False) -> None:
         self.url = url
-        self.engine, self._fork_gate = _open(url)
+        self.engine, self._fork_gate = _open(url, has_timeouts)
         self._closed = False
         self._pid = os.getpid()
         renew_in_forks(self, Database._replace_inherited_pool)
@@ -157,6 +178,15 @@ class Database:
         """Open a read-only transaction."""
         with self._connection() as connection, connection.begin():
             yield connection
+
+    @contextmanager
+    def long_timeout(self) -> Iterator[None]:
+        """Raise PostgreSQL's read timeout for statements that may scan a whole table."""
+        token = _timeout_factor.set(LONG_TIMEOUT_FACTOR)
+        try:
+            yield
+        finally:
+            _timeout_factor.reset(token)
 
     @property
     def has_server(self) -> bool:
