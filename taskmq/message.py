@@ -254,14 +254,14 @@ class Delivery(msgspec.Struct):
     token: Any = None
     crashes: int = 0
     reported_cost: int | None = None
-    _clock_offset: float | None = None
+    _monotonic_offset: float | None = None
     """The store's time minus the worker's monotonic time, in seconds. Only workers set it."""
 
     def _store_time(self) -> int:
         """Return an estimate of the store's time, in microseconds, without a request to the store."""
-        if self._clock_offset is None:
+        if self._monotonic_offset is None:
             return SystemClock().now()
-        return round((monotonic() + self._clock_offset) * SECOND)
+        return round((monotonic() + self._monotonic_offset) * SECOND)
 
     @property
     def ordered(self) -> bool:

@@ -52,7 +52,8 @@ class Fence:
                 if not (is_temporary and (self._may_wait or context._cancelled)):
                     return False
                 time.sleep(RETRY_DELAY)
-        if not self._store().capabilities.waiting:
+        has_complete_records = self._store().capabilities.waiting
+        if not has_complete_records:
             # RabbitMQ records a delivery's epoch only when it ends, so a missing or older record proves nothing.
             return task is not None and task.created_at == delivery.created_at and task.epoch > context.epoch
         if task is None or task.epoch != context.epoch:

@@ -100,7 +100,7 @@ def open_broker_migrator(url: str, namespace: str) -> Any:
 
 
 def open_database(url: str) -> Any:
-    """Return a ``taskmq.transport.sql.database.Database`` for ``url``, to access tables other than the store's."""
+    """Return a ``taskmq.transport.sql.database.Database`` with timeouts, for tables other than the store's."""
     return _import_factory(scheme_of(url), "taskmq.transport.sql.database:Database")(url, has_timeouts=True)
 
 

@@ -45,7 +45,7 @@ def test_result_is_stored_only_by_the_attempt_that_holds_the_task(app, monkeypat
 
 
 def test_child_process_receives_the_estimate_of_the_stores_time():
-    claimed = Delivery("id", "celery", "charge", b"{}", 0, 1, 1, 1, 0, 0, _clock_offset=-monotonic())
+    claimed = Delivery("id", "celery", "charge", b"{}", 0, 1, 1, 1, 0, 0, _monotonic_offset=-monotonic())
     assert 0 <= protocol.delivery(protocol.work(1, 0.0, claimed))._store_time() < HOUR
 
 

@@ -18,7 +18,7 @@ else:
     import fcntl
 
 
-_F_OFD_SETLKW = 38
+_F_OFD_SETLK = 37
 """Linux's command for a lock that belongs to an open file. Builds of Python for an old glibc lack the name."""
 OPEN_FILES_CAN_BE_DELETED = not WINDOWS
 PRIVATE_FILE_FLAGS: int = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0)
@@ -47,16 +47,16 @@ else:
 
 @contextmanager
 def block_write_locks(path: str) -> Iterator[None]:
-    """Keep every process, including this one, from taking a POSIX write lock on a file. Raises OSError.
+    """Keep every process, including this one, from taking a POSIX write lock on a file.
 
-    Leaving the block drops all POSIX locks that this process has on the file.
+    Raises OSError if such a lock is held. Leaving the block drops all POSIX locks that this process has on the file.
     """
     with open(path, "rb") as file:
         if sys.platform == "linux":
             whole_file = struct.pack("h", fcntl.F_RDLCK).ljust(64, b"\0")  # a struct flock whose other fields are 0
-            fcntl.fcntl(file, _F_OFD_SETLKW, whole_file)
+            fcntl.fcntl(file, _F_OFD_SETLK, whole_file)
         elif sys.platform != "win32":
-            fcntl.flock(file, fcntl.LOCK_SH)  # on macOS, this lock conflicts with POSIX locks
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)  # on macOS, this lock conflicts with POSIX locks
         yield
 
 

@@ -23,7 +23,7 @@ from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
-from sqlalchemy import ColumnElement, Connection, and_, bindparam, delete, func, insert, or_, select, update
+from sqlalchemy import ColumnElement, Connection, and_, case, delete, func, insert, or_, select, update
 from sqlalchemy.exc import IntegrityError, ProgrammingError
 
 from taskmq.errors import TransportError, TransportUnavailable
@@ -223,12 +223,10 @@ class StateDatabase:
             seen = select(tasks.c.id, tasks.c.state, tasks.c.copy).where(*conditions).order_by(tasks.c.id)
             rows = connection.execute(seen.with_for_update()).all()
             finished = {row.id for row in rows if row.state in ENDED or row.copy not in (None, claimed[row.id])}
-            new = [
-                {"at": row.id, "which": claimed[row.id]} for row in rows if row.copy is None and row.id not in finished
-            ]
-            if new:
-                change = update(tasks).where(self._in_namespace, tasks.c.id == bindparam("at"))
-                connection.execute(change.values(copy=bindparam("which"), placed=1), new)
+            new_copies = {row.id: claimed[row.id] for row in rows if row.copy is None and row.id not in finished}
+            if new_copies:
+                change = update(tasks).where(self._in_namespace, tasks.c.id.in_(list(new_copies)))
+                connection.execute(change.values(copy=case(new_copies, value=tasks.c.id), placed=1))
             return finished
 
         return self._write(work)

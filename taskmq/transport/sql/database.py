@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -66,6 +65,8 @@ def _server_engine(scheme: str, connect: Callable[[], Any]) -> Engine:
 
 def _open_postgresql(url: str, has_timeouts: bool) -> Engine:
     """Return an engine that interprets the URL's options as the store does."""
+    import psycopg
+
     from taskmq.transport.sql.postgresql.connection import plain_connection
     from taskmq.transport.sql.postgresql.settings import Settings
     from taskmq.transport.sql.postgresql.timed_connection import TimedConnection
@@ -73,20 +74,22 @@ def _open_postgresql(url: str, has_timeouts: bool) -> Engine:
     settings = Settings(url)
 
     def connect() -> Any:
-        connection = plain_connection(settings, TimedConnection)
-        connection.read_timeout = lambda: settings.read_timeout * _timeout_factor.get() if has_timeouts else math.inf
+        connection = plain_connection(settings, TimedConnection if has_timeouts else psycopg.Connection)
+        if isinstance(connection, TimedConnection):
+            connection.read_timeout = lambda: settings.read_timeout * _timeout_factor.get()
         connection.autocommit = False
         return connection
 
-    def limit_idle_time(connection: Connection) -> None:
-        """Let the server release the locks of a silent writer. A pooler would not keep a session's setting."""
-        if connection.get_execution_options().get("write"):
-            milliseconds = math.ceil(settings.read_timeout * 1000)
-            connection.exec_driver_sql(f"SET LOCAL idle_in_transaction_session_timeout = {milliseconds}")
+    def set_server_timeouts(connection: Connection) -> None:
+        """Limit the idle time and lock waits of one transaction. A pooler would not keep a session's settings."""
+        calls = ", ".join(f"set_config('{name}', '{value}', true)" for name, value in settings.limits().items())
+        connection.exec_driver_sql(f"SELECT {calls}")
 
     engine = _server_engine("postgresql", connect)
     if has_timeouts:
-        event.listen(engine, "begin", limit_idle_time)
+        event.listen(engine, "begin", set_server_timeouts)
+        # Insert several rows with one statement. psycopg would use a pipeline, in which a session never counts as idle.
+        engine.dialect.use_insertmanyvalues_wo_returning = True
     return engine
 
 
@@ -106,7 +109,7 @@ def _mysql(url: str) -> Callable[[], Any]:
 
 def _open_sqlite(url: str) -> tuple[Engine, AbstractContextManager[None]]:
     from taskmq.transport.sql.sqlite.connection import Settings, make_private
-    from taskmq.transport.sql.sqlite.forks import ForkGate, SqliteConnection, inherited_connections
+    from taskmq.transport.sql.sqlite.forks import ForkGate, SqliteConnection
 
     settings, gate = Settings(url), ForkGate()
     engine = create_engine(
@@ -130,7 +133,6 @@ def _open_sqlite(url: str) -> tuple[Engine, AbstractContextManager[None]]:
     def begin(connection: Connection) -> None:
         connection.exec_driver_sql("BEGIN IMMEDIATE" if connection.get_execution_options().get("write") else "BEGIN")
 
-    event.listen(engine, "do_connect", lambda *_: inherited_connections.close())
     event.listen(engine, "do_connect", lambda *_: make_private(settings.path))
     event.listen(engine, "connect", prepare)
     event.listen(engine, "begin", begin)

@@ -260,3 +260,12 @@ def test_state_database_is_unavailable_while_all_its_connections_are_busy(app: A
             transactions.enter_context(database.read())
         with pytest.raises(TransportUnavailable, match="connections to the database are busy"):
             app.ref("send").using(key="k").enqueue()
+
+
+@pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)
+def test_claim_records_the_copy_of_each_of_its_tasks(app: App) -> None:
+    first, second = (handle.id for handle in app.enqueue_many(app.ref("send").using(key=key).message() for key in "ab"))
+    duplicates, large_copy = app.store._state_db.duplicates, 2**53 - 1
+    assert duplicates({first: 0, second: large_copy}) == set()
+    assert duplicates({first: large_copy, second: large_copy}) == {first}
+    assert duplicates({first: 0, second: 0}) == {second}

@@ -1,4 +1,4 @@
-"""A silent connection to a state database on PostgreSQL blocks neither its own process nor another one."""
+"""A request to a state database on PostgreSQL times out, and a lost response leaves no lock behind."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.torture.proxy import Proxy, Silence
 
 pytestmark = GROUP
 
-READ_TIMEOUT = 2
+READ_TIMEOUT = 5
 
 
 @pytest.fixture
@@ -77,3 +77,12 @@ def test_deletion_may_take_longer_than_the_read_timeout(app):
         )
     state_db.forget_queue("default")
     assert list(app.tasks()) == []
+
+
+def test_request_that_times_out_behind_a_lock_leaves_no_waiting_session(app):
+    with app.store._state_db._database.write() as migration:
+        migration.exec_driver_sql("SET LOCAL idle_in_transaction_session_timeout = 0; LOCK TABLE taskmq_amqp_tasks")
+        with pytest.raises(TransportUnavailable, match="lock timeout"):
+            app.store.get(["0" * 32])
+        waiters = "SELECT count(*) FROM pg_locks WHERE NOT granted AND relation = 'taskmq_amqp_tasks'::regclass"
+        assert migration.exec_driver_sql(waiters).scalar_one() == 0

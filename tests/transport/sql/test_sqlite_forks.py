@@ -9,7 +9,11 @@ import textwrap
 import pytest
 
 PRELUDE = '''
-import os, sqlite3, sys
+import os, sqlite3, sys, threading, warnings
+
+before_cleanup = []
+os.register_at_fork(after_in_child=lambda: [wait() for wait in before_cleanup])  # runs before taskmq's function
+
 from taskmq import App
 from taskmq.transport.sql.database import Database
 
@@ -24,6 +28,10 @@ def write():
         with owner.write() as connection:
             connection.exec_driver_sql("CREATE TABLE IF NOT EXISTS taskmq_tasks (id)")
             connection.exec_driver_sql("INSERT INTO taskmq_tasks VALUES (1)")
+
+def start_thread():
+    warnings.simplefilter("ignore", DeprecationWarning)  # Python 3.12 warns about fork() in a process with threads
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
 
 def crash():
     os._exit(0)
@@ -86,9 +94,52 @@ def test_children_that_start_after_the_parent_has_closed_the_file_keep_each_othe
 
 def test_child_that_never_used_the_file_keeps_the_log_of_a_crashed_process(count_rows_after):
     script = """
-        idle_child, writing_child = Child(sys.exit), Child(write, crash)
+        writing_child = Child(os.getpid, write, crash)
+        writing_child.step()
+        reader, writer = os.pipe()
+        before_cleanup.append(lambda: os.read(reader, 1))
+        idle_child = Child(sys.exit)
         owner.close()
         writing_child.step(), writing_child.step()
+        os.write(writer, b".")
         idle_child.step()
     """
     assert count_rows_after(script) == 2
+
+
+def test_daemon_that_closes_all_descriptors_keeps_the_files_that_it_opens_later(count_rows_after):
+    script = """
+        if os.fork() == 0:
+            os.closerange(3, 100)
+            logs = [open(f"{path}.{number}.log", "w") for number in range(8)]
+            write()
+            for log in logs:
+                print("started" * 100, file=log, flush=True)
+            crash()
+        assert os.wait()[1] == 0
+    """
+    assert count_rows_after(script) == 2
+
+
+def test_child_keeps_its_writes_if_it_first_opens_a_plain_connection(count_rows_after):
+    script = """
+        start_thread()
+        connections = []
+        child = Child(lambda: connections.append(sqlite3.connect(path)), write, write, crash)
+        child.step(), child.step()
+        owner.close()
+        child.step(), child.step()
+    """
+    assert count_rows_after(script) == 3
+
+
+def test_child_continues_if_a_connection_cannot_be_closed(count_rows_after):
+    script = """
+        from taskmq.transport.sql.sqlite import forks
+        start_thread()
+        close, forks.CLOSE_TIMEOUT = forks.SqliteConnection.close, 0.01
+        forks.SqliteConnection.close = lambda _: threading.Event().wait()  # as if one of SQLite's mutexes were locked
+        Child(crash).step()
+        forks.SqliteConnection.close = close
+    """
+    assert count_rows_after(script) == 1

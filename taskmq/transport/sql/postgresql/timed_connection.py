@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from selectors import DefaultSelector
 from typing import Any, TypeVar
 
 import psycopg
 from psycopg.abc import PQGen
 
-from taskmq._utils.clock import monotonic
-
 T = TypeVar("T")
+MAX_TIMEOUT = 2_000_000
+"""Seconds. A selector rejects timeouts of 2**31 milliseconds or more."""
 
 
 class TimedConnection(psycopg.Connection[Any]):
@@ -20,23 +21,22 @@ class TimedConnection(psycopg.Connection[Any]):
 
     def wait(self, gen: PQGen[T], *args: Any, **kwargs: Any) -> T:
         try:
-            return super().wait(_with_timeout(gen, self.read_timeout()), *args, **kwargs)
+            return super().wait(_with_timeout(gen, self.fileno(), self.read_timeout()), *args, **kwargs)
         except TimeoutError as error:
             self.close()
             raise psycopg.OperationalError(str(error)) from None
 
 
-def _with_timeout(operation: PQGen[T], timeout: float) -> PQGen[T]:
-    """Run an operation, which psycopg resumes with the socket's events, or periodically with none."""
-    deadline = monotonic() + timeout
+def _with_timeout(operation: PQGen[T], socket: int, timeout: float) -> PQGen[T]:
+    """Run an operation, and wait for its socket before psycopg does, whose older versions have no timeout."""
     try:
         awaited_events = next(operation)
         while True:
-            if events := (yield awaited_events):
-                deadline = monotonic() + timeout
-            elif monotonic() > deadline:
-                raise TimeoutError(f"no response within {timeout:g} s")
-            awaited_events = operation.send(events)
+            with DefaultSelector() as selector:
+                selector.register(socket, awaited_events)
+                if not selector.select(min(timeout, MAX_TIMEOUT)):
+                    raise TimeoutError(f"no response within {timeout:g} s")
+            awaited_events = operation.send((yield awaited_events))
     except StopIteration as stop:
         result: T = stop.value
         return result

@@ -39,7 +39,7 @@ from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
 from taskmq.transport.sql.sqlite.errors import map_errors, translate
 from taskmq.transport.sql.sqlite.file_identity import FileIdentity
-from taskmq.transport.sql.sqlite.forks import ForkGate, SqliteConnection, inherited_connections
+from taskmq.transport.sql.sqlite.forks import ForkGate, SqliteConnection
 from taskmq.transport.sql.sqlite.ranking import WatchingRanker
 from taskmq.transport.sql.sqlite.session import SqliteSession
 from taskmq.transport.sql.sqlite.wakeup import Wakeup
@@ -335,7 +335,6 @@ def connect(settings: Settings) -> SqliteConnection:
         ) from error
     if not has_directory:
         raise ConfigError(f"the directory of {settings.path} does not exist; create it first")
-    inherited_connections.close()
     make_private(settings.path)
     connection = sqlite3.connect(
         settings.path,

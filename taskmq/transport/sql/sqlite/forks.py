@@ -1,28 +1,29 @@
 """Make SQLite safe to use on both sides of fork().
 
 A fork waits while a thread is inside SQLite, because the child would inherit mutexes that are never released.
-Every use of a connection passes through a gate. Before a fork, the gates close and wait until all threads have left.
+Every statement passes through a gate. Before a fork, the gates close and wait until all threads have left.
 Afterwards the parent reopens them, and the child, which has no other threads, resets them.
 
 The child inherits SQLite's record of its file locks, but not the locks. While an inherited connection is open, new
 connections therefore take no lock, and another process may delete the write-ahead log that they use. The child closes
-the inherited connections before it opens its own.
+the inherited connections immediately, because a daemon may later reuse their file descriptors.
 """
 
 from __future__ import annotations
 
-import atexit
 import sqlite3
+import sys
 import threading
 import time
 import weakref
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from taskmq._utils import system
-from taskmq._utils.fork_safety import renew_in_forks
 
 FORK_TIMEOUT = 5.0
 """Seconds that a fork waits for a long transaction before it proceeds anyway."""
+CLOSE_TIMEOUT = 1.0
+"""Seconds that the child of a process with threads waits for its inherited connections to close."""
 
 
 class SqliteConnection(sqlite3.Connection):
@@ -59,7 +60,7 @@ class ForkGate:
         """Record a connection that is used only inside this gate."""
         self._paths[connection] = path
 
-    def idle_connections(self) -> dict[SqliteConnection, str]:
+    def closable_connections(self) -> dict[SqliteConnection, str]:
         """Return the open connections with their paths, or none if a thread is still inside the gate."""
         if self._inside:
             return {}
@@ -86,37 +87,14 @@ class ForkGate:
 
 
 _gates: weakref.WeakSet[ForkGate] = weakref.WeakSet()
-
-
-class InheritedConnections:
-    """The connections that this process has inherited through a fork."""
-
-    def __init__(self) -> None:
-        self.paths: dict[SqliteConnection, str] = {}
-        renew_in_forks(self, InheritedConnections._make_lock)
-
-    def _make_lock(self) -> None:
-        self._closing = threading.Lock()
-
-    def close(self) -> None:
-        """Close the connections without changing their files.
-
-        If SQLite got the write lock, it would delete the write-ahead log, which by now may be another process's log.
-        """
-        with self._closing:
-            while self.paths:
-                connection, path = self.paths.popitem()
-                with suppress(OSError), system.block_write_locks(path):  # the file may have been moved or deleted
-                    connection.close()
-
-
-inherited_connections = InheritedConnections()
-atexit.register(inherited_connections.close)
+_parent = threading.local()
+"""Facts that the forking thread records for the child."""
 
 
 def _before() -> None:
     for gate in list(_gates):
         gate.close()
+    _parent.has_threads = len(sys._current_frames()) > 1
 
 
 def _after_in_parent() -> None:
@@ -125,9 +103,29 @@ def _after_in_parent() -> None:
 
 
 def _after_in_child() -> None:
+    paths: dict[SqliteConnection, str] = {}
     for gate in list(_gates):
-        inherited_connections.paths.update(gate.idle_connections())
+        paths |= gate.closable_connections()
         gate.reset()
+    if paths and _parent.has_threads:
+        # A thread that used SQLite outside taskmq may have left a mutex locked, which must not block the child.
+        closer = threading.Thread(target=_close_inherited, args=(paths,), name="taskmq-sqlite-close", daemon=True)
+        closer.start()
+        closer.join(CLOSE_TIMEOUT)
+    else:
+        _close_inherited(paths)
+
+
+def _close_inherited(paths: dict[SqliteConnection, str]) -> None:
+    """Close inherited connections without changing their files.
+
+    If SQLite got the write lock, it would delete the write-ahead log, which by now may be another process's log.
+    """
+    for connection, path in paths.items():
+        with ExitStack() as stack:
+            with suppress(OSError):  # the file cannot be opened, or another process has the write lock
+                stack.enter_context(system.block_write_locks(path))
+            connection.close()
 
 
 system.register_at_fork(before=_before, after_in_parent=_after_in_parent, after_in_child=_after_in_child)

@@ -65,7 +65,7 @@ class Work(msgspec.Struct, array_like=True, gc=False):
     """The deliveries of a ``BatchDelivery``."""
     token: int | str | None = None
     """The store's token, with which the child writes checkpoints. Other types are not sent."""
-    clock_offset: float | None = None
+    monotonic_offset: float | None = None
 
 
 class Batch(msgspec.Struct, array_like=True, tag=1):
@@ -228,7 +228,7 @@ def work(number: int, usable_until: float, delivery: Delivery) -> Work:
         delivery.version,
         [work(number, usable_until, item) for item in delivery.items] if type(delivery) is BatchDelivery else None,
         delivery.token if type(delivery.token) in (int, str) else None,
-        delivery._clock_offset,
+        delivery._monotonic_offset,
     )
 
 
@@ -253,5 +253,5 @@ def delivery(work: Work) -> Delivery:
         created_at=work.created_at,
         version=work.version,
         token=work.token,
-        _clock_offset=work.clock_offset,
+        _monotonic_offset=work.monotonic_offset,
     )
