@@ -39,6 +39,7 @@ on_each_database = pytest.mark.parametrize("kit", FACTORIES.values(), ids=FACTOR
 @pytest.fixture
 def set_clock_error(monkeypatch):
     """Return a function that sets this process's time of day wrong by a number of seconds."""
+    monkeypatch.setattr("taskmq._utils.ids._last_ms", 0)  # later tests must not get ids from the future
 
     def set_error(seconds):
         monkeypatch.setattr(time, "time_ns", lambda: machine_time_ns() + seconds * 10**9)
