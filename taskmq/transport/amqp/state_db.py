@@ -215,19 +215,20 @@ class StateDatabase:
 
     # ── running and finished tasks ──
 
-    def duplicates(self, claimed: Mapping[str, int]) -> set[str]:
-        """Record the claimed copy of each task, and return the ids of duplicates that must not start."""
+    def claim_copies(self, claimed: Mapping[str, int]) -> dict[str, int]:
+        """Record each task's claimed copy unless it has one, and return the copy that may run, by unfinished task."""
         conditions = self._in_namespace, tasks.c.id.in_(list(claimed))
 
-        def work(connection: Connection) -> set[str]:
+        def work(connection: Connection) -> dict[str, int]:
             seen = select(tasks.c.id, tasks.c.state, tasks.c.copy).where(*conditions).order_by(tasks.c.id)
             rows = connection.execute(seen.with_for_update()).all()
-            finished = {row.id for row in rows if row.state in ENDED or row.copy not in (None, claimed[row.id])}
+            finished = {row.id for row in rows if row.state in ENDED}
             new_copies = {row.id: claimed[row.id] for row in rows if row.copy is None and row.id not in finished}
             if new_copies:
                 change = update(tasks).where(self._in_namespace, tasks.c.id.in_(list(new_copies)))
                 connection.execute(change.values(copy=case(new_copies, value=tasks.c.id), placed=1))
-            return finished
+            copies = {**claimed, **{row.id: row.copy for row in rows if row.copy is not None}}
+            return {task_id: copy for task_id, copy in copies.items() if task_id not in finished}
 
         return self._write(work)
 

@@ -125,11 +125,11 @@ class StatefulAmqpTransport(AmqpTransport):
         for message in messages:
             if message.task.copy is not None:
                 copies.setdefault(message.task.id, message.task.copy)
-        duplicate_ids = self._state_db.duplicates(copies) if copies else set()
+        runnable_copies = self._state_db.claim_copies(copies) if copies else {}
         duplicates = [
             message
             for message in messages
-            if message.task.id in duplicate_ids or copies.get(message.task.id, message.task.copy) != message.task.copy
+            if message.task.id in copies and (message.task.id, message.task.copy) not in runnable_copies.items()
         ]
         self._finish([SettleResult(message, message.task, TaskState.CANCELLED) for message in duplicates])
         return [message for message in messages if message not in duplicates]

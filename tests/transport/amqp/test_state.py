@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
+import msgspec
 import pytest
 from sqlalchemy import text, update
 
@@ -19,6 +20,7 @@ from taskmq import App, Retry, TaskState, outcome
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed, TransportUnavailable
 from taskmq.message import Delivery
 from taskmq.testing.conformance.kit import Kit
+from taskmq.transport.amqp.records import decode
 from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
 from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement
@@ -182,10 +184,10 @@ def test_two_messages_of_a_task_are_never_both_started(app: App) -> None:
     with ThreadPoolExecutor(1) as other:
         with memory._database.write() as first:
             first.execute(update(tasks).values(copy=1))
-            second = other.submit(memory.duplicates, {task_id: 2})
+            second = other.submit(memory.claim_copies, {task_id: 2})
             with memory._read() as third:
                 until(lambda: third.scalar(waiting))
-        assert second.result(20) == {task_id}
+        assert second.result(20) == {task_id: 1}
 
 
 def test_redis_is_rejected_as_state_database() -> None:
@@ -265,7 +267,26 @@ def test_state_database_is_unavailable_while_all_its_connections_are_busy(app: A
 @pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)
 def test_claim_records_the_copy_of_each_of_its_tasks(app: App) -> None:
     first, second = (handle.id for handle in app.enqueue_many(app.ref("send").using(key=key).message() for key in "ab"))
-    duplicates, large_copy = app.store._state_db.duplicates, 2**53 - 1
-    assert duplicates({first: 0, second: large_copy}) == set()
-    assert duplicates({first: large_copy, second: large_copy}) == {first}
-    assert duplicates({first: 0, second: 0}) == {second}
+    copies = {first: 0, second: 2**53 - 1}
+    assert app.store._state_db.claim_copies(copies) == copies
+    assert app.store._state_db.claim_copies({first: 1, second: 1}) == copies
+
+
+@pytest.mark.parametrize("recorded_copy", [None, 0, 7])
+def test_claim_of_both_messages_of_a_task_keeps_exactly_one(app: App, monkeypatch, recorded_copy) -> None:
+    """A copy is already recorded if an earlier claim has handed its message back."""
+    task_id, store = app.ref("send").using(key="k").enqueue().id, app.store
+    with store._state_db._database.write() as connection:
+        task = decode(connection.execute(tasks.select()).one().body)
+        connection.execute(update(tasks).values(copy=recorded_copy))
+    store._send_late([msgspec.structs.replace(task, copy=7)])
+    take = store._take
+
+    def take_both(*arguments):
+        messages = []
+        until(lambda: messages.extend(take(*arguments)[0]) or len(messages) == 2)
+        return messages, False
+
+    monkeypatch.setattr(store, "_take", take_both)
+    deliveries = store.reserve(Reserve(queues=["default"], limit=2, worker="w", lease=HOUR)).deliveries
+    assert [(delivery.id, delivery.token.task.copy) for delivery in deliveries] == [(task_id, recorded_copy or 0)]
