@@ -49,7 +49,8 @@ else:
 def block_write_locks(path: str) -> Iterator[None]:
     """Keep every process, including this one, from taking a POSIX write lock on a file.
 
-    Raises OSError if such a lock is held. Leaving the block drops all POSIX locks that this process has on the file.
+    Raises BlockingIOError if such a lock is held. Leaving the block drops all POSIX locks that this process has on the
+    file.
     """
     with open(path, "rb") as file:
         if sys.platform == "linux":

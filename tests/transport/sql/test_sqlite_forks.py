@@ -143,3 +143,26 @@ def test_child_continues_if_a_connection_cannot_be_closed(count_rows_after):
         forks.SqliteConnection.close = close
     """
     assert count_rows_after(script) == 1
+
+
+def test_child_keeps_the_log_of_a_crashed_process_if_the_file_was_locked_at_first(count_rows_after):
+    script = """
+        from taskmq._utils import system
+        writing_child = Child(os.getpid, write, crash)
+        writing_child.step()
+        reader, writer = os.pipe()
+        block_write_locks = system.block_write_locks
+
+        def report_a_lock_once(_):  # as if another process had been closing the file
+            system.block_write_locks = block_write_locks
+            raise BlockingIOError
+
+        before_cleanup.append(lambda: os.read(reader, 1))
+        system.block_write_locks = report_a_lock_once
+        idle_child = Child(sys.exit)
+        owner.close()
+        writing_child.step(), writing_child.step()
+        os.write(writer, b".")
+        idle_child.step()
+    """
+    assert count_rows_after(script) == 2

@@ -24,6 +24,8 @@ FORK_TIMEOUT = 5.0
 """Seconds that a fork waits for a long transaction before it proceeds anyway."""
 CLOSE_TIMEOUT = 1.0
 """Seconds that the child of a process with threads waits for its inherited connections to close."""
+LOCK_TIMEOUT = 0.5
+"""Seconds that a child waits for another process's write lock before it closes its inherited connections anyway."""
 
 
 class SqliteConnection(sqlite3.Connection):
@@ -117,15 +119,27 @@ def _after_in_child() -> None:
 
 
 def _close_inherited(paths: dict[SqliteConnection, str]) -> None:
-    """Close inherited connections without changing their files.
+    """Close inherited connections while write locks on their files are blocked.
 
     If SQLite got the write lock, it would delete the write-ahead log, which by now may be another process's log.
     """
+    deadline = time.monotonic() + LOCK_TIMEOUT
     for connection, path in paths.items():
-        with ExitStack() as stack:
-            with suppress(OSError):  # the file cannot be opened, or another process has the write lock
-                stack.enter_context(system.block_write_locks(path))
+        with _block_write_locks(path, deadline):
             connection.close()
+
+
+def _block_write_locks(path: str, deadline: float) -> ExitStack:
+    """Return a context that blocks write locks, or an empty one if the file cannot be opened or stays locked."""
+    stack = ExitStack()
+    while True:
+        try:
+            stack.enter_context(system.block_write_locks(path))
+        except OSError as error:
+            if isinstance(error, BlockingIOError) and time.monotonic() < deadline:
+                time.sleep(0.001)
+                continue
+        return stack
 
 
 system.register_at_fork(before=_before, after_in_parent=_after_in_parent, after_in_child=_after_in_child)
