@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -18,6 +19,7 @@ from kombu.common import Broadcast
 from msgspec.structs import replace
 
 from taskmq import App, ConfigError, IdempotencyConflict, InvalidArgument, Limit, PayloadTooLarge, TaskState, current
+from taskmq._utils.clock import SECOND, SystemClock
 from taskmq.celery import app_for, large_bodies
 from taskmq.celery.worker import load
 from taskmq.policy.lease import MAX_BLAMED
@@ -620,7 +622,10 @@ def test_worker_can_have_a_node_name(app):
     assert calls[0]["options"]["queues"] == ["celery", "gpu"]
 
 
-def test_task_without_acks_late_survives_the_loss_of_its_lease(app, add):
+@pytest.mark.parametrize("store_clock_offset", [0, 3600 * SECOND])
+def test_task_without_acks_late_survives_the_loss_of_its_lease(app, add, monkeypatch, store_clock_offset):
+    monkeypatch.setattr(SystemClock, "now", lambda _: time.time_ns() // 1000 + store_clock_offset)
+
     @app.task(bind=True)
     def encode(self):
         context, store = current(), app_for(app).store
@@ -629,7 +634,7 @@ def test_task_without_acks_late_survives_the_loss_of_its_lease(app, add):
             store.extend(Extend(items=[Renewal(replace(context._delivery, lease=1), started=True)]))
             until(lambda: store.reserve(Reserve(queues=["celery"], limit=1, worker="other", lease=10**6)) and is_lost())
             worker._heartbeat._renew(list(worker._settling.ledger), 0.0, {})
-            context._delivery.lease_until = 0
+            context._delivery.lease_until = store.now() - 600 * SECOND
             assert not context.cancelled
             raise self.retry(countdown=0)
         return 1

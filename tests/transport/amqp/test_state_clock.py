@@ -120,6 +120,7 @@ class ServerWithClock:
 @pytest.mark.parametrize("step", [-HOUR, HOUR])
 def test_first_call_after_an_interval_or_a_jump_follows_the_server(set_clock_error, monkeypatch, step):
     monkeypatch.setattr(state_clock, "SYNC_TIMEOUT", 60)
+    monkeypatch.setattr(state_clock, "SYNC_INTERVAL", HOUR / 2)
     server = ServerWithClock()
     clock = StateClock(server.read_clock)
     server.error = step
