@@ -55,15 +55,14 @@ class AmqpReserving(AmqpSettling):
         runnable, results = [], []
         unsettled = messages  # after an error, these go back to the broker
         try:
-            for message in messages:
+            unsettled = self._without_duplicates(messages)  # first, because an expired duplicate must not end its task
+            for message in unsettled:
                 message.worker = params.worker
                 result = self._check_claimable(message, accepts, now)
                 if result is None:
                     runnable.append(message)
                 else:
                     results.append(result)
-            runnable = self._without_duplicates(runnable)
-            unsettled = [*runnable, *(result.message for result in results)]
             self._apply_results(results, now)
             unsettled = runnable
             self._add_crash_guards(runnable, now)
@@ -74,7 +73,8 @@ class AmqpReserving(AmqpSettling):
             last = runnable[-1].task
             self._last_claimed[last.queue, 0 if last.partition else last.priority] = last.available_at
         deliveries = [self._make_delivery(message, params, now) for message in runnable]
-        return Reserved(deliveries=deliveries, more=has_more or bool(results), next_due=self._next_due())
+        has_more = has_more or len(runnable) < len(messages)
+        return Reserved(deliveries=deliveries, more=has_more, next_due=self._next_due())
 
     def _without_duplicates(self, messages: list[ReceivedMessage]) -> list[ReceivedMessage]:
         """Return all messages. Only the subclass with a state database can detect duplicates and drop them."""

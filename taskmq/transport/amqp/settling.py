@@ -111,8 +111,12 @@ class AmqpSettling(AmqpCrashDetection):
         return connected
 
     def _apply_results(self, results: Sequence[SettleResult], now: int) -> None:
-        """Record outcomes and publish follow-up messages, and only then acknowledge the original messages."""
+        """Record outcomes, and then apply them in the broker."""
         self._record_outcomes(results)
+        self._publish_and_finish(results, now)
+
+    def _publish_and_finish(self, results: Sequence[SettleResult], now: int) -> None:
+        """Publish retries and dead letters, and only then acknowledge the original messages."""
         tasks: list[tuple[StoredTask, HandlerVersion | None]] = []
         dead_letters: list[OutgoingMessage] = []
         for result in results:

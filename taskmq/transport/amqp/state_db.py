@@ -6,12 +6,9 @@ Waiting tasks are stored only in the broker. The database has a row for:
 * each running task, from its first heartbeat on;
 * each task with an idempotency key or from a schedule, written before it is sent so that duplicates can be detected.
 
-Rows of the last kind form an outbox. A row that is not ``placed`` has not been confirmed by the broker, and maintenance
-sends it again. This can create a second message for one task. A claim drops such a duplicate if the row shows that the
-task has finished or that another of its messages was claimed.
-
-A task's ``copy`` number distinguishes its messages: the first has 0, and each message that is sent again has a random
-number. tables.py describes the columns.
+Rows of the last kind and those of replayed tasks form an outbox. A row that is not ``placed`` has not been confirmed by
+the broker, and maintenance sends it again. This can create a second message for one task, which a claim drops
+(duplicates.py). tables.py describes the columns.
 """
 
 from __future__ import annotations
@@ -20,6 +17,7 @@ import hashlib
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
@@ -29,6 +27,7 @@ from sqlalchemy.exc import IntegrityError, ProgrammingError
 from taskmq.errors import TransportError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.state import Progress, TaskInfo, TaskState
+from taskmq.transport.amqp.duplicates import RecordedTask
 from taskmq.transport.amqp.records import StoredTask, decode, encode, info
 from taskmq.transport.amqp.state_clock import StateClock
 from taskmq.transport.amqp.tables import metadata, schedules, tasks
@@ -74,7 +73,9 @@ class Ended(NamedTuple):
 
 def _are_different_deliveries(first: StoredTask, second: StoredTask) -> bool:
     """Return whether two tasks with one id are deliveries of the same enqueue, and not a task that reuses the id."""
-    return first.created_at == second.created_at and first.epoch != second.epoch
+    # A retry can have the same epoch as a redelivery of the message that it was meant to replace.
+    is_same_delivery = (first.epoch, first.available_at) == (second.epoch, second.available_at)
+    return first.created_at == second.created_at and not is_same_delivery
 
 
 def _is_outcome_of(ended_task: StoredTask, task: StoredTask, epoch: int) -> bool:
@@ -215,22 +216,36 @@ class StateDatabase:
 
     # ── running and finished tasks ──
 
-    def claim_copies(self, claimed: Mapping[str, int]) -> dict[str, int]:
-        """Record each task's claimed copy unless it has one, and return the copy that may run, by unfinished task."""
-        conditions = self._in_namespace, tasks.c.id.in_(list(claimed))
+    def _lock_rows(self, connection: Connection, messages: Sequence[StoredTask]) -> dict[str, RecordedTask]:
+        """Lock the rows of these messages' tasks, and return them by task id."""
+        conditions = self._in_namespace, tasks.c.id.in_([task.id for task in messages])
+        query = select(tasks.c.id, tasks.c.state, tasks.c.copy, tasks.c.body).where(*conditions).order_by(tasks.c.id)
+        rows = connection.execute(query.with_for_update())
+        return {row.id: RecordedTask(decode(row.body), row.copy, row.state in ENDED) for row in rows}
 
-        def work(connection: Connection) -> dict[str, int]:
-            seen = select(tasks.c.id, tasks.c.state, tasks.c.copy).where(*conditions).order_by(tasks.c.id)
-            rows = connection.execute(seen.with_for_update()).all()
-            finished = {row.id for row in rows if row.state in ENDED}
-            new_copies = {row.id: claimed[row.id] for row in rows if row.copy is None and row.id not in finished}
+    def claim_copies(self, messages: Sequence[StoredTask]) -> list[bool]:
+        """Record the first claimed copy of each task, and return for each message whether it may run."""
+
+        def work(connection: Connection) -> list[bool]:
+            rows, new_copies, may_run = self._lock_rows(connection, messages), {}, []
+            for task in messages:
+                row = rows.setdefault(task.id, RecordedTask(task, task.copy, has_ended=False))
+                if row.claimed_copy is None and row.describes(task):
+                    row.claimed_copy = new_copies[task.id] = task.copy
+                may_run.append(not row.is_duplicate(task))
             if new_copies:
                 change = update(tasks).where(self._in_namespace, tasks.c.id.in_(list(new_copies)))
                 connection.execute(change.values(copy=case(new_copies, value=tasks.c.id), placed=1))
-            copies = {**claimed, **{row.id: row.copy for row in rows if row.copy is not None}}
-            return {task_id: copy for task_id, copy in copies.items() if task_id not in finished}
+            return may_run
 
         return self._write(work)
+
+    def recorded_failures(self, task_ids: Sequence[str]) -> dict[str, RecordedTask]:
+        """Return the rows of the failed tasks among these, by task id."""
+        conditions = *self._visible(), tasks.c.id.in_(task_ids), tasks.c.state == TaskState.FAILED.value
+        with self._read() as connection:
+            rows = connection.execute(select(tasks.c.id, tasks.c.copy, tasks.c.body).where(*conditions)).all()
+        return {row.id: RecordedTask(decode(row.body), row.copy, has_ended=True) for row in rows}
 
     def record_running(self, started: Sequence[tuple[StoredTask, int, str, Progress | None]], until: int) -> None:
         """Record that these tasks are running, with leases that end at ``until``.
@@ -238,14 +253,15 @@ class StateDatabase:
         Each task comes with its delivery's epoch, its worker and its progress. A renewal can arrive after its delivery
         has finished the task, and then changes nothing.
         """
+        tasks_by_id = {task.id: task for task, *_ in started}  # a worker can hold two messages of one task
         now = self._now()
 
         def work(connection: Connection) -> None:
-            ids = [task.id for task, *_ in started]
-            existing_ids = set(connection.scalars(select(tasks.c.id).where(self._in_namespace, tasks.c.id.in_(ids))))
+            query = select(tasks.c.id).where(self._in_namespace, tasks.c.id.in_(list(tasks_by_id)))
+            existing_ids = set(connection.scalars(query))
             new = [
                 self._row(task, TaskState.RUNNING) | {"placed": 1, "copy": task.copy, "started_at": now}
-                for task, *_ in started
+                for task in tasks_by_id.values()
                 if task.id not in existing_ids
             ]
             if new:
@@ -285,10 +301,10 @@ class StateDatabase:
 
         self._write(work)
 
-    def end(self, ended: Sequence[Ended]) -> set[str]:
+    def end(self, ended: Sequence[Ended]) -> list[StoredTask]:
         """Record the outcomes of these tasks. Repeating the call changes nothing.
 
-        Return the ids of the tasks that have already succeeded in another delivery. Their rows are not changed.
+        Return the tasks that have already succeeded in another delivery. Their rows are not changed.
         """
         rows = [(ending, self._end_row(ending)) for ending in ended]
         new = [row for ending, row in rows if not ending.has_row]
@@ -300,6 +316,21 @@ class StateDatabase:
                 return self._end_known(connection, old)
         except IntegrityError:  # the response to an earlier call was lost, or another delivery has ended
             return self._write(lambda connection: self._end_known(connection, rows))
+
+    def record_dead_letters(self, dead_letters: Sequence[StoredTask]) -> None:
+        """Record the failures of tasks that the broker has moved to the dead letters. Duplicates change nothing."""
+
+        def work(batch: Sequence[StoredTask], connection: Connection) -> None:
+            rows = self._lock_rows(connection, batch)
+            endings = [
+                Ended(task, TaskState.FAILED, None, "", None, has_row=True)
+                for task in batch
+                if task.id not in rows or not rows[task.id].is_duplicate(task)
+            ]
+            self._end_known(connection, [(ending, self._end_row(ending)) for ending in endings])
+
+        for start in range(0, len(dead_letters), BATCH):
+            self._write(partial(work, dead_letters[start : start + BATCH]))
 
     def _end_row(self, ending: Ended) -> dict[str, Any]:
         task, retention = ending.task, ending.task.retention_for(ending.state)
@@ -313,9 +344,9 @@ class StateDatabase:
         }
         return row if retention else row | {"state": DELETED}
 
-    def _end_known(self, connection: Connection, rows: Sequence[tuple[Ended, dict[str, Any]]]) -> set[str]:
-        """Record outcomes in rows that may exist. Return the ids that another delivery has already completed."""
-        superseded_ids = set()
+    def _end_known(self, connection: Connection, rows: Sequence[tuple[Ended, dict[str, Any]]]) -> list[StoredTask]:
+        """Record outcomes in rows that may exist. Return the tasks that another delivery has already completed."""
+        superseded_tasks = []
         for ending, row in rows:
             at = self._in_namespace, tasks.c.id == ending.task.id
             values = {name: value for name, value in row.items() if name not in ("namespace", "id", "key_finished")}
@@ -324,18 +355,20 @@ class StateDatabase:
                 if stored_body is None:
                     connection.execute(insert(tasks), [row])
                 elif _are_different_deliveries(decode(stored_body), ending.task):
-                    superseded_ids.add(ending.task.id)
+                    superseded_tasks.append(ending.task)
                 else:
                     connection.execute(update(tasks).where(*at).values(values))
             free = or_(tasks.c.key_finished == 1, and_(tasks.c.state == DELETED, tasks.c.key_until.is_(None)))
             connection.execute(update(tasks).where(*at, free).values(key_hash=None))
-        return superseded_ids
+        return superseded_tasks
 
     def reset_for_replay(self, task: StoredTask) -> None:
-        """Reset the row of a replayed task to QUEUED."""
+        """Reset the row of a replayed task to QUEUED, and add the task to the outbox."""
         values = {
             "queue": task.queue,
             "state": "QUEUED",
+            "placed": 0,
+            "send_at": self._now() + OUTBOX_DELAY,
             "delete_at": None,
             "copy": None,
             "body": encode(task),

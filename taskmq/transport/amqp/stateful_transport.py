@@ -1,9 +1,9 @@
 """The RabbitMQ store with a state database (``?state=``).
 
 The broker still holds and delivers all waiting tasks. This subclass adds the database writes around the operations of
-``AmqpTransport``. state_db.py explains which tasks have a row, the *outbox* of tasks that the broker has not confirmed,
-and the ``copy`` number that detects duplicate messages. A task is *lost* if its row says RUNNING but its lease has
-ended, and *evicted* if a broker policy has moved it to the dead letters.
+``AmqpTransport``. state_db.py explains which tasks have a row, and the *outbox* of tasks that the broker has not
+confirmed. duplicates.py explains the ``copy`` number. A task is *lost* if its row says RUNNING but its lease has ended,
+and *evicted* if a broker policy has moved it to the dead letters.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import compress
 
 import msgspec
 
@@ -121,18 +122,28 @@ class StatefulAmqpTransport(AmqpTransport):
     # ── work ──
 
     def _without_duplicates(self, messages: list[ReceivedMessage]) -> list[ReceivedMessage]:
-        copies: dict[str, int] = {}
-        for message in messages:
-            if message.task.copy is not None:
-                copies.setdefault(message.task.id, message.task.copy)
-        runnable_copies = self._state_db.claim_copies(copies) if copies else {}
-        duplicates = [
-            message
-            for message in messages
-            if message.task.id in copies and (message.task.id, message.task.copy) not in runnable_copies.items()
-        ]
-        self._finish([SettleResult(message, message.task, TaskState.CANCELLED) for message in duplicates])
+        copies = [message for message in messages if message.task.copy is not None]
+        replies = self._state_db.claim_copies([message.task for message in copies]) if copies else []
+        duplicates = [message for message, may_run in zip(copies, replies, strict=True) if not may_run]
+        if duplicates:
+            self._drop_duplicates(duplicates)
         return [message for message in messages if message not in duplicates]
+
+    def _drop_duplicates(self, messages: Sequence[ReceivedMessage]) -> None:
+        """Acknowledge duplicates. First publish any dead letter that a worker has recorded but not published."""
+        failures = self._state_db.recorded_failures([message.task.id for message in messages])
+        results = [SettleResult(message, message.task, TaskState.CANCELLED) for message in messages]
+        results_without_dead_letter = {
+            (result.task.id, result.task.replays): result
+            for result in results
+            if result.task.id in failures and failures[result.task.id].is_current_message(result.task)
+        }
+        for queue in {result.task.queue for result in results_without_dead_letter.values()}:
+            for task in self._dead_letters(queue):
+                results_without_dead_letter.pop((task.id, task.replays), None)
+        for result in results_without_dead_letter.values():
+            result.task, result.state = failures[result.task.id].task, TaskState.FAILED
+        self._publish_and_finish(results, self.now())
 
     def _apply_results(self, results: Sequence[SettleResult], now: int) -> None:
         super()._apply_results(results, now)
@@ -158,9 +169,9 @@ class StatefulAmqpTransport(AmqpTransport):
             for result in results
             if result.state is not None
         ]
-        superseded_ids = self._state_db.end(ended) if ended else ()
+        superseded_tasks = self._state_db.end(ended) if ended else ()
         for result in results:
-            if result.task.id in superseded_ids:
+            if result.task in superseded_tasks:
                 result.state, result.is_superseded = TaskState.SUCCEEDED, True  # the message is only acknowledged
 
     def extend(self, params: Extend) -> list[Renewed]:
@@ -250,8 +261,7 @@ class StatefulAmqpTransport(AmqpTransport):
 
     def _record_dead_letters(self, selects: Callable[[StoredTask], bool]) -> None:
         """Read all dead letters, and record the selected ones as FAILED in the database."""
-        dead = filter(selects, self._dead_letters())
-        self._state_db.end([Ended(task, TaskState.FAILED, None, "", None, True) for task in dead])
+        self._state_db.record_dead_letters(list(filter(selects, self._dead_letters())))
 
     def _count_dead_letters(self) -> dict[str, int]:
         with self._translated_errors():
@@ -268,17 +278,12 @@ class StatefulAmqpTransport(AmqpTransport):
         now = self.now()
         lost = self._state_db.lost_since(self._lost_checked_at - CLOCK_TOLERANCE)
         ids = self._lost_ids | {task.id for task in lost if task.watched or task.attempt >= task.max_attempts}
-        waiting = (
-            {task.id: task for task in self._state_db.get(sorted(ids)) if task and not task.state.terminal}
-            if ids
-            else {}
-        )
-        sizes = self._count_dead_letters() if waiting else {}
-        if any(sizes.values()) and (sizes != self._lost_counts or waiting.keys() - self._lost_ids):
-            self._record_dead_letters(
-                lambda task: task.error == DIED and task.id in waiting and task.replays == waiting[task.id].replays
-            )
-        self._lost_ids, self._lost_counts, self._lost_checked_at = set(waiting), sizes, now
+        records = self._state_db.get(sorted(ids)) if ids else []
+        waiting_ids = {task.id for task in records if task and not task.state.terminal}
+        sizes = self._count_dead_letters() if waiting_ids else {}
+        if any(sizes.values()) and (sizes != self._lost_counts or waiting_ids - self._lost_ids):
+            self._record_dead_letters(lambda task: task.error == DIED and task.id in waiting_ids)
+        self._lost_ids, self._lost_counts, self._lost_checked_at = waiting_ids, sizes, now
 
     def watch(self, task_id: str, timeout: float) -> bool:
         end, pause = time.monotonic() + timeout, MIN_POLL_INTERVAL
@@ -293,6 +298,12 @@ class StatefulAmqpTransport(AmqpTransport):
     def purge(self, task_ids: Sequence[str]) -> int:
         super().purge(task_ids)
         return self._state_db.purge(task_ids)
+
+    def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
+        replies = super().replay(task_ids, queue)
+        with suppress(TransportError):  # the tasks have been sent, and claims drop the copies that maintenance sends
+            self._state_db.mark_confirmed(list(compress(task_ids, replies)))
+        return replies
 
     def _with_new_budget(self, task: StoredTask) -> StoredTask:
         task = msgspec.structs.replace(super()._with_new_budget(task), copy=0)

@@ -142,8 +142,8 @@ def _open_sqlite(url: str) -> tuple[Engine, AbstractContextManager[None]]:
 class Database:
     """Runs transactions. Driver errors other than IntegrityError are converted to taskmq errors.
 
-    With ``has_timeouts``, the URL's ``read_timeout`` applies on PostgreSQL, as it always does on MySQL. Migrations must
-    run without that limit.
+    With ``has_timeouts``, the URL's ``read_timeout`` applies on PostgreSQL, as it always does on MySQL. So do the idle
+    and lock timeouts that are derived from that value. Migrations must run without these limits.
     """
 
     def __init__(self, url: str, *, has_timeouts: bool = False) -> None:

@@ -20,7 +20,7 @@ from taskmq import App, Retry, TaskState, outcome
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed, TransportUnavailable
 from taskmq.message import Delivery
 from taskmq.testing.conformance.kit import Kit
-from taskmq.transport.amqp.records import decode
+from taskmq.transport.amqp.records import StoredTask, decode
 from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
 from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement
@@ -42,6 +42,12 @@ def _state(kind: str, folder: Path) -> str:
     if kind == "mariadb":
         return mariadb_server().url(mariadb_server().place(str(folder)))
     return f"sqlite:///{folder}/state.db"
+
+
+def copy_of(app: App, task_id: str, copy: int) -> StoredTask:
+    with app.store._state_db._read() as connection:
+        row = connection.execute(tasks.select().where(tasks.c.id == task_id)).one()
+    return msgspec.structs.replace(decode(row.body), copy=copy)
 
 
 @pytest.fixture
@@ -184,10 +190,10 @@ def test_two_messages_of_a_task_are_never_both_started(app: App) -> None:
     with ThreadPoolExecutor(1) as other:
         with memory._database.write() as first:
             first.execute(update(tasks).values(copy=1))
-            second = other.submit(memory.claim_copies, {task_id: 2})
+            second = other.submit(memory.claim_copies, [copy_of(app, task_id, 2)])
             with memory._read() as third:
                 until(lambda: third.scalar(waiting))
-        assert second.result(20) == {task_id: 1}
+        assert second.result(20) == [False]
 
 
 def test_redis_is_rejected_as_state_database() -> None:
@@ -267,9 +273,10 @@ def test_state_database_is_unavailable_while_all_its_connections_are_busy(app: A
 @pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)
 def test_claim_records_the_copy_of_each_of_its_tasks(app: App) -> None:
     first, second = (handle.id for handle in app.enqueue_many(app.ref("send").using(key=key).message() for key in "ab"))
-    copies = {first: 0, second: 2**53 - 1}
-    assert app.store._state_db.claim_copies(copies) == copies
-    assert app.store._state_db.claim_copies({first: 1, second: 1}) == copies
+    claim_copies = app.store._state_db.claim_copies
+    copies = [copy_of(app, first, 0), copy_of(app, second, 2**53 - 1)]
+    assert claim_copies(copies) == [True, True]
+    assert claim_copies([copy_of(app, first, 1), copy_of(app, second, 0), *copies]) == [False, False, True, True]
 
 
 @pytest.mark.parametrize("recorded_copy", [None, 0, 7])
@@ -277,9 +284,8 @@ def test_claim_of_both_messages_of_a_task_keeps_exactly_one(app: App, monkeypatc
     """A copy is already recorded if an earlier claim has handed its message back."""
     task_id, store = app.ref("send").using(key="k").enqueue().id, app.store
     with store._state_db._database.write() as connection:
-        task = decode(connection.execute(tasks.select()).one().body)
         connection.execute(update(tasks).values(copy=recorded_copy))
-    store._send_late([msgspec.structs.replace(task, copy=7)])
+    store._send_late([copy_of(app, task_id, 7)])
     take = store._take
 
     def take_both(*arguments):

@@ -1,0 +1,35 @@
+"""Decide which of a task's messages may run the task or end it.
+
+A task in the outbox of the state database can be sent more than once. Its ``copy`` number distinguishes the messages:
+the first has 0, and each message that is sent again has a random number. The task's row records the copy that is
+claimed first, and a retry keeps that number. A replay increases ``replays`` and starts again with no claimed copy.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from taskmq.transport.amqp.records import StoredTask
+
+
+@dataclass(slots=True)
+class RecordedTask:
+    """The values of a task's row that identify its current message."""
+
+    task: StoredTask
+    claimed_copy: int | None
+    has_ended: bool
+
+    def describes(self, task: StoredTask) -> bool:
+        """Return whether the row belongs to the same enqueue or replay as this message."""
+        return (task.created_at, task.replays) == (self.task.created_at, self.task.replays)
+
+    def is_current_message(self, task: StoredTask) -> bool:
+        """Return whether the row describes this message, and no other copy has been claimed."""
+        return self.describes(task) and self.claimed_copy in (None, task.copy or 0)
+
+    def is_duplicate(self, task: StoredTask) -> bool:
+        """Return whether this message must neither run the task nor end it."""
+        if self.describes(task):
+            return self.has_ended or not self.is_current_message(task)
+        return task.created_at == self.task.created_at and task.replays < self.task.replays

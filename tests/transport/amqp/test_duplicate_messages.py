@@ -1,0 +1,163 @@
+"""A second message of a task changes neither its runs nor its outcome, and a failed task can always be replayed."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from unittest.mock import patch
+
+import msgspec
+import pytest
+
+from taskmq import Retry, TaskState, outcome
+from taskmq.errors import TransportUnavailable
+from taskmq.transport.amqp import state_db
+from taskmq.transport.amqp.records import EVICTED
+from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
+from tests.support.rabbitmq_server import GROUP
+from tests.support.waiting import until
+from tests.transport.amqp.test_state import HOUR, app  # noqa: F401
+
+pytestmark = GROUP
+FAILURE = outcome.Dead("permanent", "OSError")
+
+
+@pytest.fixture
+def store(app):  # noqa: F811
+    return app.store
+
+
+@pytest.fixture
+def send(app):  # noqa: F811
+    return app.ref("send")
+
+
+def claim(store):
+    """Wait for the next delivery, and return it."""
+    deliveries, params = [], Reserve(queues=["default"], limit=1, worker="w", lease=HOUR)
+    until(lambda: deliveries.extend(store.reserve(params).deliveries) or deliveries)
+    return deliveries[0]
+
+
+def settle(store, delivery, ending):
+    return store.settle(Settle(items=[Settlement(delivery, ending)]))[0]
+
+
+def settle_without_acknowledgement(store, delivery, ending):
+    """Settle a delivery whose message the broker then delivers again, as after the loss of a node."""
+    finish = store._finish
+    with patch.object(store, "_finish", lambda results: finish([replace(r, is_requeued=True) for r in results])):
+        settle(store, delivery, ending)
+
+
+def enqueue_twice(store, task):
+    """Send a keyed task twice, as when its producer stops before it has recorded the broker's confirmation."""
+    with patch.object(store._state_db, "mark_confirmed"):
+        task.enqueue()
+    return task.enqueue()
+
+
+def claim_only_duplicates(store):
+    """Claim until a message has been received, and check that no task is delivered."""
+    with patch.object(store, "_finish", wraps=store._finish) as finish:
+
+        def has_dropped_a_message():
+            assert not store.reserve(Reserve(queues=["default"], limit=1, worker="w", lease=HOUR)).deliveries
+            return any(call.args[0] for call in finish.call_args_list)
+
+        until(has_dropped_a_message)
+
+
+@pytest.mark.parametrize("is_expired", [False, True])
+@pytest.mark.parametrize(
+    "ending", [outcome.Retry(0, "OSError"), outcome.Defer(0), FAILURE], ids=["retry", "defer", "replay"]
+)
+def test_second_message_does_not_replace_the_next_run(store, send, monkeypatch, ending, is_expired):
+    handle = enqueue_twice(store, send.using(key="k", expires=600))
+    first = claim(store)
+    if is_expired:
+        monkeypatch.setattr(store, "now", lambda now=store.now: now() + HOUR)
+    settle(store, first, ending)
+    if ending is FAILURE:
+        assert store.replay([handle.id]) == [True]
+    last_id = send.enqueue().id
+
+    second = claim(store)
+
+    assert (second.id, second.expires_at) == (handle.id, None)
+    assert settle(store, second, outcome.Ack())
+    assert claim(store).id == last_id
+    assert handle.state() is TaskState.SUCCEEDED
+
+
+@pytest.mark.parametrize("partition", [None, "order-1"])
+@pytest.mark.parametrize("is_dead_letter_sent", [False, True])
+def test_interrupted_failure_leaves_one_dead_letter(store, send, is_dead_letter_sent, partition):
+    handle = send.using(key="k", ordered_by=partition).enqueue()
+    delivery = claim(store)
+    failing_step = "_finish" if is_dead_letter_sent else "_send"
+    with (
+        patch.object(store, failing_step, side_effect=TransportUnavailable("lost")),
+        pytest.raises(TransportUnavailable),
+    ):
+        settle(store, delivery, FAILURE)
+    settle(store, delivery, outcome.Yield())  # the broker does the same when the worker stops
+
+    claim_only_duplicates(store)
+
+    assert handle.state() is TaskState.FAILED
+    assert [(task.id, task.error) for task in store._dead_letters()] == [(handle.id, "OSError")]
+    assert store.replay([handle.id]) == [True]
+    assert claim(store).id == handle.id
+
+
+@pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)
+@pytest.mark.parametrize("evicted_message", ["claimed", "second", "before-replay"])
+def test_only_the_eviction_of_the_current_message_fails_a_task(store, send, evicted_message):
+    handle = send.using(key="k").enqueue()
+    delivery = claim(store)
+    copy = 7 if evicted_message == "second" else 0
+    evicted_task = msgspec.structs.replace(delivery.token.task, copy=copy, reason=EVICTED, ended_at=store.now())
+    if evicted_message == "before-replay":
+        settle(store, delivery, FAILURE)
+        store.replay([handle.id])
+    store._queue_registry.have(dead={"default"})
+    store._send([], store.now(), [store._dead_letter_message(evicted_task)])
+
+    store._record_dead_letters(lambda task: task.reason == EVICTED)
+
+    assert handle.state() is (TaskState.FAILED if evicted_message == "claimed" else TaskState.QUEUED)
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_replay_sends_one_message_even_if_it_is_interrupted(store, send, monkeypatch, is_interrupted):
+    monkeypatch.setattr(state_db, "OUTBOX_DELAY", 0)
+    handle = send.enqueue()
+    settle(store, claim(store), FAILURE)
+    error = TransportUnavailable("lost") if is_interrupted else None
+    with (
+        patch.object(store, "_outgoing_message", wraps=store._outgoing_message, side_effect=error),
+        suppress(TransportUnavailable),
+    ):
+        store.replay([handle.id])
+    assert len(store._state_db.overdue_tasks()) == is_interrupted
+
+    store.maintain(Maintain())
+
+    assert claim(store).id == handle.id
+
+
+def test_success_stands_against_another_message_with_the_same_epoch(store, send):
+    handle = send.enqueue()
+    settle_without_acknowledgement(store, claim(store), outcome.Retry(0, "OSError"))
+    settlements = [Settlement(claim(store), ending) for ending in (outcome.Ack(), FAILURE)]
+    assert store.settle(Settle(items=settlements)) == [True, False]
+    assert handle.state() is TaskState.SUCCEEDED
+
+
+def test_two_messages_of_a_task_are_renewed_together_with_separate_crash_guards(store, send):
+    send.using(retry=Retry(max_attempts=1)).enqueue()
+    settle_without_acknowledgement(store, claim(store), outcome.Defer(0))
+    deliveries = claim(store), claim(store)
+    store.extend(Extend(items=[Renewal(delivery, started=True) for delivery in deliveries]))
+    assert len({delivery.token.guard for delivery in deliveries}) == 2
