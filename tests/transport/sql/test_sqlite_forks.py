@@ -147,7 +147,10 @@ def test_child_continues_if_a_connection_cannot_be_closed(count_rows_after):
 
 def test_child_keeps_the_log_of_a_crashed_process_if_the_file_was_locked_at_first(count_rows_after):
     script = """
+        import time, types
         from taskmq._utils import system
+        from taskmq.transport.sql.sqlite import forks
+        forks.time = clock = types.SimpleNamespace(monotonic=lambda: 0, sleep=time.sleep)
         writing_child = Child(os.getpid, write, crash)
         writing_child.step()
         reader, writer = os.pipe()
@@ -155,6 +158,7 @@ def test_child_keeps_the_log_of_a_crashed_process_if_the_file_was_locked_at_firs
 
         def report_a_lock_once(_):  # as if another process had been closing the file
             system.block_write_locks = block_write_locks
+            clock.monotonic = lambda: 3600  # and this process had then been suspended
             raise BlockingIOError
 
         before_cleanup.append(lambda: os.read(reader, 1))

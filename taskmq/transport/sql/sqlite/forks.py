@@ -16,7 +16,8 @@ import sys
 import threading
 import time
 import weakref
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 
 from taskmq._utils import system
 
@@ -24,7 +25,7 @@ FORK_TIMEOUT = 5.0
 """Seconds that a fork waits for a long transaction before it proceeds anyway."""
 CLOSE_TIMEOUT = 1.0
 """Seconds that the child of a process with threads waits for its inherited connections to close."""
-LOCK_TIMEOUT = 0.5
+LOCK_TIMEOUT = CLOSE_TIMEOUT / 2
 """Seconds that a child waits for another process's write lock before it closes its inherited connections anyway."""
 
 
@@ -125,21 +126,25 @@ def _close_inherited(paths: dict[SqliteConnection, str]) -> None:
     """
     deadline = time.monotonic() + LOCK_TIMEOUT
     for connection, path in paths.items():
-        with _block_write_locks(path, deadline):
+        with _try_to_block_write_locks(path, deadline):
             connection.close()
 
 
-def _block_write_locks(path: str, deadline: float) -> ExitStack:
-    """Return a context that blocks write locks, or an empty one if the file cannot be opened or stays locked."""
-    stack = ExitStack()
-    while True:
-        try:
-            stack.enter_context(system.block_write_locks(path))
-        except OSError as error:
-            if isinstance(error, BlockingIOError) and time.monotonic() < deadline:
+@contextmanager
+def _try_to_block_write_locks(path: str, deadline: float) -> Iterator[None]:
+    """Block write locks on a file. Continue without that if the file cannot be opened or is locked at the deadline."""
+    with ExitStack() as stack:
+        is_last_attempt = False
+        while not is_last_attempt:
+            is_last_attempt = time.monotonic() >= deadline
+            try:
+                stack.enter_context(system.block_write_locks(path))
+                break
+            except BlockingIOError:
                 time.sleep(0.001)
-                continue
-        return stack
+            except OSError:
+                break
+        yield
 
 
 system.register_at_fork(before=_before, after_in_parent=_after_in_parent, after_in_child=_after_in_child)
