@@ -127,9 +127,9 @@ def replay(
     link: BrokerConnection,
     queue: str,
     task_ids: Collection[str],
-    republish: Callable[[StoredTask], OutgoingMessage] | None,
+    republish: Callable[[StoredTask], OutgoingMessage | None] | None,
 ) -> set[str]:
-    """Remove these dead letters, publishing them again unless ``republish`` is None. Return the ids that were found."""
+    """Remove these dead letters, and publish any message that ``republish`` returns. Return the ids found."""
     done: set[str] = set()
 
     def see(body: bytes, _properties: object) -> bool | OutgoingMessage:
@@ -137,7 +137,8 @@ def replay(
         if task.id not in task_ids or task.id in done:
             return False
         done.add(task.id)
-        return True if republish is None else republish(task)
+        replacement = None if republish is None else republish(task)
+        return True if replacement is None else replacement
 
     _scan_and_renew(link, queue, see, lambda: len(done) == len(task_ids))
     return done

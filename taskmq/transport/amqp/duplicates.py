@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from taskmq.state import TaskState
 from taskmq.transport.amqp.records import StoredTask
 
 
@@ -18,7 +19,12 @@ class RecordedTask:
 
     task: StoredTask
     claimed_copy: int | None
-    has_ended: bool
+    state: str
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the row has an outcome."""
+        return self.state not in (TaskState.QUEUED, TaskState.RUNNING)
 
     def describes(self, task: StoredTask) -> bool:
         """Return whether the row belongs to the same enqueue or replay as this message."""
@@ -26,7 +32,8 @@ class RecordedTask:
 
     def is_current_message(self, task: StoredTask) -> bool:
         """Return whether the row describes this message, and no other copy has been claimed."""
-        return self.describes(task) and self.claimed_copy in (None, task.copy or 0)
+        copy = task.copy or 0  # a message that was sent before its task had a row has no number
+        return self.describes(task) and self.claimed_copy in (None, copy)
 
     def is_duplicate(self, task: StoredTask) -> bool:
         """Return whether this message must neither run the task nor end it."""

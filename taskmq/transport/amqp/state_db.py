@@ -149,7 +149,7 @@ class StateDatabase:
         rows_by_id = {row.id: row for row in existing_rows}
         # Key hash → (id of the holder, its content digests, the task to send if the broker has not confirmed it).
         holders: dict[str, tuple[str, tuple[str, ...], StoredTask | None]] = {
-            row.key_hash: (row.id, (row.digest,), None if row.placed else _copy(row))
+            row.key_hash: (row.id, (row.digest,), None if row.placed else _new_copy(decode(row.body)))
             for row in existing_rows
             if row.key_hash
         }
@@ -158,7 +158,7 @@ class StateDatabase:
             if message.id in rows_by_id:
                 # Send it now if the first call failed. Left to maintenance, it would fall behind later tasks.
                 row = rows_by_id[message.id]
-                accepted.append(Accepted(message.id, True, None if row.placed else _copy(row)))
+                accepted.append(Accepted(message.id, True, None if row.placed else _new_copy(decode(row.body))))
                 continue
             key = hashes[message.id]
             if key in holders:
@@ -212,7 +212,7 @@ class StateDatabase:
         )
         with self._read() as connection:
             rows = connection.execute(overdue_query.limit(BATCH)).all()
-        return [_copy(row) for row in rows]
+        return [_new_copy(decode(row.body)) for row in rows]
 
     # ── running and finished tasks ──
 
@@ -221,15 +221,17 @@ class StateDatabase:
         conditions = self._in_namespace, tasks.c.id.in_([task.id for task in messages])
         query = select(tasks.c.id, tasks.c.state, tasks.c.copy, tasks.c.body).where(*conditions).order_by(tasks.c.id)
         rows = connection.execute(query.with_for_update())
-        return {row.id: RecordedTask(decode(row.body), row.copy, row.state in ENDED) for row in rows}
+        return {row.id: RecordedTask(decode(row.body), row.copy, row.state) for row in rows}
 
     def claim_copies(self, messages: Sequence[StoredTask]) -> list[bool]:
         """Record the first claimed copy of each task, and return for each message whether it may run."""
 
         def work(connection: Connection) -> list[bool]:
-            rows, new_copies, may_run = self._lock_rows(connection, messages), {}, []
+            rows = self._lock_rows(connection, messages)
+            new_copies, may_run = {}, []
             for task in messages:
-                row = rows.setdefault(task.id, RecordedTask(task, task.copy, has_ended=False))
+                # If the task's row has been deleted, its first copy in this batch runs.
+                row = rows.setdefault(task.id, RecordedTask(task, task.copy, TaskState.QUEUED))
                 if row.claimed_copy is None and row.describes(task):
                     row.claimed_copy = new_copies[task.id] = task.copy
                 may_run.append(not row.is_duplicate(task))
@@ -245,7 +247,7 @@ class StateDatabase:
         conditions = *self._visible(), tasks.c.id.in_(task_ids), tasks.c.state == TaskState.FAILED.value
         with self._read() as connection:
             rows = connection.execute(select(tasks.c.id, tasks.c.copy, tasks.c.body).where(*conditions)).all()
-        return {row.id: RecordedTask(decode(row.body), row.copy, has_ended=True) for row in rows}
+        return {row.id: RecordedTask(decode(row.body), row.copy, TaskState.FAILED) for row in rows}
 
     def record_running(self, started: Sequence[tuple[StoredTask, int, str, Progress | None]], until: int) -> None:
         """Record that these tasks are running, with leases that end at ``until``.
@@ -323,7 +325,7 @@ class StateDatabase:
         def work(batch: Sequence[StoredTask], connection: Connection) -> None:
             rows = self._lock_rows(connection, batch)
             endings = [
-                Ended(task, TaskState.FAILED, None, "", None, has_row=True)
+                Ended(task, TaskState.FAILED, result=None, worker="", started_at=None, has_row=True)
                 for task in batch
                 if task.id not in rows or not rows[task.id].is_duplicate(task)
             ]
@@ -362,7 +364,31 @@ class StateDatabase:
             connection.execute(update(tasks).where(*at, free).values(key_hash=None))
         return superseded_tasks
 
-    def reset_for_replay(self, task: StoredTask) -> None:
+    def begin_replay(
+        self, dead_letter: StoredTask, with_new_budget: Callable[[StoredTask], StoredTask]
+    ) -> StoredTask | None:
+        """Record a replay, and return the task to send, if any.
+
+        An interrupted replay leaves its dead letter behind. Such a duplicate restarts the task only if the task has
+        ended without success since.
+        """
+
+        def work(connection: Connection) -> StoredTask | None:
+            row = self._lock_rows(connection, [dead_letter]).get(dead_letter.id)
+            if row is None or not row.is_duplicate(dead_letter):
+                failed_task = dead_letter
+            elif row.state in (TaskState.FAILED, TaskState.EXPIRED):
+                failed_task = row.task
+            else:
+                may_be_unsent = not row.has_ended and row.claimed_copy is None
+                return _new_copy(row.task) if may_be_unsent else None
+            task = msgspec.structs.replace(with_new_budget(failed_task), queue=dead_letter.queue, copy=0)
+            self._reset_for_replay(connection, task)
+            return task
+
+        return self._write(work)
+
+    def _reset_for_replay(self, connection: Connection, task: StoredTask) -> None:
         """Reset the row of a replayed task to QUEUED, and add the task to the outbox."""
         values = {
             "queue": task.queue,
@@ -375,8 +401,7 @@ class StateDatabase:
             "progress": None,
             "result": None,
         }
-        change = update(tasks).where(self._in_namespace, tasks.c.id == task.id).values(values)
-        self._write(lambda connection: connection.execute(change))
+        connection.execute(update(tasks).where(self._in_namespace, tasks.c.id == task.id).values(values))
 
     # ── operators ──
 
@@ -544,9 +569,9 @@ def _schedule(row: Any) -> ScheduleRow:
     return ScheduleRow(**{name: getattr(row, name) for name in ScheduleRow.__struct_fields__})
 
 
-def _copy(row: Any) -> StoredTask:
+def _new_copy(task: StoredTask) -> StoredTask:
     """Return a new copy of a task, to send in case its first message never reached the broker."""
-    return msgspec.structs.replace(decode(row.body), copy=secrets.randbits(53))
+    return msgspec.structs.replace(task, copy=secrets.randbits(53))
 
 
 def _key_hash(message: Message) -> str:

@@ -131,19 +131,26 @@ class StatefulAmqpTransport(AmqpTransport):
 
     def _drop_duplicates(self, messages: Sequence[ReceivedMessage]) -> None:
         """Acknowledge duplicates. First publish any dead letter that a worker has recorded but not published."""
-        failures = self._state_db.recorded_failures([message.task.id for message in messages])
-        results = [SettleResult(message, message.task, TaskState.CANCELLED) for message in messages]
-        results_without_dead_letter = {
-            (result.task.id, result.task.replays): result
-            for result in results
-            if result.task.id in failures and failures[result.task.id].is_current_message(result.task)
-        }
-        for queue in {result.task.queue for result in results_without_dead_letter.values()}:
-            for task in self._dead_letters(queue):
-                results_without_dead_letter.pop((task.id, task.replays), None)
-        for result in results_without_dead_letter.values():
-            result.task, result.state = failures[result.task.id].task, TaskState.FAILED
+        failures = self._unpublished_failures([message.task for message in messages])
+        results = [
+            SettleResult(message, failures.pop(message.task.id), TaskState.FAILED)
+            if message.task.id in failures
+            else SettleResult(message, message.task, TaskState.CANCELLED)  # the message is only acknowledged
+            for message in messages
+        ]
         self._publish_and_finish(results, self.now())
+
+    def _unpublished_failures(self, tasks: Sequence[StoredTask]) -> dict[str, StoredTask]:
+        """Return the recorded failures of these messages that have no dead letter, by task id."""
+        rows = self._state_db.recorded_failures([task.id for task in tasks])
+        failures = {
+            task.id: rows[task.id].task for task in tasks if task.id in rows and rows[task.id].is_current_message(task)
+        }
+        for queue in {task.queue for task in failures.values()}:
+            for dead_letter in self._dead_letters(queue):
+                if dead_letter.id in failures and rows[dead_letter.id].describes(dead_letter):
+                    del failures[dead_letter.id]
+        return failures
 
     def _apply_results(self, results: Sequence[SettleResult], now: int) -> None:
         super()._apply_results(results, now)
@@ -305,10 +312,8 @@ class StatefulAmqpTransport(AmqpTransport):
             self._state_db.mark_confirmed(list(compress(task_ids, replies)))
         return replies
 
-    def _with_new_budget(self, task: StoredTask) -> StoredTask:
-        task = msgspec.structs.replace(super()._with_new_budget(task), copy=0)
-        self._state_db.reset_for_replay(task)
-        return task
+    def _begin_replay(self, dead_letter: StoredTask) -> StoredTask | None:
+        return self._state_db.begin_replay(dead_letter, self._with_new_budget)
 
     def delete_queue(self, queue: str) -> bool:
         deleted = super().delete_queue(queue)

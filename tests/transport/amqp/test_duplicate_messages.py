@@ -1,8 +1,7 @@
-"""A second message of a task changes neither its runs nor its outcome, and a failed task can always be replayed."""
+"""A duplicate message does not end its task, and an interrupted failure or replay loses nothing."""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -129,22 +128,65 @@ def test_only_the_eviction_of_the_current_message_fails_a_task(store, send, evic
     assert handle.state() is (TaskState.FAILED if evicted_message == "claimed" else TaskState.QUEUED)
 
 
-@pytest.mark.parametrize("is_interrupted", [False, True])
-def test_replay_sends_one_message_even_if_it_is_interrupted(store, send, monkeypatch, is_interrupted):
-    monkeypatch.setattr(state_db, "OUTBOX_DELAY", 0)
+def interrupt_replay(store, task_id):
+    """Stop a replay after it has reset the task's row. The dead letter remains."""
+    with (
+        patch.object(store, "_outgoing_message", side_effect=TransportUnavailable("lost")),
+        pytest.raises(TransportUnavailable),
+    ):
+        store.replay([task_id])
+
+
+def test_completed_replay_leaves_the_outbox(store, send, monkeypatch):
+    monkeypatch.setattr(state_db, "OUTBOX_DELAY", -HOUR)
     handle = send.enqueue()
     settle(store, claim(store), FAILURE)
-    error = TransportUnavailable("lost") if is_interrupted else None
-    with (
-        patch.object(store, "_outgoing_message", wraps=store._outgoing_message, side_effect=error),
-        suppress(TransportUnavailable),
-    ):
-        store.replay([handle.id])
-    assert len(store._state_db.overdue_tasks()) == is_interrupted
+    store.replay([handle.id])
+    assert store._state_db.overdue_tasks() == []
 
+
+@pytest.mark.parametrize("partition", [None, "order-1"])
+@pytest.mark.parametrize("repeated_when", ["never", "unsent", "sent", "running", "succeeded"])
+def test_interrupted_replay_runs_the_task_once(store, send, monkeypatch, repeated_when, partition):
+    def reach(stage):
+        if stage == repeated_when:
+            assert store.replay([handle.id]) == [True]
+            assert store._dead_letters() == []
+
+    monkeypatch.setattr(state_db, "OUTBOX_DELAY", -HOUR)
+    handle = send.using(ordered_by=partition).enqueue()
+    settle(store, claim(store), FAILURE)
+    interrupt_replay(store, handle.id)
+    reach("unsent")
     store.maintain(Maintain())
+    reach("sent")
+    delivery = claim(store)
+    reach("running")
+    other_id = send.enqueue().id
+    assert claim(store).id == other_id
+    assert settle(store, delivery, outcome.Ack())
+    reach("succeeded")
 
-    assert claim(store).id == handle.id
+    last_id = send.using(ordered_by=partition).enqueue().id
+    assert claim(store).id == last_id
+    assert handle.state() is TaskState.SUCCEEDED
+
+
+def test_task_with_two_dead_letters_is_replayed_once_from_its_last_failure(store, send, monkeypatch):
+    monkeypatch.setattr(state_db, "OUTBOX_DELAY", -HOUR)
+    handle = send.enqueue()
+    settle(store, claim(store), FAILURE)
+    interrupt_replay(store, handle.id)
+    store.maintain(Maintain())
+    settle(store, claim(store), FAILURE)
+
+    store.replay([handle.id])
+    delivery = claim(store)
+    store.replay([handle.id])
+
+    assert (delivery.epoch, handle.info().replays) == (3, 2)
+    last_id = send.enqueue().id
+    assert claim(store).id == last_id
 
 
 def test_success_stands_against_another_message_with_the_same_epoch(store, send):
