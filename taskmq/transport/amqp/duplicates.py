@@ -28,6 +28,8 @@ class RecordedTask:
 
     def describes(self, task: StoredTask) -> bool:
         """Return whether the row belongs to the same enqueue or replay as this message."""
+        if task.copy and task.copy == self.claimed_copy:
+            return True  # a worker of version 1.1 can claim a random copy from before a replay, and drop the others
         return (task.created_at, task.replays) == (self.task.created_at, self.task.replays)
 
     def is_current_message(self, task: StoredTask) -> bool:

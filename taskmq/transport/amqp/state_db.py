@@ -273,6 +273,7 @@ class StateDatabase:
                     "state": "RUNNING",
                     "worker": worker,
                     "seen_until": until,
+                    "copy": task.copy,
                     "body": encode(task),
                 }
                 values["started_at"] = func.coalesce(tasks.c.started_at, now)
@@ -299,7 +300,7 @@ class StateDatabase:
                 task = tasks_by_id[row.id]
                 if decode(row.body).epoch < task.epoch:
                     change = update(tasks).where(self._in_namespace, tasks.c.id == row.id)
-                    connection.execute(change.values(seen_until=now, body=encode(task)))
+                    connection.execute(change.values(seen_until=now, copy=task.copy, body=encode(task)))
 
         self._write(work)
 

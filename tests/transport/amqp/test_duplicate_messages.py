@@ -11,7 +11,8 @@ import pytest
 from taskmq import Retry, TaskState, outcome
 from taskmq.errors import TransportUnavailable
 from taskmq.transport.amqp import state_db
-from taskmq.transport.amqp.records import EVICTED
+from taskmq.transport.amqp.records import EVICTED, encode
+from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
@@ -203,3 +204,30 @@ def test_two_messages_of_a_task_are_renewed_together_with_separate_crash_guards(
     deliveries = claim(store), claim(store)
     store.extend(Extend(items=[Renewal(delivery, started=True) for delivery in deliveries]))
     assert len({delivery.token.guard for delivery in deliveries}) == 2
+
+
+def test_message_from_before_a_replay_runs_if_an_older_worker_has_claimed_it(store, send):
+    """A worker of version 1.1 ignores ``replays``, so it claims this copy and drops the message of the replay."""
+    handle = send.using(key="k").enqueue()
+    delivery = claim(store)
+    settle(store, delivery, FAILURE)
+    store.replay([handle.id])
+    with store._state_db._database.write() as connection:
+        connection.execute(tasks.update().values(copy=7))
+    assert store._state_db.claim_copies([msgspec.structs.replace(delivery.token.task, copy=7)]) == [True]
+
+
+def test_replayed_task_keeps_its_retry_after_a_late_write_by_another_copy(store, send):
+    handle = send.using(key="k").enqueue()
+    first = claim(store)
+    settle(store, first, FAILURE)
+    store.replay([handle.id])
+    second = claim(store)
+    with store._state_db._database.write() as connection:
+        connection.execute(tasks.update().values(copy=7, body=encode(first.token.task)))
+
+    store.extend(Extend(items=[Renewal(second, started=True)]))
+    settle(store, second, outcome.Retry(0, "OSError"))
+
+    send.enqueue()
+    assert claim(store).id == handle.id
