@@ -178,12 +178,18 @@ def ratios(comparison: Output, realistic: Output) -> dict[str, dict[str, float]]
     return columns
 
 
+def _format_ratio(ratio: float) -> str:
+    """Format a ratio with two significant digits."""
+    text = f"{ratio:#.2g}"
+    return text if float(text) < 10 else f"{float(text):.0f}"
+
+
 def summary(comparison: Output, realistic: Output) -> str:
     """Return the introduction with this run's ratios. A question mark stands for one that was not measured."""
     columns = ratios(comparison, realistic)
     placeholders: dict[str, dict[str, str]] = {name: defaultdict(lambda: "?") for name in SUMMARY_COLUMNS}
     for name, column in SUMMARY_COLUMNS.items():
-        placeholders[name].update({row: f"{float(f'{ratio:.2g}'):g}" for row, ratio in columns[column].items()})
+        placeholders[name].update({row: _format_ratio(ratio) for row, ratio in columns[column].items()})
     return SUMMARY.format(**placeholders)
 
 

@@ -131,8 +131,9 @@ memory. Redis has no persistence. Expect lower rates for single calls across a n
 
 A figure is the median of several rounds, with the lowest and the highest round in brackets. For latencies of single \
 calls, the brackets hold the 1st and the 99th percentile. A figure such as *0.97 ×* is a ratio, and the brackets then \
-hold its range. The two sides of a ratio take turns, so ratios are more reliable than rates. The command in the first \
-cell of a table measures that table again; it also accepts store names and a size."""
+hold its range. The two sides of a ratio take turns, so ratios are more reliable than rates. A ratio is the median of \
+the rounds' ratios, and can differ from the quotient of the two rates. The command in the first cell of a table \
+measures that table again; it also accepts store names and a size."""
 
 LIMITS = """\
 * An urgent task waits for a free worker slot, because taskmq does not interrupt running tasks.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from importlib.util import find_spec
 from xml.etree import ElementTree
 
@@ -67,6 +68,22 @@ def test_published_summary_agrees_with_its_tables() -> None:
     }
     paragraph = PAGE.read_text().partition("**Some libraries are better")[2].partition("\n\n")[0]
     assert [library for library in better_libraries if library not in paragraph] == []
+
+
+@pytest.mark.parametrize("store", ["SQLite", "Redis", "PostgreSQL", "MariaDB"])
+def test_capacity_page_follows_from_the_published_costs(store: str) -> None:
+    section = next(section for section in SECTIONS if section.title == "Cost per task")
+    costs = {cell.row: cell.value for cell in published_cells(section) if cell.column == store and "CPU" in cell.row}
+    producer, worker = ("producer", "worker") if store == "SQLite" else ("store", "store")
+    rates = [
+        1 / (costs[f"{producer} CPU, {call}"] + costs[f"{worker} CPU, running a backlog"])
+        for call in ("`enqueue_many()` of 100", "`enqueue()`")
+    ]
+    lines = PAGE.with_name("capacity.md").read_text().splitlines()
+    row = next(line for line in lines if line.startswith("| ") and store in line.split("|")[1])
+    assert re.findall(r"([\d,]+)/s", row) == [f"{float(f'{rate:.2g}'):,.0f}" for rate in rates], (
+        "update the rates and the example in docs/capacity.md"
+    )
 
 
 def test_chart_bars_are_proportional_to_rates() -> None:
