@@ -1,8 +1,8 @@
 """Decide which of a task's messages may run the task or end it.
 
 A task in the outbox of the state database can be sent more than once. Its ``copy`` number distinguishes the messages:
-the first has 0, and each message that is sent again has a random number. The task's row records the copy that is
-claimed first, and a retry keeps that number. A replay increases ``replays`` and starts again with no claimed copy.
+the first has 0, and each message that is sent again or replayed has a random number. The task's row records the copy
+that is claimed first, and a retry keeps that number. A replay increases ``replays`` and clears the claimed copy.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ class RecordedTask:
         return self.state not in (TaskState.QUEUED, TaskState.RUNNING)
 
     def describes(self, task: StoredTask) -> bool:
-        """Return whether the row belongs to the same enqueue or replay as this message."""
-        if task.copy and task.copy == self.claimed_copy:
-            return True  # a worker of version 1.1 can claim a random copy from before a replay, and drop the others
-        return (task.created_at, task.replays) == (self.task.created_at, self.task.replays)
+        """Return whether the row belongs to this message's enqueue, and has either its replay or its copy."""
+        # A worker of version 1.1 can claim a copy from before a replay, and drop the others.
+        is_claimed = task.copy is not None and task.copy == self.claimed_copy
+        return task.created_at == self.task.created_at and (is_claimed or task.replays == self.task.replays)
 
     def is_current_message(self, task: StoredTask) -> bool:
         """Return whether the row describes this message, and no other copy has been claimed."""

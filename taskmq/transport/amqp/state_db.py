@@ -253,7 +253,7 @@ class StateDatabase:
         """Record that these tasks are running, with leases that end at ``until``.
 
         Each task comes with its delivery's epoch, its worker and its progress. A renewal can arrive after its delivery
-        has finished the task, and then changes nothing.
+        has finished the task, and then changes nothing, even if a replay has queued the task again.
         """
         tasks_by_id = {task.id: task for task, *_ in started}  # a worker can hold two messages of one task
         now = self._now()
@@ -281,7 +281,7 @@ class StateDatabase:
                     values["progress"] = msgspec.json.encode(progress).decode()
                 conditions = self._in_namespace, tasks.c.id == task.id, _HAS_NOT_SUCCEEDED
                 change = update(tasks).where(*conditions).values(values)
-                if connection.execute(change.where(tasks.c.state.not_in(ENDED))).rowcount == 0:
+                if connection.execute(change.where(tasks.c.state == "RUNNING")).rowcount == 0:
                     stored_body = connection.scalar(select(tasks.c.body).where(*conditions).with_for_update())
                     if stored_body is not None and not _is_outcome_of(decode(stored_body), task, epoch):
                         connection.execute(change)
@@ -383,7 +383,7 @@ class StateDatabase:
             else:
                 may_be_unsent = not row.has_ended and row.claimed_copy is None
                 return _new_copy(row.task) if may_be_unsent else None
-            task = msgspec.structs.replace(with_new_budget(failed_task), queue=dead_letter.queue, copy=0)
+            task = _new_copy(msgspec.structs.replace(with_new_budget(failed_task), queue=dead_letter.queue))
             self._reset_for_replay(connection, task)
             return task
 
@@ -571,7 +571,7 @@ def _schedule(row: Any) -> ScheduleRow:
 
 
 def _new_copy(task: StoredTask) -> StoredTask:
-    """Return a new copy of a task, to send in case its first message never reached the broker."""
+    """Return a task with a ``copy`` number that differs from those of its earlier messages."""
     return msgspec.structs.replace(task, copy=secrets.randbits(53))
 
 

@@ -20,6 +20,7 @@ from tests.transport.amqp.test_state import HOUR, app  # noqa: F401
 
 pytestmark = GROUP
 FAILURE = outcome.Dead("permanent", "OSError")
+RESENT_COPY = 7
 
 
 @pytest.fixture
@@ -62,8 +63,12 @@ def claim_only_duplicates(store):
     with patch.object(store, "_finish", wraps=store._finish) as finish:
 
         def has_dropped_a_message():
-            assert not store.reserve(Reserve(queues=["default"], limit=1, worker="w", lease=HOUR)).deliveries
-            return any(call.args[0] for call in finish.call_args_list)
+            reserved = store.reserve(Reserve(queues=["default"], limit=1, worker="w", lease=HOUR))
+            has_dropped = any(call.args[0] for call in finish.call_args_list)
+            assert not reserved.deliveries
+            if has_dropped:
+                assert reserved.more  # other tasks may wait behind the duplicate
+            return has_dropped
 
         until(has_dropped_a_message)
 
@@ -116,7 +121,7 @@ def test_interrupted_failure_leaves_one_dead_letter(store, send, is_dead_letter_
 def test_only_the_eviction_of_the_current_message_fails_a_task(store, send, evicted_message):
     handle = send.using(key="k").enqueue()
     delivery = claim(store)
-    copy = 7 if evicted_message == "second" else 0
+    copy = RESENT_COPY if evicted_message == "second" else 0
     evicted_task = msgspec.structs.replace(delivery.token.task, copy=copy, reason=EVICTED, ended_at=store.now())
     if evicted_message == "before-replay":
         settle(store, delivery, FAILURE)
@@ -173,6 +178,22 @@ def test_interrupted_replay_runs_the_task_once(store, send, monkeypatch, repeate
     assert handle.state() is TaskState.SUCCEEDED
 
 
+@pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)
+def test_late_renewal_of_the_failed_run_does_not_undo_an_interrupted_replay(store, send, monkeypatch):
+    monkeypatch.setattr(state_db, "OUTBOX_DELAY", -HOUR)
+    handle = send.using(key="k").enqueue()
+    delivery = claim(store)
+    settle(store, delivery, FAILURE)
+    interrupt_replay(store, handle.id)
+
+    store._state_db.record_running([(delivery.token.task, delivery.epoch, "w", None)], store.now() + HOUR)
+
+    assert handle.state() is TaskState.QUEUED
+    store.maintain(Maintain())
+    store.extend(Extend(items=[Renewal(claim(store), started=True)]))
+    assert (handle.state(), handle.info().replays) == (TaskState.RUNNING, 1)
+
+
 def test_task_with_two_dead_letters_is_replayed_once_from_its_last_failure(store, send, monkeypatch):
     monkeypatch.setattr(state_db, "OUTBOX_DELAY", -HOUR)
     handle = send.enqueue()
@@ -206,27 +227,42 @@ def test_two_messages_of_a_task_are_renewed_together_with_separate_crash_guards(
     assert len({delivery.token.guard for delivery in deliveries}) == 2
 
 
-def test_message_from_before_a_replay_runs_if_an_older_worker_has_claimed_it(store, send):
+def test_message_from_before_a_replay_is_a_duplicate_while_the_replay_runs(store, send):
+    handle = send.using(key="k").enqueue()
+    delivery = claim(store)
+    settle(store, delivery, FAILURE)
+    store.replay([handle.id])
+    claim(store)
+    assert store._state_db.claim_copies([delivery.token.task]) == [False]
+
+
+@pytest.mark.parametrize("copy", [0, RESENT_COPY])
+def test_message_from_before_a_replay_runs_if_an_older_worker_has_claimed_it(store, send, copy):
     """A worker of version 1.1 ignores ``replays``, so it claims this copy and drops the message of the replay."""
     handle = send.using(key="k").enqueue()
     delivery = claim(store)
     settle(store, delivery, FAILURE)
     store.replay([handle.id])
     with store._state_db._database.write() as connection:
-        connection.execute(tasks.update().values(copy=7))
-    assert store._state_db.claim_copies([msgspec.structs.replace(delivery.token.task, copy=7)]) == [True]
+        connection.execute(tasks.update().values(copy=copy))
+    assert store._state_db.claim_copies([msgspec.structs.replace(delivery.token.task, copy=copy)]) == [True]
 
 
-def test_replayed_task_keeps_its_retry_after_a_late_write_by_another_copy(store, send):
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_replayed_task_keeps_its_retry_after_a_late_write_by_another_copy(store, send, is_renewed):
     handle = send.using(key="k").enqueue()
     first = claim(store)
     settle(store, first, FAILURE)
     store.replay([handle.id])
     second = claim(store)
+    renewal = Extend(items=[Renewal(second, started=True)])
+    store.extend(renewal)
     with store._state_db._database.write() as connection:
-        connection.execute(tasks.update().values(copy=7, body=encode(first.token.task)))
+        connection.execute(tasks.update().values(copy=RESENT_COPY, body=encode(first.token.task)))
 
-    store.extend(Extend(items=[Renewal(second, started=True)]))
+    if is_renewed:
+        store.extend(renewal)
+        assert store._state_db.claim_copies([second.token.task]) == [True]
     settle(store, second, outcome.Retry(0, "OSError"))
 
     send.enqueue()
