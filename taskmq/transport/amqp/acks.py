@@ -3,6 +3,9 @@
 For the broker and the driver, an acknowledgement costs as much as a short task costs a worker, but one acknowledgement
 can cover all earlier deliveries. That is safe only if no earlier delivery is still in flight, so every delivery on the
 channel is recorded here before it is processed.
+
+Once 32 commands of a channel wait for a quorum queue's log, the broker delays that channel's further acknowledgements,
+and loses them if the channel closes. Each message from ``basic.get`` needs its own command, even in a batch.
 """
 
 from __future__ import annotations

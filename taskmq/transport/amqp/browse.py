@@ -26,6 +26,9 @@ from taskmq.transport.amqp.topology import MAX_RETURNS
 MAX_MESSAGES = 10_000
 """The maximum number of messages that one scan fetches and requeues."""
 SCAN_TIMEOUT = 60.0
+RENEWAL_BATCH = 16
+"""The number of messages that are copied and acknowledged together. Each batch's confirms show that the queue has
+applied the previous acknowledgements, so the channel stays below its limit of pending commands (``acks.py``)."""
 _COUNTS = ("x-delivery-count", "x-acquired-count")
 _POLICY_KEYS = {"expired": "message-ttl", "maxlen": "max-length", "delivery_limit": "delivery-limit"}
 
@@ -79,10 +82,11 @@ def _renew(queue: str, channel: Channel) -> Steps[None]:
         replies.append(reply)
         if not reply[0].redelivered:
             break
-    if replies:
-        yield publish(*(("", queue, body, copy_of(properties), True) for _, properties, body in replies))
-        channel.basic_ack(replies[-1][0].delivery_tag, multiple=True)
-        yield partial(channel.queue_declare, queue, passive=True)
+    for start in range(0, len(replies), RENEWAL_BATCH):
+        batch = replies[start : start + RENEWAL_BATCH]
+        yield publish(*(("", queue, body, copy_of(properties), True) for _, properties, body in batch))
+        channel.basic_ack(batch[-1][0].delivery_tag, multiple=True)
+    yield partial(channel.queue_declare, queue, passive=True)
 
 
 def copy_of(properties: pika.BasicProperties) -> pika.BasicProperties:

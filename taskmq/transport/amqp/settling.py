@@ -8,7 +8,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
+from pika.channel import Channel
+
+from taskmq.errors import TaskMQError
 from taskmq.message import Delivery
 from taskmq.outcome import Yield
 from taskmq.policy.lease import DIED, MAX_ATTEMPTS
@@ -18,6 +22,7 @@ from taskmq.transport.amqp.buffers import ReceivedMessage, by_channel
 from taskmq.transport.amqp.confirms import OutgoingMessage
 from taskmq.transport.amqp.crash_detection import AmqpCrashDetection
 from taskmq.transport.amqp.records import MILLISECOND, StoredTask, cap_delay, outgoing_message
+from taskmq.transport.amqp.rpc import Steps, get_requests
 from taskmq.transport.amqp.settle import SettleResult
 from taskmq.transport.amqp.shards import ShardMessage, Shards
 from taskmq.transport.amqp.topology import HandlerVersion
@@ -30,12 +35,16 @@ from taskmq.transport.base import (
 
 log = logging.getLogger("taskmq.amqp")
 
+ACK_FLUSH_TIMEOUT = 2.0
+"""The maximum number of seconds that a stopping process waits for the broker to apply its acknowledgements."""
+
 
 class AmqpSettling(AmqpCrashDetection):
     """The methods of ``AmqpTransport`` that settle and extend deliveries."""
 
     _shards: Shards
     _workers: dict[str, WorkerInfo]
+    _has_unflushed_acks: bool
 
     def settle(self, params: Settle) -> list[bool]:
         now, replies, results = self.now(), [], []
@@ -188,6 +197,24 @@ class AmqpSettling(AmqpCrashDetection):
                         acks.append(message)
         if acks or requeued:
             self._work_link.do(self._acknowledge, acks, requeued)
+            self._has_unflushed_acks = True
+
+    def _flush_acks(self) -> None:
+        """Wait until the broker has sent delayed acknowledgements to their queues, so that the channels can close.
+
+        AMQP does not confirm acknowledgements, and shards reject ``basic.get``. All quorum queues of a node share a
+        write-ahead log, so this waits for two writes of the empty relay queue. The first can overtake another channel.
+        """
+
+        def work(channel: Channel) -> Steps[None]:
+            get = get_requests(channel)
+            yield get(self._names.relay)
+            yield get(self._names.relay)
+
+        if self._has_unflushed_acks and self._work_link.is_up:
+            self._has_unflushed_acks = False
+            with suppress(TaskMQError), self._translated_errors():  # an outage must not prevent the shutdown
+                self._work_link.ask(work, ACK_FLUSH_TIMEOUT)
 
     def _acknowledge(self, acks: Sequence[ReceivedMessage], requeued: Sequence[ReceivedMessage]) -> None:
         """Acknowledge ``acks`` and requeue ``requeued``. Runs on the I/O thread."""
