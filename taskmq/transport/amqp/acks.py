@@ -16,6 +16,21 @@ from typing import Any
 
 from pika.channel import Channel
 
+from taskmq.transport.amqp.rpc import Steps, get_requests
+
+
+def wait_for_log(relay: str, channel: Channel) -> Steps[None]:
+    """Wait until the broker has written the pending commands of its channels, which releases the delayed ones.
+
+    AMQP does not confirm acknowledgements, and shards reject ``basic.get``. However, all quorum queues of a node share
+    a write-ahead log, to which each ``basic.get`` from the namespace's relay queue writes. The first request may be
+    written before another channel's commands, so two are sent. In a cluster, a queue can still commit after the relay.
+    If a request receives the queue registry's message, closing the channel returns that message.
+    """
+    get = get_requests(channel)
+    yield get(relay)
+    yield get(relay)
+
 
 class AckTracker:
     """The unacknowledged delivery tags of a channel. Used only on the I/O thread."""

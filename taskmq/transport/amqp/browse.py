@@ -28,7 +28,7 @@ MAX_MESSAGES = 10_000
 SCAN_TIMEOUT = 60.0
 RENEWAL_BATCH = 16
 """The number of messages that are copied and acknowledged together. Each batch's confirms show that the queue has
-applied the previous acknowledgements, so the channel stays below its limit of pending commands (``acks.py``)."""
+applied the previous acknowledgements, so the broker does not delay the next ones (``acks.py``)."""
 _COUNTS = ("x-delivery-count", "x-acquired-count")
 _POLICY_KEYS = {"expired": "message-ttl", "maxlen": "max-length", "delivery_limit": "delivery-limit"}
 
@@ -54,7 +54,7 @@ def scan(link: BrokerConnection, queue: str, select: MessageFilter, enough: Call
             channel.basic_ack(method.delivery_tag)
         for tag in delivery_counts:
             channel.basic_nack(tag, requeue=True)
-        yield partial(channel.queue_declare, queue, passive=True)  # the reply confirms all earlier commands
+        yield partial(channel.queue_declare, queue, passive=True)  # the close requeues any messages that remain
         return max(delivery_counts.values(), default=0)
 
     try:

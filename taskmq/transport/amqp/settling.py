@@ -9,8 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-
-from pika.channel import Channel
+from functools import partial
 
 from taskmq.errors import TaskMQError
 from taskmq.message import Delivery
@@ -18,11 +17,11 @@ from taskmq.outcome import Yield
 from taskmq.policy.lease import DIED, MAX_ATTEMPTS
 from taskmq.state import TaskState
 from taskmq.transport.amqp import settle
+from taskmq.transport.amqp.acks import wait_for_log
 from taskmq.transport.amqp.buffers import ReceivedMessage, by_channel
 from taskmq.transport.amqp.confirms import OutgoingMessage
 from taskmq.transport.amqp.crash_detection import AmqpCrashDetection
 from taskmq.transport.amqp.records import MILLISECOND, StoredTask, cap_delay, outgoing_message
-from taskmq.transport.amqp.rpc import Steps, get_requests
 from taskmq.transport.amqp.settle import SettleResult
 from taskmq.transport.amqp.shards import ShardMessage, Shards
 from taskmq.transport.amqp.topology import HandlerVersion
@@ -200,21 +199,11 @@ class AmqpSettling(AmqpCrashDetection):
             self._has_unflushed_acks = True
 
     def _flush_acks(self) -> None:
-        """Wait until the broker has sent delayed acknowledgements to their queues, so that the channels can close.
-
-        AMQP does not confirm acknowledgements, and shards reject ``basic.get``. All quorum queues of a node share a
-        write-ahead log, so this waits for two writes of the empty relay queue. The first can overtake another channel.
-        """
-
-        def work(channel: Channel) -> Steps[None]:
-            get = get_requests(channel)
-            yield get(self._names.relay)
-            yield get(self._names.relay)
-
+        """Wait until the broker has sent delayed acknowledgements to their queues, so that the channels can close."""
         if self._has_unflushed_acks and self._work_link.is_up:
             self._has_unflushed_acks = False
             with suppress(TaskMQError), self._translated_errors():  # an outage must not prevent the shutdown
-                self._work_link.ask(work, ACK_FLUSH_TIMEOUT)
+                self._work_link.ask(partial(wait_for_log, self._names.relay), ACK_FLUSH_TIMEOUT)
 
     def _acknowledge(self, acks: Sequence[ReceivedMessage], requeued: Sequence[ReceivedMessage]) -> None:
         """Acknowledge ``acks`` and requeue ``requeued``. Runs on the I/O thread."""

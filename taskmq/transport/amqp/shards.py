@@ -107,9 +107,11 @@ class PartitionBuffer:
 class Shard:
     """A broker queue that holds ordered partitions, and this process's connection to it."""
 
-    def __init__(self, link: BrokerConnection, queue: str, name: str, changed: threading.Condition) -> None:
+    def __init__(
+        self, link: BrokerConnection, names: Names, queue: str, number: int, changed: threading.Condition
+    ) -> None:
         self.queue = queue
-        self.name = name
+        self.name = names.shard(queue, number)
         self.connection_number = 0
         """Increases with each lost connection, to identify messages that arrived on an earlier one."""
         self.buffers: dict[str, PartitionBuffer] = {}
@@ -124,6 +126,7 @@ class Shard:
         """The monotonic time since which this process cannot run any of the shard's ready tasks, or None."""
         self.unrunnable_timeout = UNRUNNABLE_TIMEOUT
         self._link = link
+        self._relay = names.relay
         self._changed = changed
         self._channel: Channel | None = None
         self._connection: SelectConnection | None = None
@@ -233,7 +236,7 @@ class Shard:
         connection, channel = self._connection, self._channel
         self._discard_messages()
         if connection is not None:
-            self._link.disconnect(connection, channel)
+            self._link.disconnect(connection, channel, self._relay)
         self._link.loop.call_later(RECONNECT_DELAY, self.open)
 
     def acknowledge(self, message: ShardMessage) -> None:
@@ -341,7 +344,7 @@ class Shards:
             self._changed.notify_all()
         self._close_paused()
         for queue in set(queues).difference(self._queues, paused):
-            shards = [Shard(self._link, queue, self._names.shard(queue, n), self._changed) for n in range(SHARDS)]
+            shards = [Shard(self._link, self._names, queue, number, self._changed) for number in range(SHARDS)]
             system_random.shuffle(shards)
             self._queues[queue] = shards
             for shard in shards:

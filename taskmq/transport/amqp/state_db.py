@@ -281,7 +281,8 @@ class StateDatabase:
                     values["progress"] = msgspec.json.encode(progress).decode()
                 conditions = self._in_namespace, tasks.c.id == task.id, _HAS_NOT_SUCCEEDED
                 change = update(tasks).where(*conditions).values(values)
-                if connection.execute(change.where(tasks.c.state == "RUNNING")).rowcount == 0:
+                is_running_this_copy = and_(tasks.c.state == "RUNNING", tasks.c.copy == task.copy)
+                if connection.execute(change.where(is_running_this_copy)).rowcount == 0:
                     stored_body = connection.scalar(select(tasks.c.body).where(*conditions).with_for_update())
                     if stored_body is not None and not _is_outcome_of(decode(stored_body), task, epoch):
                         connection.execute(change)

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 from taskmq import App, Retry, current, outcome
-from taskmq.transport.amqp import settling
+from taskmq.transport.amqp import connection, settling
 from taskmq.transport.amqp.topology import MAX_RETURNS
 from taskmq.transport.base import Reserve, Settle, Settlement
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
@@ -19,12 +19,15 @@ from tests.support.waiting import until
 pytestmark = GROUP
 HOUR = 3_600_000_000
 TASKS = 100
+ORDERED_TASKS = 350
+"""More than 32 for each of the 8 shards, and fewer than the 64 that a shard delivers at a time."""
 
 
 @pytest.fixture
 def open_app(monkeypatch):
     """Return a function that opens another app in the test's namespace."""
     monkeypatch.setattr(settling, "ACK_FLUSH_TIMEOUT", 60)
+    monkeypatch.setattr(connection, "FLUSH_TIMEOUT", 60)
     namespace = uuid.uuid4().hex
 
     def open_():
@@ -91,7 +94,7 @@ def assert_no_task_returns(open_app):
 
 @pytest.mark.parametrize("kind", ["plain", "last-attempt", "ordered"])
 def test_tasks_that_finish_during_a_shutdown_do_not_return(open_app, kind):
-    count, started_ids, may_finish = 350, [], threading.Event()
+    count, started_ids, may_finish = ORDERED_TASKS, [], threading.Event()
     with open_app() as app:
 
         @app.task(name="send", retry=Retry(max_attempts=1 if kind == "last-attempt" else 3))
@@ -120,4 +123,16 @@ def test_tasks_that_are_settled_just_before_the_store_closes_do_not_return(open_
             for delivery in deliveries:
                 settle(app.store, [delivery], outcome.Ack())
             app.close()
+    assert_no_task_returns(open_app)
+
+
+def test_tasks_that_are_settled_just_before_their_shard_is_released_do_not_return(open_app):
+    with open_app() as app:
+        store = app.store
+        for number in range(ORDERED_TASKS):
+            app.ref("send").using(ordered_by=str(number)).enqueue()
+        deliveries = claim(store, ORDERED_TASKS)
+        with slow_disk():
+            settle(store, deliveries, outcome.Ack())
+            store._work_link.do(store._shards.serve, ())  # as for a pause or a handover
     assert_no_task_returns(open_app)

@@ -267,3 +267,16 @@ def test_replayed_task_keeps_its_retry_after_a_late_write_by_another_copy(store,
 
     send.enqueue()
     assert claim(store).id == handle.id
+
+
+def test_late_renewal_of_the_failed_run_keeps_the_copy_of_the_running_replay(store, send):
+    handle = send.using(key="k").enqueue()
+    first = claim(store)
+    settle(store, first, FAILURE)
+    store.replay([handle.id])
+    store.extend(Extend(items=[Renewal(claim(store), started=True)]))
+
+    store._state_db.record_running([(first.token.task, first.epoch, "w", None)], store.now() + HOUR)
+
+    assert handle.info().replays == 1
+    assert store._state_db.claim_copies([first.token.task]) == [False]
