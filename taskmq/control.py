@@ -18,6 +18,7 @@ from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
 from taskmq._actions.replays import replay
+from taskmq._actions.retries import ids_in_failure_order
 from taskmq._actions.stopped_customers import change_stopped_customer, stopped_customer_info
 from taskmq._app.async_variants import StoreUser, async_iterator_variant, async_variant
 from taskmq._diagnostics.over_budget import count_over_budget, with_over_budget
@@ -45,7 +46,6 @@ MAX_SCANNED = 20_000
 """The maximum number of tasks scanned for one page when no index matches the filters. This keeps every read short."""
 MAX_LIMIT_KEYS = 200
 """The maximum number of limit keys on one page."""
-_DEAD = TaskState.FAILED
 
 
 class TaskQuery(StoreUser):
@@ -96,14 +96,15 @@ class TaskQuery(StoreUser):
     def retry_all(self, queue: str | None = None, *, start_over: bool = False) -> int:
         """Enqueue the FAILED tasks again, each with a new retry budget, and return how many there were.
 
+        The tasks are enqueued in the order in which they failed.
+
         Args:
             queue: The queue to move them to. By default each task stays in its own queue.
             start_over: Whether to discard the tasks' checkpoints and messages. By default they resume from them.
 
         """
         target = _target(queue)
-        # Pagination is by id, so a task that fails again in the meantime is not retried twice.
-        pages = self._ids(lambda task: task.state is _DEAD)
+        pages = pages_of(ids_in_failure_order(self), PAGE)
         return sum(sum(replay(self._store, ids, target, start_over=start_over)) for ids in pages)
 
     def purge_all(self) -> int:

@@ -6,7 +6,7 @@ retried parent takes the children with it whose failures it has not handled.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -25,6 +25,12 @@ from taskmq.transport.server_store import Revival, ServingStore
 
 REOPENED = "task:reopened"
 """The key under which a root stores the number of the replay that reopened it for a single step."""
+
+
+def ids_in_failure_order(tasks: Iterable[TaskInfo]) -> list[str]:
+    """Return the ids of the failed tasks among these, oldest failure first, so that partitions keep their order."""
+    positions = sorted((task.finished_at or 0, task.seq, task.id) for task in tasks if task.state is TaskState.FAILED)
+    return [task_id for *_, task_id in positions]
 
 
 def retry_tasks(store: Inspect, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:

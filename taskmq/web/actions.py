@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from taskmq._actions import early_start
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
-from taskmq._actions.retries import release_partition, retry_tasks, skip_head
+from taskmq._actions.retries import ids_in_failure_order, release_partition, retry_tasks, skip_head
 from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
@@ -214,13 +214,19 @@ def _enqueue(context: PageContext, form: Mapping[str, str]) -> Response | Page:
     return redirect(link(context.request, page, done="enqueue_duplicate" if handle.duplicate else "enqueue"))
 
 
+def _retry_failed(store: Store, task_ids: list[str]) -> int:
+    if not store.capabilities.records:  # a broker cannot look up a task that has been retried in the meantime
+        return sum(retry_tasks(store, sorted(task_ids)))
+    return sum(retry_tasks(store, ids_in_failure_order(filter(None, store.get(task_ids)))))
+
+
 def _cancel_unfinished(store: Store, task_ids: list[str]) -> int:
     unfinished = [task.id for task in store.get(task_ids) if task is not None and not task.state.terminal]
     return sum(state is not None for state in cancel_tasks(store, unfinished))
 
 
 SELECTION_ACTIONS: Mapping[str, Callable[[Store, list[str]], int]] = {
-    "retry": lambda store, task_ids: sum(retry_tasks(store, task_ids)),
+    "retry": _retry_failed,
     "run": lambda store, task_ids: sum(early_start.run_now(store, task_ids)),
     "cancel": _cancel_unfinished,
 }

@@ -1,7 +1,7 @@
 """Scan a broker queue, such as the dead letters or the worker registry.
 
 A broker cannot look up a message by id. A scan therefore fetches the messages one by one and requeues those that it
-keeps, in their original order.
+keeps. The broker can reorder them, and hides them from other readers meanwhile (``scan_lock.py``).
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import copy
 from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial
+from typing import Any, NamedTuple
 
 import pika
 from pika.channel import Channel
@@ -32,26 +33,49 @@ applied the previous acknowledgements, so the broker does not delay the next one
 _COUNTS = ("x-delivery-count", "x-acquired-count")
 _POLICY_KEYS = {"expired": "message-ttl", "maxlen": "max-length", "delivery_limit": "delivery-limit"}
 
-MessageFilter = Callable[[bytes, pika.BasicProperties], bool | OutgoingMessage]
-"""Returns False to keep a message, True to delete it, or the message that replaces it."""
+
+class Replacement(NamedTuple):
+    """Replaces a message after the scan, in the order of ``position``. If ``build`` returns None, nothing is sent."""
+
+    position: int
+    build: Callable[[], OutgoingMessage | None]
+
+
+MessageFilter = Callable[[bytes, pika.BasicProperties], bool | Replacement]
+"""Returns False to keep a message, True to delete it, or its replacement."""
 
 
 def scan(link: BrokerConnection, queue: str, select: MessageFilter, enough: Callable[[], bool] = lambda: False) -> int:
-    """Pass a queue's messages to ``select``, oldest first. Return the highest delivery count among those kept."""
+    """Pass a queue's messages to ``select``. Return the highest delivery count among those kept."""
 
     def work(channel: Channel) -> Steps[int]:
         get, publish = get_requests(channel), publish_requests(channel)
         yield publish()
         delivery_counts: dict[int, int] = {}
-        while not enough() and len(delivery_counts) < MAX_MESSAGES and (reply := (yield get(queue))) is not None:
+        replacements: list[tuple[Replacement, int]] = []
+
+        def fetch() -> Steps[Any]:
+            if (reply := (yield get(queue))) is not None:
+                method, properties, _ = reply
+                delivery_counts[method.delivery_tag] = (properties.headers or {}).get("x-delivery-count", 0)
+            return reply
+
+        def delete(tag: int) -> None:
+            del delivery_counts[tag]
+            channel.basic_ack(tag)
+
+        while not enough() and len(delivery_counts) < MAX_MESSAGES and (reply := (yield from fetch())) is not None:
             method, properties, body = reply
             verdict = select(body, properties)
-            if verdict is False:
-                delivery_counts[method.delivery_tag] = (properties.headers or {}).get("x-delivery-count", 0)
-                continue
-            if isinstance(verdict, OutgoingMessage):
-                yield publish((verdict.exchange, verdict.key, verdict.body, verdict.properties, True))  # mandatory
-            channel.basic_ack(method.delivery_tag)
+            if isinstance(verdict, Replacement):
+                replacements.append((verdict, method.delivery_tag))
+            elif verdict:
+                delete(method.delivery_tag)
+        for replacement, tag in sorted(replacements, key=lambda pair: pair[0].position):
+            if (message := replacement.build()) is not None:
+                yield publish((message.exchange, message.key, message.body, message.properties, True))  # mandatory
+            delete(tag)
+            yield from fetch()  # waits for the queue's log, so that acknowledgements do not accumulate (acks.py)
         for tag in delivery_counts:
             channel.basic_nack(tag, requeue=True)
         yield partial(channel.queue_declare, queue, passive=True)  # the close requeues any messages that remain
@@ -133,16 +157,16 @@ def replay(
     task_ids: Collection[str],
     republish: Callable[[StoredTask], OutgoingMessage | None] | None,
 ) -> set[str]:
-    """Remove these dead letters, and publish any message that ``republish`` returns. Return the ids found."""
+    """Remove these dead letters, publish the results of ``republish`` in the same order, and return the ids found."""
+    positions = {task_id: position for position, task_id in enumerate(task_ids)}
     done: set[str] = set()
 
-    def see(body: bytes, _properties: object) -> bool | OutgoingMessage:
+    def see(body: bytes, _properties: object) -> bool | Replacement:
         task = decode(body)
-        if task.id not in task_ids or task.id in done:
+        if task.id not in positions or task.id in done:
             return False
         done.add(task.id)
-        replacement = None if republish is None else republish(task)
-        return True if replacement is None else replacement
+        return True if republish is None else Replacement(positions[task.id], partial(republish, task))
 
-    _scan_and_renew(link, queue, see, lambda: len(done) == len(task_ids))
+    _scan_and_renew(link, queue, see, lambda: len(done) == len(positions))
     return done

@@ -6,26 +6,21 @@ A reader fetches all messages and requeues them, so a lock allows only one reade
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import replace
 
 import msgspec
 
 from taskmq._utils.fork_safety import renew_in_forks
-from taskmq._utils.randomness import system_random
 from taskmq._utils.validation import covers
-from taskmq.errors import TransportUnavailable
 from taskmq.transport.amqp import browse
 from taskmq.transport.amqp.connection import BrokerConnection, message
-from taskmq.transport.amqp.queue_registry import acquire_lock, release_lock
 from taskmq.transport.amqp.records import StoredTask
+from taskmq.transport.amqp.scan_lock import ScanLock
 from taskmq.transport.amqp.topology import Names
 from taskmq.transport.base import WorkerInfo
 
 LOCK_TIMEOUT = 5.0
-RETRY_DELAY = 0.02
 CONFIRM_TIMEOUT = 1.0
 """The maximum number of seconds that a reader waits for this process's last heartbeat to be confirmed."""
 
@@ -69,13 +64,12 @@ class WorkerRegistry:
 
     def __init__(self, link: BrokerConnection, names: Names, now: Callable[[], int]) -> None:
         self._link, self._names, self._now = link, names, now
+        self._scan_lock = ScanLock(link, names, LOCK_TIMEOUT)
         self._ttl = 0
         """The longest TTL of any heartbeat that this process has sent."""
         renew_in_forks(self, WorkerRegistry._begin)
 
     def _begin(self) -> None:
-        self._reading = threading.Lock()
-        """Serializes local readers, because the broker's lock belongs to a connection that all threads share."""
         self._last_confirm: threading.Event | None = None
         """Set when the last heartbeat has been confirmed or has failed."""
 
@@ -112,7 +106,7 @@ class WorkerRegistry:
 
         if self._last_confirm is not None:
             self._last_confirm.wait(CONFIRM_TIMEOUT)
-        with self._reading, self._exclusive():
+        with self._scan_lock.hold(self._names.workers):
             browse.scan(self._link, self._names.workers, see)
         now = self._now()
         live = [row for _, row in sorted(rows.items()) if row.worker is not None and row.until > now]
@@ -120,15 +114,3 @@ class WorkerRegistry:
             assert row.worker is not None
             row.worker = replace(row.worker, seen_at=row.seen_at)
         return live
-
-    @contextmanager
-    def _exclusive(self) -> Iterator[None]:
-        lock, deadline = self._names.lock("workers"), time.monotonic() + LOCK_TIMEOUT
-        while not acquire_lock(self._link, lock, release_if_late=True):
-            if time.monotonic() > deadline:
-                raise TransportUnavailable(f"timed out while another client reads {self._names.workers}; try again")
-            time.sleep(RETRY_DELAY * system_random.uniform(0.5, 1.5))
-        try:
-            yield
-        finally:
-            release_lock(self._link, lock)

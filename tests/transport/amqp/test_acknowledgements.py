@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 
 import pytest
@@ -71,6 +72,18 @@ def test_dead_letters_match_a_model_through_listings_replays_and_deletions(open_
         assert store._dead_letters() == []
         expected_ids = sorted(replayed_ids + failed_ids)
         assert sorted(delivery.id for delivery in claim(store, len(expected_ids))) == expected_ids
+
+
+def test_concurrent_readers_see_every_dead_letter(open_app):
+    with open_app() as app, open_app() as other_app, ThreadPoolExecutor(3) as pool:
+        failed_ids = [app.ref("send").enqueue().id for _ in range(TASKS)]
+        settle(app.store, claim(app.store, TASKS), outcome.Dead("permanent", "OSError"))
+        stores = [app.store, app.store, other_app.store] * 2
+        assert list(pool.map(lambda store: len(store._dead_letters()), stores)) == [TASKS] * len(stores)
+
+        listings = [pool.submit(store._dead_letters) for store in stores]
+        assert all(app.store.replay(failed_ids))
+        assert {len(listing.result()) for listing in listings} <= {0, TASKS}
 
 
 @contextmanager

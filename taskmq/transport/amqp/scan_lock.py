@@ -1,0 +1,47 @@
+"""Allow one scan of a broker queue at a time, because a scan hides the messages that it has fetched (browse.py)."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from pika.exceptions import AMQPError
+
+from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.randomness import system_random
+from taskmq.errors import TransportError, TransportUnavailable
+from taskmq.transport.amqp.connection import BrokerConnection
+from taskmq.transport.amqp.queue_registry import acquire_lock, release_lock
+from taskmq.transport.amqp.topology import Names
+
+RETRY_DELAY = 0.02
+
+
+class ScanLock:
+    """Serializes the scans of one kind of broker queue, and waits up to ``timeout`` seconds for another client."""
+
+    def __init__(self, link: BrokerConnection, names: Names, timeout: float) -> None:
+        self._link, self._names, self._timeout = link, names, timeout
+        renew_in_forks(self, ScanLock._reset_process_state)
+
+    def _reset_process_state(self) -> None:
+        self._local_lock = threading.Lock()
+        """Serializes local readers, because the broker's lock belongs to a connection that all threads share."""
+
+    @contextmanager
+    def hold(self, queue: str) -> Iterator[None]:
+        """Hold the lock of a broker queue. Raise TransportUnavailable if another client keeps it too long."""
+        lock = self._names.lock(queue.removeprefix(f"{self._names.prefix}."))
+        with self._local_lock:
+            deadline = time.monotonic() + self._timeout
+            while not acquire_lock(self._link, lock, release_if_late=True):
+                if time.monotonic() > deadline:
+                    raise TransportUnavailable(f"timed out while another client reads {queue}; try again")
+                time.sleep(RETRY_DELAY * system_random.uniform(0.5, 1.5))
+            try:
+                yield
+            finally:
+                with suppress(TransportError, AMQPError):  # a lost connection has already released the lock
+                    release_lock(self._link, lock)
