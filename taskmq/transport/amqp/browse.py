@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -64,7 +64,9 @@ def scan(link: BrokerConnection, queue: str, select: MessageFilter, enough: Call
             del delivery_counts[tag]
             channel.basic_ack(tag)
 
-        while not enough() and len(delivery_counts) < MAX_MESSAGES and (reply := (yield from fetch())) is not None:
+        while not enough() and len(delivery_counts) - len(replacements) < MAX_MESSAGES:
+            if (reply := (yield from fetch())) is None:
+                break
             method, properties, body = reply
             verdict = select(body, properties)
             if isinstance(verdict, Replacement):
@@ -154,7 +156,7 @@ def count_crashes(link: BrokerConnection, queue: str, now: int) -> Counter[tuple
 def replay(
     link: BrokerConnection,
     queue: str,
-    task_ids: Collection[str],
+    task_ids: Sequence[str],
     republish: Callable[[StoredTask], OutgoingMessage | None] | None,
 ) -> set[str]:
     """Remove these dead letters, publish the results of ``republish`` in the same order, and return the ids found."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
 from pika.adapters.select_connection import SelectConnection
 from pika.channel import Channel
@@ -21,6 +21,9 @@ from pika.exceptions import ChannelClosedByBroker, ConnectionClosedByBroker
 
 from taskmq.transport.amqp.frames import QuickConnection
 from taskmq.transport.amqp.rpc import BrokerCall, Steps, get_requests
+
+if TYPE_CHECKING:
+    from taskmq.transport.amqp.connection import BrokerConnection
 
 PROBE_TIMEOUT = 3.0
 """Seconds without a response after which a queue counts as unresponsive, until it does respond."""
@@ -38,7 +41,7 @@ def advice(name: str) -> str:
 class QueueProbe:
     """Probes broker queues until they respond. ``link`` is the ``BrokerConnection`` whose thread and node it uses."""
 
-    def __init__(self, link: Any) -> None:
+    def __init__(self, link: BrokerConnection) -> None:
         self._link = link
         self._callbacks: dict[str, list[Callable[[], object]]] = {}
         self.asked_at: dict[str, float] = {}
@@ -73,7 +76,7 @@ class QueueProbe:
                 call.begin(connection, None)
 
     def _on_open(self, connection: SelectConnection) -> None:
-        self._link.loop.call_later(RETRY_INTERVAL, partial(self._link.disconnect, connection, None))
+        self._link.loop.call_later(RETRY_INTERVAL, partial(self._link.drop_socket, connection))
         self._continue()
 
     def _on_close(self, connection: SelectConnection, why: object) -> None:
@@ -86,7 +89,10 @@ class QueueProbe:
             self._link.loop.call_later(RECONNECT_DELAY, self._continue)
 
     def _ask(self, name: str, channel: Channel) -> Steps[None]:
-        channel.add_on_close_callback(lambda *_: self._link.loop.call_later(0, self._continue))
+        def on_close(*_: object) -> None:
+            self._link.loop.call_later(0, self._continue)
+
+        channel.add_on_close_callback(on_close)
         reply = yield partial(channel.queue_declare, name, passive=True)
         if not reply.method.message_count and not reply.method.consumer_count:
             self.asked_at.setdefault(name, time.monotonic())

@@ -477,7 +477,7 @@ def acquire_lock(link: BrokerConnection, name: str, *, release_if_late: bool = F
     """Try to acquire a named lock. The lock is an exclusive queue, so it is released when the connection closes.
 
     ``release_if_late`` releases a lock that the broker grants after this call has timed out. That also ends a later
-    acquisition on the same connection, so it is only suitable for a lock that protects no write.
+    acquisition on the same connection, so it is only suitable for a lock whose loss damages no data.
     """
 
     def on_late_result(is_acquired: bool) -> None:

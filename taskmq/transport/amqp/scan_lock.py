@@ -19,11 +19,15 @@ from taskmq.transport.amqp.topology import Names
 RETRY_DELAY = 0.02
 
 
-class ScanLock:
-    """Serializes the scans of one kind of broker queue, and waits up to ``timeout`` seconds for another client."""
+class ScanInProgress(TransportUnavailable):
+    """Another reader has held the lock for the whole timeout."""
 
-    def __init__(self, link: BrokerConnection, names: Names, timeout: float) -> None:
-        self._link, self._names, self._timeout = link, names, timeout
+
+class ScanLock:
+    """Serializes the scans of one kind of broker queue."""
+
+    def __init__(self, link: BrokerConnection, names: Names) -> None:
+        self._link, self._names = link, names
         renew_in_forks(self, ScanLock._reset_process_state)
 
     def _reset_process_state(self) -> None:
@@ -31,17 +35,21 @@ class ScanLock:
         """Serializes local readers, because the broker's lock belongs to a connection that all threads share."""
 
     @contextmanager
-    def hold(self, queue: str) -> Iterator[None]:
-        """Hold the lock of a broker queue. Raise TransportUnavailable if another client keeps it too long."""
+    def hold(self, queue: str, timeout: float) -> Iterator[None]:
+        """Hold the lock of a broker queue. Raise ScanInProgress if it is not free within ``timeout`` seconds."""
         lock = self._names.lock(queue.removeprefix(f"{self._names.prefix}."))
-        with self._local_lock:
-            deadline = time.monotonic() + self._timeout
+        deadline, error_text = time.monotonic() + timeout, f"timed out while another client reads {queue}; try again"
+        if not self._local_lock.acquire(timeout=timeout):
+            raise ScanInProgress(error_text)
+        try:
             while not acquire_lock(self._link, lock, release_if_late=True):
                 if time.monotonic() > deadline:
-                    raise TransportUnavailable(f"timed out while another client reads {queue}; try again")
+                    raise ScanInProgress(error_text)
                 time.sleep(RETRY_DELAY * system_random.uniform(0.5, 1.5))
             try:
                 yield
             finally:
                 with suppress(TransportError, AMQPError):  # a lost connection has already released the lock
                     release_lock(self._link, lock)
+        finally:
+            self._local_lock.release()

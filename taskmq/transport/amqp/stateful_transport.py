@@ -22,10 +22,12 @@ from taskmq.message import Message
 from taskmq.policy.lease import DIED
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.amqp import unsupported
+from taskmq.transport.amqp.browse import SCAN_TIMEOUT
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.limitations import WITH_STATE_DB
 from taskmq.transport.amqp.queue_registry import UnresponsiveQueue, counts
 from taskmq.transport.amqp.records import EVICTED, StoredTask, cap_delay, to_stored_task
+from taskmq.transport.amqp.scan_lock import ScanInProgress
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.settle import SettleResult
 from taskmq.transport.amqp.state_db import Ended, StateDatabase, is_held_back
@@ -209,7 +211,8 @@ class StatefulAmqpTransport(AmqpTransport):
         overdue_tasks = self._state_db.overdue_tasks()
         self._send_late(overdue_tasks)
         if abs(self.now() - self._lost_checked_at) >= LOST_CHECK_INTERVAL:
-            self._record_lost()
+            with suppress(ScanInProgress):  # the next maintenance tries again
+                self._record_lost()
         limit = params.limit or SWEEP_LIMIT
         deleted = self._state_db.sweep(limit)
         return Maintained(deleted=deleted, more=deleted >= limit)
@@ -252,23 +255,24 @@ class StatefulAmqpTransport(AmqpTransport):
     def find(self, params: Find) -> Found:
         """Return one page of running, finished and keyed tasks."""
         if TaskState.FAILED in params.states and params.after is None:
-            self._record_evicted()
+            self._record_evicted(SCAN_TIMEOUT)
         return self._state_db.find(params)
 
     def _report_policies(self) -> None:
         super()._report_policies()
-        self._record_evicted()
+        with suppress(ScanInProgress):  # the next check tries again
+            self._record_evicted(lock_timeout=0)
 
-    def _record_evicted(self) -> None:
+    def _record_evicted(self, lock_timeout: float) -> None:
         """Record the tasks that a policy moved to the dead letters. No worker reports their failure."""
         sizes = self._count_dead_letters()
         if sizes != self._dead_letter_counts and any(sizes.values()):
-            self._record_dead_letters(lambda task: task.reason == EVICTED)
+            self._record_dead_letters(lambda task: task.reason == EVICTED, lock_timeout)
         self._dead_letter_counts = sizes
 
-    def _record_dead_letters(self, selects: Callable[[StoredTask], bool]) -> None:
+    def _record_dead_letters(self, selects: Callable[[StoredTask], bool], lock_timeout: float) -> None:
         """Read all dead letters, and record the selected ones as FAILED in the database."""
-        self._state_db.record_dead_letters(list(filter(selects, self._dead_letters())))
+        self._state_db.record_dead_letters(list(filter(selects, self._dead_letters(lock_timeout=lock_timeout))))
 
     def _count_dead_letters(self) -> dict[str, int]:
         with self._translated_errors():
@@ -289,7 +293,7 @@ class StatefulAmqpTransport(AmqpTransport):
         waiting_ids = {task.id for task in records if task and not task.state.terminal}
         sizes = self._count_dead_letters() if waiting_ids else {}
         if any(sizes.values()) and (sizes != self._lost_counts or waiting_ids - self._lost_ids):
-            self._record_dead_letters(lambda task: task.error == DIED and task.id in waiting_ids)
+            self._record_dead_letters(lambda task: task.error == DIED and task.id in waiting_ids, lock_timeout=0)
         self._lost_ids, self._lost_counts, self._lost_checked_at = waiting_ids, sizes, now
 
     def watch(self, task_id: str, timeout: float) -> bool:

@@ -64,7 +64,7 @@ class WorkerRegistry:
 
     def __init__(self, link: BrokerConnection, names: Names, now: Callable[[], int]) -> None:
         self._link, self._names, self._now = link, names, now
-        self._scan_lock = ScanLock(link, names, LOCK_TIMEOUT)
+        self._scan_lock = ScanLock(link, names)
         self._ttl = 0
         """The longest TTL of any heartbeat that this process has sent."""
         renew_in_forks(self, WorkerRegistry._begin)
@@ -106,7 +106,7 @@ class WorkerRegistry:
 
         if self._last_confirm is not None:
             self._last_confirm.wait(CONFIRM_TIMEOUT)
-        with self._scan_lock.hold(self._names.workers):
+        with self._scan_lock.hold(self._names.workers, LOCK_TIMEOUT):
             browse.scan(self._link, self._names.workers, see)
         now = self._now()
         live = [row for _, row in sorted(rows.items()) if row.worker is not None and row.until > now]

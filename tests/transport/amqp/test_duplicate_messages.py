@@ -129,7 +129,7 @@ def test_only_the_eviction_of_the_current_message_fails_a_task(store, send, evic
     store._queue_registry.have(dead={"default"})
     store._send([], store.now(), [store._dead_letter_message(evicted_task)])
 
-    store._record_dead_letters(lambda task: task.reason == EVICTED)
+    store._record_dead_letters(lambda task: task.reason == EVICTED, lock_timeout=0)
 
     assert handle.state() is (TaskState.FAILED if evicted_message == "claimed" else TaskState.QUEUED)
 
@@ -280,3 +280,17 @@ def test_late_renewal_of_the_failed_run_keeps_the_copy_of_the_running_replay(sto
 
     assert handle.info().replays == 1
     assert store._state_db.claim_copies([first.token.task]) == [False]
+
+
+def test_maintenance_postpones_its_scan_while_the_dead_letters_are_being_read(store, send):
+    handle = send.using(key="k").enqueue()
+    evicted_task = msgspec.structs.replace(claim(store).token.task, reason=EVICTED, ended_at=store.now())
+    store._queue_registry.have(dead={"default"})
+    store._send([], store.now(), [store._dead_letter_message(evicted_task)])
+
+    with store._dead_letter_lock.hold(store._names.dead("default"), timeout=0):
+        store._report_policies()
+    assert handle.state() is TaskState.QUEUED
+
+    store._report_policies()
+    assert handle.state() is TaskState.FAILED

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from taskmq import App, OutcomeUnknown, TransportUnavailable
 from taskmq.cli.main import cli
-from taskmq.transport.amqp import claims, connection, held_delays
+from taskmq.transport.amqp import claims, connection, held_delays, queue_probe
 from taskmq.transport.amqp.topology import ReadyList
 from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
@@ -120,3 +120,16 @@ def test_status_and_doctor_show_held_delays(open_app, monkeypatch):
         arguments = ["status", "--url", app.config.url, "--namespace", app.config.namespace]
         assert f"are held in {store._names.delay_queue(0)}" in CliRunner().invoke(cli, arguments).output
         store.flush()
+
+
+def test_end_of_a_probe_keeps_the_connection_that_holds_tasks(open_app, monkeypatch, caplog):
+    monkeypatch.setattr(queue_probe, "RETRY_INTERVAL", 0.5)
+    with closing(open_app()) as app:
+        link, has_timer_expired = app.store._work_link, threading.Event()
+        link.find_unresponsive([app.store._names.workers])
+        generation = link.generation
+        link.do(link.loop.call_later, 2 * queue_probe.RETRY_INTERVAL, has_timer_expired.set)
+        until(has_timer_expired.is_set)
+        assert "unexpected error" not in caplog.text
+        assert (link.is_up, link.generation) == (True, generation)
+        app.store.flush()
