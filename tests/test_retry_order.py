@@ -17,6 +17,7 @@ from tests.stores import STORES, rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 
+FAILURE = outcome.Dead("permanent", "OSError")
 TASKS = 45
 """More than a page, and more than the 32 messages that RabbitMQ requeues in order."""
 
@@ -33,7 +34,7 @@ ROUTES = {
 }
 
 
-def run_tasks(store, ending):
+def run_tasks(store, ending, count=TASKS):
     """Claim and settle the tasks one at a time, and return their ids."""
     task_ids, params = [], Reserve(queues=["default"], limit=1, worker="w", lease=3600 * SECOND)
 
@@ -41,7 +42,7 @@ def run_tasks(store, ending):
         while deliveries := store.reserve(params).deliveries:
             task_ids.append(deliveries[0].id)
             store.settle(Settle(items=[Settlement(deliveries[0], ending)]))
-        return len(task_ids) == TASKS
+        return len(task_ids) == count
 
     until(has_run_all)
     return task_ids
@@ -62,7 +63,19 @@ def test_retried_tasks_run_in_their_original_order(factory, route, tmp_path, mon
     with closing(App("memory://")) as app:
         app._store = store = factory(SystemClock(), folder)
         task_ids = [app.ref("send").using(ordered_by="order-7").enqueue().id for _ in range(TASKS)]
-        assert run_tasks(store, outcome.Dead("permanent", "OSError")) == task_ids
+        assert run_tasks(store, FAILURE) == task_ids
         assert ROUTES[route](app) == TASKS
         assert run_tasks(store, outcome.Ack()) == task_ids
         store.flush()
+
+
+@pytest.mark.parametrize("route", ROUTES)
+def test_orders_within_a_customer_follow_their_failures_instead_of_their_ids(route):
+    with closing(App("memory://")) as app:
+        for number in range(TASKS):
+            app.ref("send").using(partition="shop", ordered_by="order-7").enqueue(number)
+        first_id, *other_ids = run_tasks(app.store, FAILURE)
+        app.handle(first_id).retry()
+        run_tasks(app.store, FAILURE, count=1)
+        ROUTES[route](app)
+        assert run_tasks(app.store, outcome.Ack()) == [*other_ids, first_id]

@@ -6,6 +6,7 @@ retried parent takes the children with it whose failures it has not handled.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 import msgspec
@@ -27,10 +28,21 @@ REOPENED = "task:reopened"
 """The key under which a root stores the number of the replay that reopened it for a single step."""
 
 
-def ids_in_failure_order(tasks: Iterable[TaskInfo]) -> list[str]:
-    """Return the ids of the failed tasks among these, oldest failure first, so that partitions keep their order."""
-    positions = sorted((task.finished_at or 0, task.seq, task.id) for task in tasks if task.state is TaskState.FAILED)
-    return [task_id for *_, task_id in positions]
+def ids_in_retry_order(tasks: Iterable[TaskInfo]) -> list[str]:
+    """Return the ids of the failed tasks among these, with those of each ordered partition in the order of failure.
+
+    Other tasks keep their positions, so a workflow's steps stay next to their root and are retried together with it.
+    """
+    task_ids: list[str] = []
+    partitions: dict[tuple[str, str], dict[int, tuple[int, int, str]]] = defaultdict(dict)
+    for position, task in enumerate(task for task in tasks if task.state is TaskState.FAILED):
+        task_ids.append(task.id)
+        if task.partition is not None and task.partition.startswith("!"):
+            partitions[task.queue, task.partition][position] = task.finished_at or 0, task.seq, task.id
+    for failures_by_position in partitions.values():
+        for position, (_, _, task_id) in zip(failures_by_position, sorted(failures_by_position.values()), strict=True):
+            task_ids[position] = task_id
+    return task_ids
 
 
 def retry_tasks(store: Inspect, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
