@@ -18,7 +18,7 @@ from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
 from taskmq._actions.replays import replay
-from taskmq._actions.retries import ids_in_retry_order
+from taskmq._actions.retries import failed_ids_in_retry_order
 from taskmq._actions.stopped_customers import change_stopped_customer, stopped_customer_info
 from taskmq._app.async_variants import StoreUser, async_iterator_variant, async_variant
 from taskmq._diagnostics.over_budget import count_over_budget, with_over_budget
@@ -104,7 +104,7 @@ class TaskQuery(StoreUser):
 
         """
         target = _target(queue)
-        pages = pages_of(ids_in_retry_order(self), PAGE)
+        pages = pages_of(failed_ids_in_retry_order(self), PAGE)
         return sum(sum(replay(self._store, ids, target, start_over=start_over)) for ids in pages)
 
     def purge_all(self) -> int:

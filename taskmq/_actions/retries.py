@@ -28,7 +28,7 @@ REOPENED = "task:reopened"
 """The key under which a root stores the number of the replay that reopened it for a single step."""
 
 
-def ids_in_retry_order(tasks: Iterable[TaskInfo]) -> list[str]:
+def failed_ids_in_retry_order(tasks: Iterable[TaskInfo]) -> list[str]:
     """Return the ids of the failed tasks among these, with those of each ordered partition in the order of failure.
 
     Other tasks keep their positions, so a workflow's steps stay next to their root and are retried together with it.

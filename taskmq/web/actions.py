@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from taskmq._actions import early_start
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
-from taskmq._actions.retries import ids_in_retry_order, release_partition, retry_tasks, skip_head
+from taskmq._actions.retries import failed_ids_in_retry_order, release_partition, retry_tasks, skip_head
 from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
 from taskmq._workflows.purge import ResultGuard
-from taskmq.control import check_deletable, task_query
+from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import MAX_COUNT, MAX_WEIGHT, QueueConfig
 from taskmq.state import TaskState
-from taskmq.transport.base import Store
+from taskmq.transport.base import Find, Store
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.context import Page, PageContext, link, number_of, queue_path, return_url
 from taskmq.web.formatting import number
@@ -215,9 +216,10 @@ def _enqueue(context: PageContext, form: Mapping[str, str]) -> Response | Page:
 
 
 def _retry_failed(store: Store, task_ids: list[str]) -> int:
+    all_failures = Find(states=[TaskState.FAILED], limit=sys.maxsize)
     # A broker without records rejects the lookup of a task that has been retried in the meantime.
-    tasks = store.get(task_ids) if store.capabilities.records else task_query(store, state=TaskState.FAILED)
-    return sum(retry_tasks(store, ids_in_retry_order(task for task in tasks if task and task.id in task_ids)))
+    tasks = store.get(task_ids) if store.capabilities.records else store.find(all_failures).tasks
+    return sum(retry_tasks(store, failed_ids_in_retry_order(task for task in tasks if task and task.id in task_ids)))
 
 
 def _cancel_unfinished(store: Store, task_ids: list[str]) -> int:

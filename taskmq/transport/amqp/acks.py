@@ -19,7 +19,7 @@ from pika.channel import Channel
 from taskmq.transport.amqp.rpc import Steps, get_requests
 
 
-def wait_for_log(relay: str, channel: Channel) -> Steps[None]:
+def wait_for_quorum_log(relay: str, channel: Channel) -> Steps[None]:
     """Wait until the broker has written the pending commands of its channels, which releases the delayed ones.
 
     AMQP does not confirm acknowledgements, and shards reject ``basic.get``. However, all quorum queues of a node share

@@ -37,12 +37,12 @@ class ScanLock:
     @contextmanager
     def hold(self, queue: str, timeout: float) -> Iterator[None]:
         """Hold the lock of a broker queue. Raise ScanInProgress if it is not free within ``timeout`` seconds."""
-        lock = self._names.lock(queue.removeprefix(f"{self._names.prefix}."))
+        lock_name = self._names.lock(queue.removeprefix(f"{self._names.prefix}."))
         deadline, error_text = time.monotonic() + timeout, f"timed out while another client reads {queue}; try again"
         if not self._local_lock.acquire(timeout=timeout):
             raise ScanInProgress(error_text)
         try:
-            while not acquire_lock(self._link, lock, release_if_late=True):
+            while not acquire_lock(self._link, lock_name, release_if_late=True):
                 if time.monotonic() > deadline:
                     raise ScanInProgress(error_text)
                 time.sleep(RETRY_DELAY * system_random.uniform(0.5, 1.5))
@@ -50,6 +50,6 @@ class ScanLock:
                 yield
             finally:
                 with suppress(TransportError, AMQPError):  # a lost connection has already released the lock
-                    release_lock(self._link, lock)
+                    release_lock(self._link, lock_name)
         finally:
             self._local_lock.release()

@@ -17,7 +17,7 @@ from taskmq.outcome import Yield
 from taskmq.policy.lease import DIED, MAX_ATTEMPTS
 from taskmq.state import TaskState
 from taskmq.transport.amqp import settle
-from taskmq.transport.amqp.acks import wait_for_log
+from taskmq.transport.amqp.acks import wait_for_quorum_log
 from taskmq.transport.amqp.buffers import ReceivedMessage, by_channel
 from taskmq.transport.amqp.confirms import OutgoingMessage
 from taskmq.transport.amqp.crash_detection import AmqpCrashDetection
@@ -203,7 +203,7 @@ class AmqpSettling(AmqpCrashDetection):
         if self._has_unflushed_acks and self._work_link.is_up:
             self._has_unflushed_acks = False
             with suppress(TaskMQError), self._translated_errors():  # an outage must not prevent the shutdown
-                self._work_link.ask(partial(wait_for_log, self._names.relay), ACK_FLUSH_TIMEOUT)
+                self._work_link.ask(partial(wait_for_quorum_log, self._names.relay), ACK_FLUSH_TIMEOUT)
 
     def _acknowledge(self, acks: Sequence[ReceivedMessage], requeued: Sequence[ReceivedMessage]) -> None:
         """Acknowledge ``acks`` and requeue ``requeued``. Runs on the I/O thread."""

@@ -236,7 +236,7 @@ class Shard:
         connection, channel = self._connection, self._channel
         self._discard_messages()
         if connection is not None:
-            self._link.disconnect(connection, channel, self._relay)
+            self._link.flush_and_drop(connection, channel, self._relay)
         self._link.loop.call_later(RECONNECT_DELAY, self.open)
 
     def acknowledge(self, message: ShardMessage) -> None:

@@ -48,6 +48,8 @@ log = logging.getLogger("taskmq.amqp")
 
 SWEEP_LIMIT = 500
 MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.010, 0.250
+CLAIM_LOCK_TIMEOUT = 1.0
+"""The maximum number of seconds that a claim waits for another reader of the dead letters."""
 LOST_CHECK_INTERVAL = 5_000_000
 """Microseconds between two checks for tasks that died with their worker."""
 CLOCK_TOLERANCE = 300_000_000
@@ -149,9 +151,10 @@ class StatefulAmqpTransport(AmqpTransport):
             task.id: rows[task.id].task for task in tasks if task.id in rows and rows[task.id].is_current_message(task)
         }
         for queue in {task.queue for task in failures.values()}:
-            for dead_letter in self._dead_letters(queue):
-                if dead_letter.id in failures and rows[dead_letter.id].describes(dead_letter):
-                    del failures[dead_letter.id]
+            with suppress(ScanInProgress):  # publish a possibly extra dead letter instead of delaying the claim
+                for dead_letter in self._dead_letters(queue, CLAIM_LOCK_TIMEOUT):
+                    if dead_letter.id in failures and rows[dead_letter.id].describes(dead_letter):
+                        del failures[dead_letter.id]
         return failures
 
     def _apply_results(self, results: Sequence[SettleResult], now: int) -> None:

@@ -294,3 +294,17 @@ def test_maintenance_postpones_its_scan_while_the_dead_letters_are_being_read(st
 
     store._report_policies()
     assert handle.state() is TaskState.FAILED
+
+
+def test_claim_publishes_a_missing_dead_letter_while_the_dead_letters_are_being_read(store, send):
+    handle = send.using(key="k").enqueue()
+    delivery = claim(store)
+    store._queue_registry.have(dead={"default"})
+    with patch.object(store, "_send", side_effect=TransportUnavailable("lost")), pytest.raises(TransportUnavailable):
+        settle(store, delivery, FAILURE)
+    settle(store, delivery, outcome.Yield())
+
+    with store._dead_letter_lock.hold(store._names.dead("default"), timeout=0):
+        claim_only_duplicates(store)
+
+    assert [task.id for task in store._dead_letters()] == [handle.id]
