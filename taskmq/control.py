@@ -101,10 +101,11 @@ class TaskQuery(StoreUser):
         Args:
             queue: The queue to move them to. By default each task stays in its own queue.
             start_over: Whether to discard the tasks' checkpoints and messages. By default they resume from them.
+                A parent that starts over spawns new children, so its failed children are not retried.
 
         """
         target = _target(queue)
-        pages = pages_of(failed_ids_in_retry_order(self), PAGE)
+        pages = pages_of(failed_ids_in_retry_order(self, start_over=start_over), PAGE)
         return sum(sum(replay(self._store, ids, target, start_over=start_over)) for ids in pages)
 
     def purge_all(self) -> int:

@@ -7,8 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from taskmq import App, control, outcome
+from taskmq import App, Dead, TaskState, control, current, outcome
 from taskmq._utils.clock import SECOND, SystemClock
+from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web.actions import SELECTION_ACTIONS
 from taskmq.web.bulk import BULK_ACTIONS
@@ -79,3 +80,27 @@ def test_orders_within_a_customer_follow_their_failures_instead_of_their_ids(rou
         run_tasks(app.store, FAILURE, count=1)
         ROUTES[route](app)
         assert run_tasks(app.store, outcome.Ack()) == [*other_ids, first_id]
+
+
+@pytest.mark.parametrize("page_size", [2, 100])
+@pytest.mark.parametrize("start_over", [False, True])
+def test_retrying_parents_with_their_children_runs_each_child_once(monkeypatch, page_size, start_over):
+    monkeypatch.setattr(control, "PAGE", page_size)
+    app, payments, is_bank_down = App("memory://"), [], True
+
+    @app.task(name="pay")
+    def pay(order, depth):
+        if depth:
+            return current().result(current().spawn("pay", pay.message(order, depth - 1)))
+        if is_bank_down:
+            raise Dead("the bank is down")
+        return payments.append(order)
+
+    with closing(app), Sandbox(app) as sandbox:
+        handles = [pay.enqueue(order, 2) for order in range(3)]
+        sandbox.run("1h", raise_errors=False)
+        is_bank_down = False
+        app.tasks(state="failed").retry_all(start_over=start_over)
+        sandbox.run("1h")
+        assert sorted(payments) == [0, 1, 2]
+        assert {handle.state() for handle in handles} == {TaskState.SUCCEEDED}
