@@ -19,17 +19,19 @@ from pika.channel import Channel
 from taskmq.transport.amqp.rpc import Steps, get_requests
 
 
-def wait_for_quorum_log(relay: str, channel: Channel) -> Steps[None]:
+def wait_for_quorum_log(queue: str, channel: Channel) -> Steps[None]:
     """Wait until the broker has written the pending commands of its channels, which releases the delayed ones.
 
     AMQP does not confirm acknowledgements, and shards reject ``basic.get``. However, all quorum queues of a node share
-    a write-ahead log, to which each ``basic.get`` from the namespace's relay queue writes. The first request may be
-    written before another channel's commands, so two are sent. In a cluster, a queue can still commit after the relay.
-    If a request receives the queue registry's message, closing the channel returns that message.
+    a write-ahead log, to which each ``basic.get`` from ``queue`` writes. The first request may be written before
+    another channel's commands, so two are sent. In a cluster, a task's queue can still commit later than ``queue``.
+
+    Closing the channel returns the fetched messages. ``queue`` must not forward expired messages to another queue,
+    because a message that expires during a ``basic.get`` can stay in the broker without being forwarded.
     """
     get = get_requests(channel)
-    yield get(relay)
-    yield get(relay)
+    yield get(queue)
+    yield get(queue)
 
 
 class AckTracker:

@@ -203,7 +203,7 @@ class AmqpSettling(AmqpCrashDetection):
         if self._has_unflushed_acks and self._work_link.is_up:
             self._has_unflushed_acks = False
             with suppress(TaskMQError), self._translated_errors():  # an outage must not prevent the shutdown
-                self._work_link.ask(partial(wait_for_quorum_log, self._names.relay), ACK_FLUSH_TIMEOUT)
+                self._work_link.ask(partial(wait_for_quorum_log, self._names.workers), ACK_FLUSH_TIMEOUT)
 
     def _acknowledge(self, acks: Sequence[ReceivedMessage], requeued: Sequence[ReceivedMessage]) -> None:
         """Acknowledge ``acks`` and requeue ``requeued``. Runs on the I/O thread."""

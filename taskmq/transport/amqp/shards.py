@@ -126,7 +126,7 @@ class Shard:
         """The monotonic time since which this process cannot run any of the shard's ready tasks, or None."""
         self.unrunnable_timeout = UNRUNNABLE_TIMEOUT
         self._link = link
-        self._relay = names.relay
+        self._members_queue = names.members(queue)
         self._changed = changed
         self._channel: Channel | None = None
         self._connection: SelectConnection | None = None
@@ -236,7 +236,7 @@ class Shard:
         connection, channel = self._connection, self._channel
         self._discard_messages()
         if connection is not None:
-            self._link.flush_and_drop(connection, channel, self._relay)
+            self._link.flush_and_drop(connection, channel, self._members_queue)
         self._link.loop.call_later(RECONNECT_DELAY, self.open)
 
     def acknowledge(self, message: ShardMessage) -> None:

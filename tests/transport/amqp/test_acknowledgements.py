@@ -149,3 +149,21 @@ def test_tasks_that_are_settled_just_before_their_shard_is_released_do_not_retur
             settle(store, deliveries, outcome.Ack())
             store._work_link.do(store._shards.serve, ())  # as for a pause or a handover
     assert_no_task_returns(open_app)
+
+
+def test_flushing_does_not_strand_the_queue_registry_in_its_relay(open_app):
+    with open_app() as app, ThreadPoolExecutor(4) as pool:
+        store = app.store
+        store._work_link.connect()
+
+        def flush():
+            store._has_unflushed_acks = True
+            store._flush_acks()
+
+        app.ref("send").enqueue()
+        for _ in range(40 * MAX_RETURNS):
+            flushes = [pool.submit(flush) for _ in range(4)]
+            store._queue_registry.change(lambda contents: False)
+            for future in flushes:
+                future.result()
+        assert store.queue_names() == ["default"]
