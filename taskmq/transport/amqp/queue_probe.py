@@ -13,17 +13,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
-from pika.adapters.select_connection import SelectConnection
+from pika.adapters.select_connection import IOLoop, SelectConnection
 from pika.channel import Channel
 from pika.exceptions import ChannelClosedByBroker, ConnectionClosedByBroker
 
 from taskmq.transport.amqp.frames import QuickConnection
 from taskmq.transport.amqp.rpc import BrokerCall, Steps, get_requests
-
-if TYPE_CHECKING:
-    from taskmq.transport.amqp.connection import BrokerConnection
 
 PROBE_TIMEOUT = 3.0
 """Seconds without a response after which a queue counts as unresponsive, until it does respond."""
@@ -38,10 +35,31 @@ def advice(name: str) -> str:
     return f"if all nodes are up, run rabbitmqctl delete_queue {name}, and taskmq creates the queue again"
 
 
+class ProbeLink(Protocol):
+    """The members of ``BrokerConnection`` that a probe uses."""
+
+    loop: IOLoop
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the connection is open."""
+        ...
+
+    def join(
+        self, opened: Callable[[SelectConnection], object], on_close: Callable[[SelectConnection, Any], object]
+    ) -> QuickConnection:
+        """Open another connection to the same node."""
+        ...
+
+    def drop_socket(self, connection: SelectConnection) -> None:
+        """Drop a connection immediately."""
+        ...
+
+
 class QueueProbe:
     """Probes broker queues until they respond. ``link`` is the ``BrokerConnection`` whose thread and node it uses."""
 
-    def __init__(self, link: BrokerConnection) -> None:
+    def __init__(self, link: ProbeLink) -> None:
         self._link = link
         self._callbacks: dict[str, list[Callable[[], object]]] = {}
         self.asked_at: dict[str, float] = {}
