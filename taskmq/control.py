@@ -17,7 +17,7 @@ from taskmq._actions import early_start, limit_definitions, retries
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
-from taskmq._actions.replays import replay
+from taskmq._actions.replays import replay, replay_pages
 from taskmq._actions.retries import failed_ids_in_retry_order
 from taskmq._actions.stopped_customers import change_stopped_customer, stopped_customer_info
 from taskmq._app.async_variants import StoreUser, async_iterator_variant, async_variant
@@ -101,12 +101,11 @@ class TaskQuery(StoreUser):
         Args:
             queue: The queue to move them to. By default each task stays in its own queue.
             start_over: Whether to discard the tasks' checkpoints and messages. By default they resume from them.
-                A parent that starts over spawns new children, so its failed children are not retried.
 
         """
         target = _target(queue)
-        pages = pages_of(failed_ids_in_retry_order(self, start_over=start_over), PAGE)
-        return sum(sum(replay(self._store, ids, target, start_over=start_over)) for ids in pages)
+        pages = list(pages_of(failed_ids_in_retry_order(self), PAGE))
+        return replay_pages(self._store, pages, target, start_over=start_over)
 
     def purge_all(self) -> int:
         """Delete the records of the finished tasks and return how many there were.

@@ -7,10 +7,11 @@ from contextlib import closing
 
 import pytest
 
-from taskmq import App, Dead, TaskState, control, current, outcome
+from taskmq import App, Dead, InvalidArgument, TaskState, control, current, outcome
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve, Settle, Settlement
+from taskmq.transport.checkpoints import stored_values
 from taskmq.web.actions import SELECTION_ACTIONS
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.selection import LATEST, Selection
@@ -82,25 +83,77 @@ def test_orders_within_a_customer_follow_their_failures_instead_of_their_ids(rou
         assert run_tasks(app.store, outcome.Ack()) == [*other_ids, first_id]
 
 
-@pytest.mark.parametrize("page_size", [2, 100])
+class Shop:
+    """An app whose orders spawn payments, which fail until the bank is up."""
+
+    def __init__(self, child_options):
+        self.app, self.payments, self.is_bank_up = App("memory://"), [], False
+
+        @self.app.task(name="pay")
+        def pay(order):
+            if not self.is_bank_up:
+                raise Dead("the bank is down")
+            self.payments.append(order)
+
+        @self.app.task(name="checkout")
+        def checkout(order):
+            current().result(current().spawn("pay", pay.using(**child_options(order)).message(order)))
+
+        self.checkout = checkout
+
+    def fail_orders(self, sandbox):
+        """Let three orders fail, end the bank's outage, and return their handles."""
+        self.app.queue("default").configure(on_dead="hold")
+        handles = []
+        for order in range(3):
+            handles.append(self.checkout.enqueue(order))
+            sandbox.run("1m", raise_errors=False)
+        assert {handle.state() for handle in handles} == {TaskState.FAILED}
+        self.is_bank_up = True
+        return handles
+
+
+CHILD_OPTIONS = {
+    "plain": lambda order: {},
+    "keyed": lambda order: {"key": f"pay-{order}"},
+    "ordered": lambda order: {"partition": f"!order-{order}"},
+    "keyed and ordered": lambda order: CHILD_OPTIONS["keyed"](order) | CHILD_OPTIONS["ordered"](order),
+}
+
+
+@pytest.mark.parametrize("page_size", [1, 3, 100])
 @pytest.mark.parametrize("start_over", [False, True])
-def test_retrying_parents_with_their_children_runs_each_child_once(monkeypatch, page_size, start_over):
+@pytest.mark.parametrize("child", CHILD_OPTIONS)
+def test_parents_finish_after_they_are_retried_with_their_children(monkeypatch, child, start_over, page_size):
     monkeypatch.setattr(control, "PAGE", page_size)
-    app, payments, is_bank_down = App("memory://"), [], True
-
-    @app.task(name="pay")
-    def pay(order, depth):
-        if depth:
-            return current().result(current().spawn("pay", pay.message(order, depth - 1)))
-        if is_bank_down:
-            raise Dead("the bank is down")
-        return payments.append(order)
-
-    with closing(app), Sandbox(app) as sandbox:
-        handles = [pay.enqueue(order, 2) for order in range(3)]
-        sandbox.run("1h", raise_errors=False)
-        is_bank_down = False
-        app.tasks(state="failed").retry_all(start_over=start_over)
+    shop = Shop(CHILD_OPTIONS[child])
+    with closing(shop.app), Sandbox(shop.app) as sandbox:
+        handles = shop.fail_orders(sandbox)
+        shop.app.tasks(state="failed").retry_all(start_over=start_over)
         sandbox.run("1h")
-        assert sorted(payments) == [0, 1, 2]
         assert {handle.state() for handle in handles} == {TaskState.SUCCEEDED}
+        spawns_new_children = start_over and "keyed" not in child
+        assert sorted(shop.payments) == ([0, 0, 1, 1, 2, 2] if spawns_new_children else [0, 1, 2])
+
+
+def test_starting_only_the_parents_over_runs_only_new_children():
+    shop = Shop(CHILD_OPTIONS["plain"])
+    with closing(shop.app), Sandbox(shop.app) as sandbox:
+        shop.fail_orders(sandbox)
+        assert shop.app.tasks(state="failed", handler="checkout").retry_all(start_over=True) == 3
+        sandbox.run("1h")
+        assert sorted(shop.payments) == [0, 1, 2]
+
+
+def test_rejected_start_over_leaves_no_failed_task_without_its_checkpoints(monkeypatch):
+    monkeypatch.setattr(control, "PAGE", 1)
+    shop = Shop(CHILD_OPTIONS["plain"])
+    with closing(shop.app), Sandbox(shop.app) as sandbox:
+        handles = shop.fail_orders(sandbox)
+        (child,) = (task for task in shop.app.tasks(handler="pay") if task.parent == handles[1].id)
+        shop.app.store.replay([child.id])
+        with pytest.raises(InvalidArgument, match=f"would spawn child {child.id} again"):
+            shop.app.tasks(state="failed", handler="checkout").retry_all(start_over=True)
+        values = stored_values(shop.app.store, [handle.id for handle in handles])
+        assert [handle.state() for handle in handles] == [TaskState.FAILED, TaskState.FAILED, TaskState.QUEUED]
+        assert [bool(task_values) for task_values in values] == [True, True, False]

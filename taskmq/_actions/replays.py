@@ -54,6 +54,26 @@ def replay(
     return retry_tasks(store, task_ids, queue)
 
 
+def replay_pages(store: Store, pages: Sequence[Sequence[str]], queue: str | None, *, start_over: bool) -> int:
+    """Replay these pages of task ids, and return how many tasks were retried.
+
+    The values of all pages are discarded first, because a parent cannot start over once its child has been retried.
+    If a page is rejected, the earlier pages are still retried, so that no task stays FAILED without its values.
+    """
+
+    def retry_pages(accepted_pages: Sequence[Sequence[str]]) -> int:
+        return sum(sum(retry_tasks(store, task_ids, queue)) for task_ids in accepted_pages)
+
+    if start_over and has_checkpoints(store):
+        for position, task_ids in enumerate(pages):
+            try:
+                discard(store, task_ids, None)
+            except InvalidArgument:
+                retry_pages(pages[:position])
+                raise
+    return retry_pages(pages)
+
+
 def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None, try_again: Sequence[str] = ()) -> None:
     """Discard values of failed tasks and of their failed steps: all, those from a checkpoint on, or some failures.
 

@@ -28,24 +28,21 @@ REOPENED = "task:reopened"
 """The key under which a root stores the number of the replay that reopened it for a single step."""
 
 
-def failed_ids_in_retry_order(tasks: Iterable[TaskInfo], *, start_over: bool = False) -> list[str]:
+def failed_ids_in_retry_order(tasks: Iterable[TaskInfo]) -> list[str]:
     """Return the ids of the failed tasks among these, with those of each ordered partition in the order of failure.
 
-    Other tasks keep their positions, so a workflow's steps stay next to their root and are retried together with it.
-    With ``start_over``, the children of these tasks are omitted, because their parents spawn replacements.
+    Other tasks keep their positions, so a workflow's unordered steps stay next to their root.
     """
     task_ids: list[str] = []
-    parent_ids: dict[str, str | None] = {}
     partitions: dict[tuple[str, str], dict[int, tuple[int, int, str]]] = defaultdict(dict)
     for position, task in enumerate(task for task in tasks if task.state is TaskState.FAILED):
         task_ids.append(task.id)
-        parent_ids[task.id] = task.parent
         if task.partition is not None and task.partition.startswith("!"):
             partitions[task.queue, task.partition][position] = task.finished_at or 0, task.seq, task.id
     for failures_by_position in partitions.values():
         for position, (_, _, task_id) in zip(failures_by_position, sorted(failures_by_position.values()), strict=True):
             task_ids[position] = task_id
-    return [task_id for task_id in task_ids if not (start_over and parent_ids[task_id] in parent_ids)]
+    return task_ids
 
 
 def retry_tasks(store: Inspect, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:

@@ -49,7 +49,7 @@ log = logging.getLogger("taskmq.amqp")
 SWEEP_LIMIT = 500
 MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.010, 0.250
 CLAIM_LOCK_TIMEOUT = 1.0
-"""The maximum number of seconds that a claim waits for another reader of the dead letters."""
+"""The maximum number of seconds that a claim waits for another reader of one queue's dead letters."""
 LOST_CHECK_INTERVAL = 5_000_000
 """Microseconds between two checks for tasks that died with their worker."""
 CLOCK_TOLERANCE = 300_000_000

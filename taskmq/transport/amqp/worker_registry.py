@@ -1,6 +1,7 @@
 """Track live workers through heartbeat messages that expire.
 
-A reader fetches all messages and requeues them, so a lock allows only one reader at a time.
+A reader fetches all messages and requeues them, so a lock allows only one reader at a time. A flush of
+acknowledgements (settling.py) takes no lock, and can briefly hide two messages from a reader.
 """
 
 from __future__ import annotations
