@@ -101,6 +101,10 @@ class TaskQuery(StoreUser):
         Args:
             queue: The queue to move them to. By default each task stays in its own queue.
             start_over: Whether to discard the tasks' checkpoints and messages. By default they resume from them.
+                They are discarded before any task is retried, so repeat the call if it is interrupted.
+
+        Raises:
+            InvalidArgument: A task that would start over has an unfinished child. Other tasks may have been retried.
 
         """
         target = _target(queue)

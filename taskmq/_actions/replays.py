@@ -58,10 +58,10 @@ def replay_pages(store: Store, pages: Sequence[Sequence[str]], queue: str | None
     """Replay these pages of task ids, and return how many tasks were retried.
 
     The values of all pages are discarded first, because a parent cannot start over once its child has been retried.
-    If a page is rejected, the earlier pages are still retried, so that no task stays FAILED without its values.
+    If a page is rejected, the earlier pages are still retried, because their values have been discarded.
     """
 
-    def retry_pages(accepted_pages: Sequence[Sequence[str]]) -> int:
+    def retry_accepted(accepted_pages: Sequence[Sequence[str]]) -> int:
         return sum(sum(retry_tasks(store, task_ids, queue)) for task_ids in accepted_pages)
 
     if start_over and has_checkpoints(store):
@@ -69,9 +69,9 @@ def replay_pages(store: Store, pages: Sequence[Sequence[str]], queue: str | None
             try:
                 discard(store, task_ids, None)
             except InvalidArgument:
-                retry_pages(pages[:position])
+                retry_accepted(pages[:position])
                 raise
-    return retry_pages(pages)
+    return retry_accepted(pages)
 
 
 def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None, try_again: Sequence[str] = ()) -> None:
