@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -19,6 +20,9 @@ from queue import SimpleQueue
 
 from tests.planted_faults.faults import FAULTS, ROOT, PlantedFault
 
+FAILURE = re.compile(r"^FAILED: .*(--seeds \d+|--call \S+) -v\n  (\w+):|^FAILED \S+::(\w+)", re.MULTILINE)
+MAX_OUTPUT_LENGTH = 3000
+
 
 def copy_project(folder: Path) -> Path:
     shutil.copytree(ROOT / "taskmq", folder / "taskmq")
@@ -28,20 +32,37 @@ def copy_project(folder: Path) -> Path:
 
 
 def find(fault: PlantedFault, project: Path) -> str | None:
-    """Return the promise or test that fails with this fault, or None if the check passes or cannot run."""
+    """Return the promise or test that fails with this fault. Otherwise, print the check's output and return None.
+
+    A check that exits with an error but names no failure has given no result, so it runs once more.
+    """
+    for _ in range(2):
+        process = run_check(fault, project)
+        if match := FAILURE.search(process.stdout):
+            return " ".join(group for group in match.groups() if group)
+        print(f"{shlex.join(fault.check)} named no failure and exited with {process.returncode}:")
+        print(process.stdout[-MAX_OUTPUT_LENGTH:], process.stderr[-MAX_OUTPUT_LENGTH:], sep="\n", flush=True)
+        if process.returncode == 0:
+            break
+    return None
+
+
+def run_check(fault: PlantedFault, project: Path) -> subprocess.CompletedProcess[str]:
+    """Run a fault's check while the fault is planted in this copy of the project."""
     path = project / "taskmq" / fault.path
     source = path.read_text()
+    environment = os.environ | {
+        "PYTHONPATH": str(project),
+        "TASKMQ_TEST_ALL": "1",
+        # By default, concurrent runs of pytest share a folder, which each of them cleans up before its summary.
+        "PYTEST_ADDOPTS": shlex.quote(f"--basetemp={project / 'tmp'}"),
+    }
     try:
         write_source(path, fault.plant(source))
         command = [sys.executable, "-m", *fault.check]
-        environment = os.environ | {"PYTHONPATH": str(project), "TASKMQ_TEST_ALL": "1"}
-        process = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
+        return subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
     finally:
         write_source(path, source)
-    match = re.search(
-        r"^FAILED: .*(--seeds \d+|--call \S+) -v\n  (\w+):|^FAILED \S+::(\w+)", process.stdout, re.MULTILINE
-    )
-    return match and " ".join(group for group in match.groups() if group)
 
 
 def write_source(path: Path, source: str) -> None:
