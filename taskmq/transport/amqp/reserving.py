@@ -29,6 +29,7 @@ from taskmq.transport.amqp.settling import AmqpSettling
 from taskmq.transport.amqp.shards import CLAIM_BITS, ShardMessage
 from taskmq.transport.amqp.topology import HandlerVersion
 from taskmq.transport.base import (
+    PartlyReserved,
     Reserve,
     Reserved,
 )
@@ -51,7 +52,10 @@ class AmqpReserving(AmqpSettling):
         accepts, now = self._handler_filter(params), self.now()
         with self._translated_errors():
             self._claims.subscribe(params.queues)
+            # Check before and after the claim, because a probe can begin or end during the claim.
+            is_partial = self._claims.has_unresponsive(params.queues)
             messages, has_more = self._take(params, accepts)
+            is_partial = is_partial or self._claims.has_unresponsive(params.queues)
         runnable, results = [], []
         unsettled = messages  # after an error, these go back to the broker
         try:
@@ -74,7 +78,8 @@ class AmqpReserving(AmqpSettling):
             self._last_claimed[last.queue, 0 if last.partition else last.priority] = last.available_at
         deliveries = [self._make_delivery(message, params, now) for message in runnable]
         has_more = has_more or len(runnable) < len(messages)
-        return Reserved(deliveries=deliveries, more=has_more, next_due=self._next_due())
+        result_type = PartlyReserved if is_partial else Reserved
+        return result_type(deliveries=deliveries, more=has_more, next_due=self._next_due())
 
     def _without_duplicates(self, messages: list[ReceivedMessage]) -> list[ReceivedMessage]:
         """Return all messages. Only the subclass with a state database can detect duplicates and drop them."""

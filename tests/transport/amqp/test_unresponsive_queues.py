@@ -2,7 +2,7 @@
 
 import threading
 import uuid
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 
 import pytest
@@ -79,6 +79,24 @@ def test_unresponsive_queue_harms_only_its_own_tasks(open_app, monkeypatch):
         worker.join()
         store._delete([unregistered])
         store.flush()
+
+
+@pytest.mark.parametrize("has_state", [False, True])
+def test_drain_waits_for_an_unresponsive_queue(has_state, tmp_path):
+    options = {"state": f"sqlite:///{tmp_path}/state.db"} if has_state else {}
+    with closing(App(rabbitmq_server().url(**options), namespace=uuid.uuid4().hex)) as app, ExitStack() as stack:
+        started = []
+        work = app.task(name="work", queue="q")(started.append)
+        work.using(priority=5).enqueue("waits for its queue")
+        work.enqueue("healthy")
+        with suspend_queues(app.store._names.ready_list(ReadyList("q", 5))):
+            worker = stack.enter_context(app.worker())
+            until(lambda: started == ["healthy"])
+            assert not worker.drain(timeout=3)
+        assert worker.drain(timeout=60)
+        assert started == ["healthy", "waits for its queue"]
+        stack.close()
+        app.store.flush()
 
 
 def test_queue_that_stops_responding_does_not_cost_the_connection(open_app, monkeypatch):
