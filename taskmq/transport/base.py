@@ -155,10 +155,11 @@ class Reserved(msgspec.Struct, frozen=True, kw_only=True):
     next_due: int | None = None
 
 
-class PartlyReserved(Reserved, frozen=True, kw_only=True):
+class IncompleteClaim(Reserved, frozen=True, kw_only=True):
     """The result of a claim that skipped an unresponsive part of its queues, where tasks may still be ready.
 
-    The worker waits as usual before its next claim, but does not count the queues as drained. This class is private.
+    The worker waits as usual before its next claim, but does not count the queues as drained. This is a private
+    subclass because a field would change the public store interface and the server's replies.
     """
 
 

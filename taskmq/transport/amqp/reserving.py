@@ -29,7 +29,7 @@ from taskmq.transport.amqp.settling import AmqpSettling
 from taskmq.transport.amqp.shards import CLAIM_BITS, ShardMessage
 from taskmq.transport.amqp.topology import HandlerVersion
 from taskmq.transport.base import (
-    PartlyReserved,
+    IncompleteClaim,
     Reserve,
     Reserved,
 )
@@ -53,9 +53,9 @@ class AmqpReserving(AmqpSettling):
         with self._translated_errors():
             self._claims.subscribe(params.queues)
             # Check before and after the claim, because a probe can begin or end during the claim.
-            is_partial = self._claims.has_unresponsive(params.queues)
+            is_incomplete = self._has_unresponsive(params, accepts)
             messages, has_more = self._take(params, accepts)
-            is_partial = is_partial or self._claims.has_unresponsive(params.queues)
+            is_incomplete = is_incomplete or self._has_unresponsive(params, accepts)
         runnable, results = [], []
         unsettled = messages  # after an error, these go back to the broker
         try:
@@ -78,19 +78,25 @@ class AmqpReserving(AmqpSettling):
             self._last_claimed[last.queue, 0 if last.partition else last.priority] = last.available_at
         deliveries = [self._make_delivery(message, params, now) for message in runnable]
         has_more = has_more or len(runnable) < len(messages)
-        result_type = PartlyReserved if is_partial else Reserved
+        result_type = IncompleteClaim if is_incomplete else Reserved
         return result_type(deliveries=deliveries, more=has_more, next_due=self._next_due())
 
     def _without_duplicates(self, messages: list[ReceivedMessage]) -> list[ReceivedMessage]:
         """Return all messages. Only the subclass with a state database can detect duplicates and drop them."""
         return messages
 
+    def _reads_ready_list(self, worker: str, accepts: Callable[[HandlerVersion], bool], pair: HandlerVersion) -> bool:
+        """Return whether a worker's claim reads the ready lists of a (handler, version) pair."""
+        return accepts(pair) and self._has_handler(worker, pair[0])
+
+    def _has_unresponsive(self, params: Reserve, accepts: Callable[[HandlerVersion], bool]) -> bool:
+        """Return whether a claim must skip one of its ready lists or shards."""
+        queues, reads_ready_list = params.queues, partial(self._reads_ready_list, params.worker, accepts)
+        return self._claims.has_unresponsive(queues, reads_ready_list) or self._shards.has_unresponsive(queues)
+
     def _take(self, params: Reserve, accepts: Callable[[HandlerVersion], bool]) -> tuple[list[ReceivedMessage], bool]:
         """Return tasks in priority order (``claim_slots.py``), and whether more may be available."""
-
-        def reads_ready_list(pair: HandlerVersion) -> bool:
-            return accepts(pair) and self._has_handler(params.worker, pair[0])
-
+        reads_ready_list = partial(self._reads_ready_list, params.worker, accepts)
         with self._claims.lock:
             ordered_counts = self._shards.count_ready(params.queues, accepts)
             slots = ClaimSlots(params.limit, ordered_counts, self._claimed_counts.copy())

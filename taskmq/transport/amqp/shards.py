@@ -170,6 +170,12 @@ class Shard:
             and time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT
         )
 
+    def is_unresponsive(self) -> bool:
+        """Return whether claims have stopped waiting for this shard to connect."""
+        return not self._is_consuming and (
+            self.has_timed_out or time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT
+        )
+
     def _on_consuming(self, _reply: object) -> None:
         self._is_consuming, self.has_timed_out = True, False
         waiting, self._callbacks_until_consuming = self._callbacks_until_consuming, []
@@ -178,10 +184,8 @@ class Shard:
 
     def after_all(self, callback: Callable[..., Any]) -> None:
         """Call ``callback`` when every message that the broker has sent so far has arrived."""
-        if not self._is_consuming and (
-            self.has_timed_out or time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT
-        ):
-            callback(None)  # the shard is unresponsive
+        if self.is_unresponsive():
+            callback(None)
         elif self._channel is None or not self._is_consuming:
             self._callbacks_until_consuming.append(callback)
         else:
@@ -466,6 +470,11 @@ class Shards:
     def serves_any(self, queues: Collection[str]) -> bool:
         """Return whether this process consumes the shards of any of these queues."""
         return any(queue in self._queues for queue in queues)
+
+    def has_unresponsive(self, queues: Collection[str]) -> bool:
+        """Return whether claims currently skip a shard of these queues that is not paused."""
+        shards = (shard for queue in queues for shard in self._queues.get(queue, ()))
+        return any(shard.is_unresponsive() and not shard.paused for shard in shards)
 
     def record_demand(self, min_priority: int = 0) -> None:
         """Record that a worker has a slot for a task of this priority or a higher one."""

@@ -11,7 +11,8 @@ from click.testing import CliRunner
 from taskmq import App, OutcomeUnknown, TransportUnavailable
 from taskmq.cli.main import cli
 from taskmq.transport.amqp import claims, connection, held_delays, queue_probe
-from taskmq.transport.amqp.topology import ReadyList
+from taskmq.transport.amqp.shards import CONSUME_TIMEOUT
+from taskmq.transport.amqp.topology import SHARDS, ReadyList
 from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
@@ -96,6 +97,31 @@ def test_drain_waits_for_an_unresponsive_queue(has_state, tmp_path):
         assert worker.drain(timeout=60)
         assert started == ["healthy", "waits for its queue"]
         stack.close()
+        app.store.flush()
+
+
+def test_drain_waits_for_an_unresponsive_shard(open_app):
+    with closing(open_app()) as app, ExitStack() as stack:
+        started = []
+        work = app.task(name="work", queue="q")(started.append)
+        work.using(partition="!order").enqueue("ordered")
+        with suspend_queues(*(app.store._names.shard("q", number) for number in range(SHARDS))):
+            worker = stack.enter_context(app.worker())
+            assert not worker.drain(timeout=2 * CONSUME_TIMEOUT)
+        assert worker.drain(timeout=60)
+        assert started == ["ordered"]
+        stack.close()
+        app.store.flush()
+
+
+def test_drain_ignores_the_unresponsive_queue_of_another_handler(open_app):
+    with closing(open_app()) as app:
+        started, other_list = [], ReadyList("q", 0, ("other", "1"))
+        app.task(name="work", queue="q")(started.append).enqueue("healthy")
+        app.store._queue_registry.have([other_list])
+        with suspend_queues(app.store._names.ready_list(other_list)), app.worker() as worker:
+            assert worker.drain(timeout=30)
+        assert started == ["healthy"]
         app.store.flush()
 
 
