@@ -10,7 +10,6 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -103,7 +102,10 @@ class AmqpReserving(AmqpSettling):
         unpartitioned, has_more = self._claims.take(params.queues, slots, reads_ready_list)
         # A task that is still in transit may be as urgent as the last one, and no ordered task may overtake it.
         min_priority = unpartitioned[-1].task.priority if unpartitioned and has_more else 0
-        ordered = self._take_ordered(params, accepts, params.limit - len(unpartitioned), min_priority)
+        try:
+            ordered = self._take_ordered(params, accepts, params.limit - len(unpartitioned), min_priority)
+        except OutcomeUnknown:  # a shard has not replied, so its tasks may still be in transit
+            ordered, has_more = [], True
         messages = sorted(ordered + unpartitioned, key=priority_sort_key)
         is_full = len(messages) == params.limit
         with self._claims.lock:
@@ -132,8 +134,7 @@ class AmqpReserving(AmqpSettling):
         def work(_: object) -> Steps[None]:
             yield partial(self._shards.after_all, queues)
 
-        with suppress(OutcomeUnknown):
-            self._work_link.ask(work, SHARD_SYNC_TIMEOUT, own_channel=False)
+        self._work_link.ask(work, SHARD_SYNC_TIMEOUT, own_channel=False)
 
     def _handler_filter(self, params: Reserve) -> Callable[[HandlerVersion], bool]:
         """Return a predicate for the (handler, version) pairs that this claim accepts."""

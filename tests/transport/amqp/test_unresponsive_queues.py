@@ -2,6 +2,7 @@
 
 import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 
@@ -10,7 +11,7 @@ from click.testing import CliRunner
 
 from taskmq import App, OutcomeUnknown, TransportUnavailable
 from taskmq.cli.main import cli
-from taskmq.transport.amqp import claims, connection, held_delays, queue_probe
+from taskmq.transport.amqp import claims, connection, held_delays, queue_probe, reserving
 from taskmq.transport.amqp.shards import CONSUME_TIMEOUT
 from taskmq.transport.amqp.topology import SHARDS, ReadyList
 from tests.sizes import extended
@@ -100,7 +101,23 @@ def test_drain_waits_for_an_unresponsive_queue(has_state, tmp_path):
         app.store.flush()
 
 
-def test_drain_waits_for_an_unresponsive_shard(open_app):
+def test_drain_with_idle_poll_ends_when_an_empty_queue_responds(open_app):
+    with closing(open_app()) as app, ThreadPoolExecutor(1) as executor, ExitStack() as stack:
+        app.task(name="work", queue="q")(print)
+        app.store._queue_registry.have([ReadyList("q", 5)])
+        with suspend_queues(app.store._names.ready_list(ReadyList("q", 5))):
+            worker = stack.enter_context(app.worker(idle_poll="1h"))
+            drain = executor.submit(worker.drain, timeout=90)
+            with pytest.raises(TimeoutError):
+                drain.result(timeout=2 * queue_probe.PROBE_TIMEOUT)
+        assert drain.result()
+        stack.close()
+        app.store.flush()
+
+
+def test_drain_waits_for_an_unresponsive_shard(open_app, monkeypatch):
+    # The first claims time out while they wait for the shards. After CONSUME_TIMEOUT, claims skip the shards.
+    monkeypatch.setattr(reserving, "SHARD_SYNC_TIMEOUT", CONSUME_TIMEOUT / 10)
     with closing(open_app()) as app, ExitStack() as stack:
         started = []
         work = app.task(name="work", queue="q")(started.append)
