@@ -117,7 +117,7 @@ class AmqpReserving(AmqpSettling):
     def _take_ordered(
         self, params: Reserve, accepts: Callable[[HandlerVersion], bool], limit: int, min_priority: int
     ) -> list[ReceivedMessage]:
-        """Fill the remaining slots from ordered partitions."""
+        """Fill the remaining slots from ordered partitions. Raise ``OutcomeUnknown`` if a shard does not reply."""
         if not limit or not self._shards.serves_any(params.queues):
             return []
         with self._claims.lock:

@@ -29,6 +29,7 @@ This state belongs to the I/O thread. Other threads access the partition buffers
 
 from __future__ import annotations
 
+import logging
 import math
 import threading
 import time
@@ -48,6 +49,8 @@ from taskmq.transport.amqp.connection import BrokerConnection, drop
 from taskmq.transport.amqp.records import StoredTask, decode_task
 from taskmq.transport.amqp.topology import QUORUM, SHARDS, HandlerVersion, Names
 from taskmq.transport.amqp.worker_registry import Waiting
+
+log = logging.getLogger("taskmq.amqp")
 
 PREFETCH_LIMIT = 64
 """The prefetch limit of a shard. It must be the same for every consumer and in every version of taskmq."""
@@ -118,8 +121,6 @@ class Shard:
         self.is_releasing = False
         self.paused = False
         self.closed = False
-        self.has_timed_out = False
-        """Whether the last request to consume went unanswered. Claims do not wait for such a shard."""
         self.crash_counts: Counter[tuple[str, int]] | None = None
         """Crash counts of earlier workers, by task id and replay number. None until they are first needed."""
         self.unrunnable_since: float | None = None
@@ -131,7 +132,8 @@ class Shard:
         self._channel: Channel | None = None
         self._connection: SelectConnection | None = None
         self._is_consuming = False
-        self._connect_began_at = time.monotonic()
+        self._connect_began_at = self._stopped_consuming_at = time.monotonic()
+        self._has_logged_failure = False
         self._callbacks_until_consuming: list[Callable[..., object]] = []
 
     def open(self) -> None:
@@ -148,6 +150,9 @@ class Shard:
             if self._connection is connection:  # pika may report both a failed open and a close
                 self._discard_messages()
                 link.loop.call_later(RECONNECT_DELAY, self.open)
+                if self.is_unresponsive() and not self._has_logged_failure:
+                    self._has_logged_failure = True
+                    log.warning("cannot connect to RabbitMQ queue %s: %r; check the connection limits", self.name, why)
 
         self._connection = link.join(lambda connection: connection.channel(on_open_callback=self._on_open), on_close)
 
@@ -172,12 +177,10 @@ class Shard:
 
     def is_unresponsive(self) -> bool:
         """Return whether claims have stopped waiting for this shard to connect."""
-        return not self._is_consuming and (
-            self.has_timed_out or time.monotonic() - self._connect_began_at > CONSUME_TIMEOUT
-        )
+        return not self._is_consuming and time.monotonic() - self._stopped_consuming_at > CONSUME_TIMEOUT
 
     def _on_consuming(self, _reply: object) -> None:
-        self._is_consuming, self.has_timed_out = True, False
+        self._is_consuming, self._has_logged_failure = True, False
         waiting, self._callbacks_until_consuming = self._callbacks_until_consuming, []
         for on_reply in waiting:
             self.after_all(on_reply)
@@ -209,6 +212,8 @@ class Shard:
     def _discard_messages(self) -> None:
         """Discard the messages that arrived on the current connection, and reject their crash guards and notices."""
         self._connection = self._channel = None
+        if self._is_consuming:
+            self._stopped_consuming_at = time.monotonic()
         self._is_consuming = False
         with self._changed:
             self.connection_number += 1
@@ -388,7 +393,6 @@ class Shards:
         for shard in self._all_shards():
             with self._changed:
                 is_drained = shard.is_releasing and shard.is_idle()
-            shard.has_timed_out |= shard.timed_out()
             if is_drained or shard.timed_out():
                 shard.leave()
         for queue, shards in self._queues.items():
@@ -465,16 +469,16 @@ class Shards:
                 CONSUME_TIMEOUT,
             )
 
+    def has_unresponsive(self, queues: Collection[str]) -> bool:
+        """Return whether claims currently skip a shard of these queues that is not paused."""
+        shards = (shard for queue in queues for shard in self._queues.get(queue, ()))
+        return any(shard.is_unresponsive() and not shard.paused for shard in shards)
+
     # ── under the lock, on the threads of workers ──
 
     def serves_any(self, queues: Collection[str]) -> bool:
         """Return whether this process consumes the shards of any of these queues."""
         return any(queue in self._queues for queue in queues)
-
-    def has_unresponsive(self, queues: Collection[str]) -> bool:
-        """Return whether claims currently skip a shard of these queues that is not paused."""
-        shards = (shard for queue in queues for shard in self._queues.get(queue, ()))
-        return any(shard.is_unresponsive() and not shard.paused for shard in shards)
 
     def record_demand(self, min_priority: int = 0) -> None:
         """Record that a worker has a slot for a task of this priority or a higher one."""

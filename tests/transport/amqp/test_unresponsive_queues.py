@@ -14,6 +14,7 @@ from taskmq.cli.main import cli
 from taskmq.transport.amqp import claims, connection, held_delays, queue_probe, reserving
 from taskmq.transport.amqp.shards import CONSUME_TIMEOUT
 from taskmq.transport.amqp.topology import SHARDS, ReadyList
+from taskmq.transport.base import IncompleteClaim, Reserve
 from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
@@ -129,6 +130,24 @@ def test_drain_waits_for_an_unresponsive_shard(open_app, monkeypatch):
         assert started == ["ordered"]
         stack.close()
         app.store.flush()
+
+
+def test_claims_skip_a_shard_whose_connection_is_refused(open_app, caplog):
+    with closing(open_app()) as app:
+        store, request = app.store, Reserve(queues=["q"], limit=1, worker="w")
+        store._queue_registry.have([ReadyList("q", 0)], shards=["q"])
+        assert claim(store) == []
+        shard = store._shards._queues["q"][0]
+        rabbitmq_server().control("set_vhost_limits", '{"max-connections": 0}')
+        try:
+            store._work_link.do(shard.leave)
+            until(lambda: f"cannot connect to RabbitMQ queue {shard.name}" in caplog.text)
+            assert store.reserve(request) == IncompleteClaim(deliveries=[], more=False)
+        finally:
+            rabbitmq_server().control("clear_vhost_limits")
+        until(lambda: not isinstance(store.reserve(request), IncompleteClaim))
+        assert caplog.text.count("connection limit (0)") == 1
+        store.flush()
 
 
 def test_drain_ignores_the_unresponsive_queue_of_another_handler(open_app):
