@@ -350,7 +350,7 @@ def test_priority_offset_is_not_shown_as_wait_time() -> None:
 
 def test_the_rules_of_a_task_are_in_the_chosen_zone(app: App) -> None:
     """The sentences that say why a task waits have their times in the zone of the page."""
-    due = datetime(datetime.now(UTC).year + 1, 1, 3, 12, tzinfo=UTC)
+    due = datetime(datetime.now(UTC).year + 2, 1, 3, 12, tzinfo=UTC)  # next year may have begun in Tokyo
     task = app.ref("shop.send", queue="mail").using(run_after=due).enqueue()
     with opened(app) as visitor:
         page_text = text(visitor.get(f"/tasks/{task.id}?tz=Asia/Tokyo"))
