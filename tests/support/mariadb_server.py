@@ -130,14 +130,17 @@ class MariadbServer(SqlServer):
         open_schema(self.url(database)).up()
 
     def _wipe(self, database: str) -> None:
+        # The next test repeats the seqs. Inserting over a deleted row that InnoDB has not purged takes extra locks.
+        truncated_tables = ("taskmq_seqs", "taskmq_tasks")
         with closing(self._connect()) as connection, connection.cursor() as cursor:
             cursor.execute(f"SHOW TABLES FROM {database}")
             connection.begin()
             for (table,) in cursor.fetchall():
-                if table not in ("taskmq_schema", "taskmq_seqs"):
+                if table not in ("taskmq_schema", *truncated_tables):
                     cursor.execute(f"DELETE FROM {database}.{table}")
             connection.commit()
-            cursor.execute(f"ALTER TABLE {database}.taskmq_seqs AUTO_INCREMENT=1")
+            for table in truncated_tables:
+                cursor.execute(f"TRUNCATE TABLE {database}.{table}")
 
     def numbers(self, count: int) -> str:
         """Return SQL for a table ``s`` with the numbers ``n`` from 1 to ``count``."""
