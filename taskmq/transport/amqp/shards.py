@@ -137,14 +137,14 @@ class Shard:
         self._callbacks_until_consuming: list[Callable[..., object]] = []
 
     def open(self) -> None:
-        """Connect and join the shard's consumers in the last position."""
+        """Connect and join the shard's consumers in the last position, unless the shard already has a connection."""
         link = self._link
-        if self.closed:
+        if self.closed or self._connection is not None:
             return
         if not link.is_up or link.node is None:
             link.loop.call_later(OUTAGE_RECONNECT_DELAY, self.open)
             return
-        self.is_releasing, self.unrunnable_since, self._connect_began_at = False, None, time.monotonic()
+        self.unrunnable_since, self._connect_began_at = None, time.monotonic()
 
         def on_close(connection: SelectConnection, why: object) -> None:
             if self._connection is connection:  # pika may report both a failed open and a close
@@ -219,7 +219,7 @@ class Shard:
             self.connection_number += 1
             messages = [message for buffer in self.buffers.values() for message in buffer.messages]
             self.buffers.clear()
-            self.crash_counts = None
+            self.is_releasing, self.crash_counts = False, None
             notices = [message.notice for message in messages if message.notice is not None]
             self._changed.notify_all()
         for generation, tag in notices:

@@ -9,6 +9,7 @@ import textwrap
 import threading
 import uuid
 from collections import defaultdict
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -16,15 +17,46 @@ import pytest
 
 from taskmq import App
 from taskmq.errors import OutcomeUnknown, TransportError
-from taskmq.transport.amqp import connection
+from taskmq.transport.amqp import connection, shards
 from taskmq.transport.amqp.rpc import BrokerCall, get_requests
 from taskmq.transport.amqp.transport import AmqpTransport
-from tests.sizes import exhaustive
+from tests.sizes import exhaustive, extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime
+from tests.transport.sql.helpers import claim
 
 pytestmark = GROUP
+
+
+@extended
+def test_shards_that_are_being_released_reconnect_once_after_an_outage(monkeypatch):
+    # With this delay, a first attempt to reconnect is already consuming when a second one begins.
+    monkeypatch.setattr(shards, "OUTAGE_RECONNECT_DELAY", 3.0)
+    server = rabbitmq_server()
+    with closing(App(server.url(), namespace=uuid.uuid4().hex)) as app:
+        store, started = app.store, defaultdict(list)
+        work = app.task(name="work", queue="q")(lambda code, number: started[code].append(number))
+        codes = [f"!order-{number}" for number in range(8)]
+        app.enqueue_many(work.using(partition=code).message(code, number) for code in codes for number in range(3))
+        until(lambda: claim(store))
+        with store._claims.lock:
+            for shard in store._shards._queues["q"]:
+                shard.is_releasing = not shard.is_idle()  # the claimed tasks delay the release until the outage
+        server.kill()
+        server.start()
+        until(lambda: store._work_link.is_up and store._publish_link.is_up, timeout=60)
+        with app.worker():
+            until(lambda: all(2 in started[code] for code in codes), "a partition is stuck", timeout=40)
+            names = [shard.name for shard in store._shards._queues["q"]]
+
+            def has_one_consumer_per_shard():
+                consumed_queues = server.control("list_consumers", "queue_name").split()
+                return all(consumed_queues.count(name) == 1 for name in names)
+
+            until(has_one_consumer_per_shard, "a connection has leaked", timeout=30)
+        assert started == {code: [0, 1, 2] for code in codes}
+        store.flush()
 
 
 @exhaustive
