@@ -165,7 +165,8 @@ class Shard:
         channel.add_on_close_callback(lambda *_: self._reconnect_later(channel))
         channel.add_on_cancel_callback(lambda *_: self._reconnect(channel))
         channel.basic_qos(prefetch_count=PREFETCH_LIMIT)
-        channel.basic_consume(self.name, partial(self._on_message, self.connection_number), callback=self._on_consuming)
+        on_message = partial(self._on_message, self.connection_number)
+        channel.basic_consume(self.name, on_message, callback=partial(self._on_consuming, self.connection_number))
 
     def timed_out(self) -> bool:
         """Return whether the broker has left the request to consume unanswered, as it may during a leader election."""
@@ -179,7 +180,9 @@ class Shard:
         """Return whether claims have stopped waiting for this shard to connect."""
         return not self._is_consuming and time.monotonic() - self._stopped_consuming_at > CONSUME_TIMEOUT
 
-    def _on_consuming(self, _reply: object) -> None:
+    def _on_consuming(self, connection_number: int, _reply: object) -> None:
+        if connection_number != self.connection_number:
+            return
         self._is_consuming, self._has_logged_failure = True, False
         waiting, self._callbacks_until_consuming = self._callbacks_until_consuming, []
         for on_reply in waiting:
@@ -210,7 +213,7 @@ class Shard:
             self._changed.notify_all()
 
     def _discard_messages(self) -> None:
-        """Discard the messages that arrived on the current connection, and reject their crash guards and notices."""
+        """Reset the state of the connection, discard its messages, and reject their crash guards and notices."""
         self._connection = self._channel = None
         if self._is_consuming:
             self._stopped_consuming_at = time.monotonic()
@@ -219,18 +222,17 @@ class Shard:
             self.connection_number += 1
             messages = [message for buffer in self.buffers.values() for message in buffer.messages]
             self.buffers.clear()
-            self.is_releasing, self.crash_counts = False, None
+            self.crash_counts = None
+            self.is_releasing = False
             notices = [message.notice for message in messages if message.notice is not None]
             self._changed.notify_all()
+        if self._link.channel is None or not self._link.channel.is_open:
+            return
         for generation, tag in notices:
-            if self._link.channel is not None and generation == self._link.generation:
+            if generation == self._link.generation:
                 self._link.acks.drop(tag)
         for message in messages:
-            if (
-                message.guard is not None
-                and self._link.channel is not None
-                and message.generation == self._link.generation
-            ):
+            if message.guard is not None and message.generation == self._link.generation:
                 self._link.acks.drop(message.guard)  # the original message is no longer in the shard
 
     def _reconnect_later(self, channel: Channel) -> None:
