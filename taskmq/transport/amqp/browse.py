@@ -17,9 +17,10 @@ from pika.channel import Channel
 from pika.exceptions import ChannelClosedByBroker
 
 from taskmq.state import TaskState
+from taskmq.transport.amqp.alarms import has_alarm
 from taskmq.transport.amqp.broker_clock import last_death
 from taskmq.transport.amqp.confirms import OutgoingMessage
-from taskmq.transport.amqp.connection import BrokerConnection, has_alarm
+from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.records import EVICTED, StoredTask, decode
 from taskmq.transport.amqp.rpc import Steps, get_requests, publish_requests
 from taskmq.transport.amqp.topology import MAX_RETURNS

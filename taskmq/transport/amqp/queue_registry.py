@@ -35,6 +35,7 @@ from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.randomness import system_random
 from taskmq.errors import ConfigError, InvalidArgument, TransportUnavailable
 from taskmq.queue import QueueConfig, Rate
+from taskmq.transport.amqp.alarms import check_publishing
 from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.queue_probe import advice
 from taskmq.transport.amqp.rpc import BrokerCall, BrokerRequest, Steps, get_requests, publish_requests
@@ -56,6 +57,9 @@ BUSY_TIMEOUT = 5.0
 RETRY_DELAY = 0.010
 MAX_READS = 100_000
 """In layout 1, the message is published again after this many reads, before it reaches the queue's delivery limit."""
+MIN_RELIABLE_RELAY_VERSION = (3, 12)
+"""In earlier versions, a queue that first dead-letters while its target has no leader keeps addressing the former
+leader, and so forwards nothing until that node returns."""
 
 NOT_FOUND, LOCKED = 404, 405
 _REPAIR = "exempt the queues ^taskmq\\. from that policy, then run taskmq migrate up"
@@ -178,7 +182,7 @@ class QueueRegistry:
 
     def change(self, edit: Callable[[RegistryContents], bool]) -> RegistryContents:
         """Call ``edit`` on the contents, store them if it returns True, and return them."""
-        return self._change(partial(self._work, edit=edit))
+        return self._change(partial(self._work, self._link, edit=edit))
 
     def _change(self, work: Callable[[Channel], Steps[RegistryContents]]) -> RegistryContents:
         try:
@@ -197,18 +201,19 @@ class QueueRegistry:
                 f"tasks; {_REPAIR}"
             ) from error
 
-    def read_steps(self, channel: Channel) -> Steps[RegistryContents]:
-        """Read the contents from within another generator."""
-        return (yield from self._work(channel, lambda _: False))
+    def read_steps(self, link: BrokerConnection, channel: Channel) -> Steps[RegistryContents]:
+        """Read the contents from within another generator that runs on ``link``."""
+        return (yield from self._work(link, channel, lambda _: False))
 
     def _work(
         self,
+        link: BrokerConnection,
         channel: Channel,
         edit: Callable[[RegistryContents], bool],
         declare: Declare | None = None,
         new: bool = False,
     ) -> Steps[RegistryContents]:
-        """Fetch, edit and release the registry's message.
+        """Fetch, edit and release the registry's message on a channel of ``link``.
 
         ``declare`` runs first. ``new`` means that it is expected to create a broker queue.
         """
@@ -240,14 +245,30 @@ class QueueRegistry:
             yield publish(("", names.directory, _encode(contents), _PERSISTENT))
             channel.basic_ack(method.delivery_tag)
             yield publish((names.notifications, "", _encode(contents)))
-        elif returns >= MAX_RETURNS and self.layout == LAYOUT and (yield get(names.relay)) is None:
-            # The message comes back through the relay queue with a new count. Publishing would block during an alarm,
-            # and RabbitMQ 3.10 cannot dead-letter reliably into the same queue. The get above fails while the relay
-            # has no leader; the message would then be stuck on versions before 3.12.
-            channel.basic_reject(method.delivery_tag, requeue=False)
+        elif returns >= MAX_RETURNS and self.layout == LAYOUT:
+            yield from self._renew_steps(link, channel, get, method.delivery_tag, body)
         else:
             channel.basic_nack(method.delivery_tag, requeue=True)
         return contents
+
+    def _renew_steps(
+        self, link: BrokerConnection, channel: Channel, get: Callable[[str], BrokerRequest], tag: int, body: bytes
+    ) -> Steps[None]:
+        """Release the registry's message and reset its delivery count.
+
+        A rejected message comes back through the relay queue, even during an alarm. (RabbitMQ 3.10 cannot dead-letter
+        reliably into the same queue.) On older brokers, the relay is used only if publishing a copy might block.
+        """
+        names = self._names
+        if link.release < MIN_RELIABLE_RELAY_VERSION and (yield partial(check_publishing, link, names.unrouted)):
+            publish = publish_requests(channel)
+            yield publish()
+            yield publish(("", names.directory, body, _PERSISTENT))
+            channel.basic_ack(tag)
+        elif (yield get(names.relay)) is None:  # this request fails while the relay has no leader
+            channel.basic_reject(tag, requeue=False)
+        else:
+            channel.basic_nack(tag, requeue=True)
 
     # ── creation ──
 
@@ -352,7 +373,7 @@ class QueueRegistry:
             is_new = write(contents)
             return is_new and not unprobed
 
-        work = partial(self._work, edit=write_if_probed, declare=declare, new=len(existing) < len(queues))
+        work = partial(self._work, self._link, edit=write_if_probed, declare=declare, new=len(existing) < len(queues))
         self._change(work)
         if is_new and unprobed:
             self._require_responsive(unprobed)

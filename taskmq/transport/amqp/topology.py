@@ -60,6 +60,8 @@ class Names:
         """A queue with one message, whose loss reveals an unsafe broker policy (policies.py)."""
         self.markers = f"{self.prefix}.markers"
         """A queue that discards the markers of held_delays.py. Without a target, they would block their delay queue."""
+        self.unrouted = f"{self.prefix}.nowhere"
+        """The name of a queue that never exists, for messages that test for an alarm."""
         self.layout = f"{self.prefix}.layout.{LAYOUT}"
         self.migrating = f"{self.prefix}.migrating"
         """The last two are exchanges that serve only as markers, because no policy can remove an exchange."""

@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 from taskmq import App, Retry, current, outcome
-from taskmq.transport.amqp import connection, settling
+from taskmq.transport.amqp import connection, queue_registry, settling
 from taskmq.transport.amqp.topology import MAX_RETURNS
 from taskmq.transport.base import Reserve, Settle, Settlement
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
@@ -151,7 +151,8 @@ def test_tasks_that_are_settled_just_before_their_shard_is_released_do_not_retur
     assert_no_task_returns(open_app)
 
 
-def test_flushing_does_not_strand_the_queue_registry_in_its_relay(open_app):
+def test_flushing_does_not_strand_the_queue_registry_in_its_relay(open_app, monkeypatch):
+    monkeypatch.setattr(queue_registry, "MIN_RELIABLE_RELAY_VERSION", (0,))
     with open_app() as app, ThreadPoolExecutor(4) as pool:
         store = app.store
         store._work_link.connect()
