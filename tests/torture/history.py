@@ -84,7 +84,7 @@ class Scene:
         self.waiting = 0
         self.unfinished: set[str] = set()
         """The acknowledged tasks whose handlers have not returned yet."""
-        self._finished: set[str] = set()
+        self.finished: set[str] = set()
         self._refs: dict[str, str] = {}
         self.roots: set[str] = set()
         self.ticks: Counter[str] = Counter()
@@ -102,7 +102,7 @@ class Scene:
                 self.running[pid].discard(event["task"])
                 self.done[pid] += 1
                 self.waiting -= 1
-                self._finished.add(self._refs[event["task"]])
+                self.finished.add(self._refs[event["task"]])
                 self.unfinished.discard(self._refs[event["task"]])
             elif event_type == "publish":
                 self.publishing.add(pid)
@@ -110,7 +110,7 @@ class Scene:
                 self.publishing.discard(pid)
                 self.done[pid] += len(event["refs"])
                 self.waiting += len(event["refs"])
-                self.unfinished |= set(event["refs"]) - self._finished
+                self.unfinished |= set(event["refs"]) - self.finished
                 if "workflow" in event:
                     self.roots.add(event["workflow"])
             elif event_type == "tick":

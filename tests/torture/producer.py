@@ -69,11 +69,12 @@ class Producer:
 
     def _rest(self) -> None:
         """Wait for the workers to catch up, as long as they make progress. Lost tasks would never finish."""
-        end, smallest_backlog = time.monotonic() + LONGEST_REST, self._scene.look().waiting
+        scene = self._scene.look()
+        end, finished_count = time.monotonic() + LONGEST_REST, len(scene.finished)
         time.sleep(PAUSE)
-        while (backlog := self._scene.look().waiting) > BACKLOG and time.monotonic() < end and not self.stopping:
-            if backlog < smallest_backlog:
-                end, smallest_backlog = time.monotonic() + LONGEST_REST, backlog
+        while scene.look().waiting > BACKLOG and time.monotonic() < end and not self.stopping:
+            if len(scene.finished) > finished_count:  # the backlog is no measure, because other producers add to it
+                end, finished_count = time.monotonic() + LONGEST_REST, len(scene.finished)
             time.sleep(PAUSE)
 
     def stop(self, *_: object) -> None:
