@@ -24,10 +24,11 @@ READS = 5 * MAX_RETURNS
 @pytest.fixture
 def store(monkeypatch):
     """Yield a store with one queue under a delivery limit, and treat the broker's relay as unreliable."""
-    monkeypatch.setattr(queue_registry, "MIN_RELIABLE_RELAY_VERSION", (1000,))
     monkeypatch.setattr(alarms, "CHECK_TIMEOUT", 60)
     with closing(open_store(rabbitmq_server().url(), namespace=f"limited-{uuid.uuid4().hex}")) as store:
         store.pause_queue("mail", True)
+        if store._publish_link.release >= (3, 12):  # on earlier brokers, taskmq must avoid the relay by default
+            monkeypatch.setattr(queue_registry, "MIN_RELIABLE_RELAY_VERSION", (1000,))
         yield store
         store.flush()
 
