@@ -2,8 +2,11 @@
 
 AMQP cannot list queues, so the *queue registry* is a single message in a dedicated broker queue. A client that fetches
 the message holds it exclusively until it requeues it a few milliseconds later, so the message is also the lock. To
-change the registry, a client publishes the next revision and then acknowledges the old one. If the client dies in
-between, the next reader finds both and keeps the newer. A fanout exchange broadcasts every change to all workers.
+change the registry, a client publishes the next revision and then acknowledges the old one. A fanout exchange then
+broadcasts the change. Workers also read the registry periodically, because a client can die before the broadcast.
+
+A client that dies before its acknowledgement leaves two messages. The first client that fetches both keeps the newer.
+Until then, two clients can each hold one, so a change is postponed while a second message exists (``MAX_CONFLICTS``).
 
 A ready list is declared and registered before any task is published to it, so that workers know every broker queue that
 holds tasks. The declaration must also be durable by then (see ``persist_declarations``). A broker queue that exists
@@ -18,6 +21,7 @@ requests (rpc.py). topology.py explains layouts, and policies.py the canary.
 
 from __future__ import annotations
 
+import logging
 import secrets
 import threading
 import time
@@ -51,10 +55,16 @@ from taskmq.transport.amqp.topology import (
 )
 from taskmq.transport.queue_config import StoredConfig
 
+log = logging.getLogger("taskmq.amqp")
+
 SHORT_LIVED = {**QUORUM, "x-expires": 60_000}
 BUSY_TIMEOUT = 5.0
 """Seconds to wait while another client holds the registry's message."""
 RETRY_DELAY = 0.010
+MAX_CONFLICTS = 30
+"""The maximum number of times that a change is postponed for another holder. A limit is needed because the broker keeps
+counting a holder whose node has crashed, although it has requeued that holder's message."""
+CONFLICT_DELAY = 0.1
 MAX_READS = 100_000
 """In layout 1, the message is published again after this many reads, before it reaches the queue's delivery limit."""
 MIN_RELIABLE_RELAY_VERSION = (3, 12)
@@ -67,6 +77,10 @@ _REPAIR = "exempt the queues ^taskmq\\. from that policy, then run taskmq migrat
 
 class _RegistryEmpty(TransportUnavailable):
     """The registry's message is held by another client, or is gone."""
+
+
+class _RegistryConflict(Exception):
+    """A change was not stored, because the registry may have a second message."""
 
 
 class _RegistryMissing(ConfigError):
@@ -180,11 +194,29 @@ class QueueRegistry:
         """Return whether an exchange exists."""
         return self._link.ask(partial(_all_exist, Channel.exchange_declare, [exchange]))
 
-    def change(self, edit: Callable[[RegistryContents], bool]) -> RegistryContents:
-        """Call ``edit`` on the contents, store them if it returns True, and return them."""
-        return self._change(partial(self._work, self._link, edit=edit))
+    def change(
+        self, edit: Callable[[RegistryContents], bool], declare: Declare | None = None, creates_queue: bool = False
+    ) -> RegistryContents:
+        """Call ``edit`` on the contents, store them if it returns True, and return them.
 
-    def _change(self, work: Callable[[Channel], Steps[RegistryContents]]) -> RegistryContents:
+        ``declare`` runs first, and ``creates_queue`` means that it is expected to create a broker queue. After a
+        conflict, both functions are called again.
+        """
+        work = partial(self._work, self._link, edit=edit, declare=declare, creates_queue=creates_queue)
+        for _ in range(MAX_CONFLICTS):
+            try:
+                return self._run(work)
+            except _RegistryConflict:
+                time.sleep(CONFLICT_DELAY * system_random.uniform(0.5, 1.5))
+        log.warning(
+            "changing the list of queues although RabbitMQ counts another consumer of %s; "
+            "check for a stopped node or a frozen client",
+            self._names.directory,
+        )
+        return self._run(partial(work, ignore_conflict=True))
+
+    def _run(self, work: Callable[[Channel], Steps[RegistryContents]]) -> RegistryContents:
+        """Run ``work``, creating the registry if it does not exist."""
         try:
             return self._link.ask(work)
         except ChannelClosedByBroker as error:
@@ -211,12 +243,10 @@ class QueueRegistry:
         channel: Channel,
         edit: Callable[[RegistryContents], bool],
         declare: Declare | None = None,
-        new: bool = False,
+        creates_queue: bool = False,
+        ignore_conflict: bool = False,
     ) -> Steps[RegistryContents]:
-        """Fetch, edit and release the registry's message on a channel of ``link``.
-
-        ``declare`` runs first. ``new`` means that it is expected to create a broker queue.
-        """
+        """Fetch, edit and release the registry's message on a channel of ``link``."""
         names, get, publish = self._names, get_requests(channel), publish_requests(channel)
         yield partial(channel.exchange_declare, names.notifications, passive=True)
         if declare is not None:
@@ -227,48 +257,71 @@ class QueueRegistry:
             if time.monotonic() > deadline:
                 raise _RegistryEmpty(
                     f"the queue {names.directory} is empty: another client holds its message, so try again. If the "
-                    f"error persists, a policy with message-ttl or delivery-limit removed the message: {_REPAIR}"
+                    "error persists while all nodes run and no alarm is active, a policy with message-ttl or "
+                    f"delivery-limit removed the message: {_REPAIR}"
                 )
             yield _pause(channel, RETRY_DELAY * system_random.uniform(0.5, 1.5))
-        while (duplicate := (yield get(names.directory))) is not None:  # a client died while changing the registry
+        while (duplicate := (yield get(names.directory))) is not None:  # a client died while replacing the message
             older, newest = sorted((newest, duplicate), key=lambda reply: decode(reply[2]).revision)
             channel.basic_ack(older[0].delivery_tag)
-        method, properties, body = newest
+        method, _, body = newest
         contents = decode(body)
         changed = edit(contents)
-        if declare is not None and (new or changed):  # the client that declared the queue may not have persisted it
+        if changed and not ignore_conflict and not (yield from _holds_sole_message(channel, names.directory)):
+            yield from self._release_steps(link, channel, get, newest)
+            raise _RegistryConflict
+        # Another client that declared the queue may not have persisted it.
+        if declare is not None and (creates_queue or changed):
             yield from persist_declarations(channel, names)
-        returns = (properties.headers or {}).get("x-delivery-count", 0)
-        if changed or returns > MAX_READS:
+        if changed:
             contents.revision += 1
             yield publish()
             yield publish(("", names.directory, _encode(contents), _PERSISTENT))
             channel.basic_ack(method.delivery_tag)
             yield publish((names.notifications, "", _encode(contents)))
-        elif returns >= MAX_RETURNS and self.layout == LAYOUT:
-            yield from self._renew_steps(link, channel, get, method.delivery_tag, body)
         else:
-            channel.basic_nack(method.delivery_tag, requeue=True)
+            yield from self._release_steps(link, channel, get, newest)
         return contents
 
-    def _renew_steps(
-        self, link: BrokerConnection, channel: Channel, get: Callable[[str], BrokerRequest], tag: int, body: bytes
+    def _release_steps(
+        self,
+        link: BrokerConnection,
+        channel: Channel,
+        get: Callable[[str], BrokerRequest],
+        reply: tuple[Any, Any, bytes],
     ) -> Steps[None]:
-        """Release the registry's message and reset its delivery count.
+        """Release the registry's message unchanged, and reset its delivery count if that is due.
 
         A rejected message comes back through the relay queue, even during an alarm. (RabbitMQ 3.10 cannot dead-letter
-        reliably into the same queue.) On older brokers, the relay is used only if publishing a copy might block.
+        reliably into the same queue.) A copy keeps its revision, so that it cannot replace a concurrent change.
         """
         names = self._names
-        if link.release < MIN_RELIABLE_RELAY_VERSION and (yield partial(check_publishing, link, names.unrouted)):
+        method, properties, body = reply
+        returns = (properties.headers or {}).get("x-delivery-count", 0)
+        if returns < (MAX_RETURNS if self.layout == LAYOUT else MAX_READS):
+            channel.basic_nack(method.delivery_tag, requeue=True)
+        elif (yield from self._should_publish_copy(link, channel)):
             publish = publish_requests(channel)
             yield publish()
             yield publish(("", names.directory, body, _PERSISTENT))
-            channel.basic_ack(tag)
-        elif (yield get(names.relay)) is None:  # this request fails while the relay has no leader
-            channel.basic_reject(tag, requeue=False)
+            channel.basic_ack(method.delivery_tag)
         else:
-            channel.basic_nack(tag, requeue=True)
+            # This request fails while the relay has no leader, when a rejected message would not come back.
+            is_relay_empty = (yield get(names.relay)) is None
+            if is_relay_empty:
+                channel.basic_reject(method.delivery_tag, requeue=False)
+            else:
+                channel.basic_nack(method.delivery_tag, requeue=True)
+
+    def _should_publish_copy(self, link: BrokerConnection, channel: Channel) -> Steps[bool]:
+        """Return whether to reset the delivery count by publishing a copy, instead of through the relay."""
+        if self.layout != LAYOUT:  # there is no relay
+            return True
+        # A message in the relay is not counted, so the holder of a second message would detect no conflict.
+        is_relay_reliable = link.release >= MIN_RELIABLE_RELAY_VERSION
+        if is_relay_reliable and (yield from _holds_sole_message(channel, self._names.directory)):
+            return False
+        return bool((yield partial(check_publishing, link, self._names.unrouted)))
 
     # ── creation ──
 
@@ -373,12 +426,12 @@ class QueueRegistry:
             is_new = write(contents)
             return is_new and not unprobed
 
-        work = partial(self._work, self._link, edit=write_if_probed, declare=declare, new=len(existing) < len(queues))
-        self._change(work)
+        creates_queue = len(existing) < len(queues)
+        self.change(write_if_probed, declare, creates_queue)
         if is_new and unprobed:
             self._require_responsive(unprobed)
             unprobed = []
-            self._change(work)
+            self.change(write_if_probed, declare, creates_queue)
 
     def suspect(self, names: Iterable[str]) -> None:
         """Record the broker queues of a batch that was not confirmed."""
@@ -453,6 +506,15 @@ def _write_flag(queue: str, flag: str, contents: RegistryContents) -> bool:
 def _pause(channel: Channel, seconds: float) -> BrokerRequest:
     connection: Any = channel.connection
     return lambda callback: connection.ioloop.call_later(seconds, callback)
+
+
+def _holds_sole_message(channel: Channel, queue: str) -> Steps[bool]:
+    """Return whether the message that the caller has fetched is the only one in a quorum queue.
+
+    The broker counts each unacknowledged ``basic.get`` as a consumer, and reads both counts at the same moment.
+    """
+    reply = yield partial(channel.queue_declare, queue, passive=True)
+    return (reply.method.message_count, reply.method.consumer_count) == (0, 1)
 
 
 def persist_declarations(channel: Channel, names: Names) -> Steps[None]:
