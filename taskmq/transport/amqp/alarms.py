@@ -1,7 +1,8 @@
 """Detect a memory or disk alarm, which blocks publishing.
 
-The broker reports an alarm only to a connection that publishes, and then stops reading from it, so each check uses a
-temporary connection. The probes are sent to ``unrouted_key``, which must be the name of a queue that does not exist.
+The broker reports an alarm only to a connection that publishes, and then stops reading from it, so a caller that can
+continue without publishing uses a temporary connection. The probes are sent to ``unrouted_key``, which must be the name
+of a queue that does not exist.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from functools import partial
 from pika.adapters.select_connection import SelectConnection
 from pika.channel import Channel
 
+from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.transport.amqp.connection import BLOCKED_POLL_INTERVAL, REPLY_TIMEOUT, BrokerConnection, message
 from taskmq.transport.amqp.rpc import BrokerCall, Steps, publish_requests
 from taskmq.transport.amqp.settings import Settings
@@ -36,6 +38,16 @@ def has_alarm(settings: Settings, unrouted_key: str) -> bool:
         return link.is_blocked
 
 
+def require_publishing(link: BrokerConnection, unrouted_key: str) -> None:
+    """Wait until ``link`` can publish. Raise TransportUnavailable if an alarm outlasts the connection's timeout."""
+    try:
+        link.ask(partial(_send_probes, unrouted_key))
+    except OutcomeUnknown as error:
+        if not link.is_blocked:
+            raise
+        raise TransportUnavailable("RabbitMQ accepts no publishes: memory or disk alarm; nothing was sent") from error
+
+
 def check_publishing(link: BrokerConnection, unrouted_key: str, callback: Callable[[bool], object]) -> None:
     """Tell ``callback`` whether the broker confirms the probes in time. Call this on the I/O thread of ``link``."""
     has_reported = False
@@ -46,12 +58,6 @@ def check_publishing(link: BrokerConnection, unrouted_key: str, callback: Callab
             has_reported = True
             callback(is_confirmed)
 
-    def send_probes(channel: Channel) -> Steps[None]:
-        publish = publish_requests(channel)
-        yield publish()
-        for _ in range(PROBE_COUNT):
-            yield publish(("", unrouted_key, b"?"))
-
     def on_end(call: BrokerCall[None]) -> None:
         report(call.error is None)
         if connection.is_open:
@@ -59,10 +65,17 @@ def check_publishing(link: BrokerConnection, unrouted_key: str, callback: Callab
 
     def on_open(_: SelectConnection) -> None:
         connection.add_on_connection_blocked_callback(lambda *_: link.do(link.drop_socket, connection))
-        BrokerCall(send_probes, then=on_end).begin(connection, None)
+        BrokerCall(partial(_send_probes, unrouted_key), then=on_end).begin(connection, None)
 
     if not link.is_usable:
         report(False)
         return
     connection = link.join(on_open, lambda *_: report(False))
     link.loop.call_later(CHECK_TIMEOUT, partial(link.drop_socket, connection))
+
+
+def _send_probes(unrouted_key: str, channel: Channel) -> Steps[None]:
+    publish = publish_requests(channel)
+    yield publish()
+    for _ in range(PROBE_COUNT):
+        yield publish(("", unrouted_key, b"?"))

@@ -31,6 +31,7 @@ from taskmq.transport.amqp.queue_registry import (
     acquire_lock,
     counts,
     persist_declarations,
+    verified_counts,
 )
 from taskmq.transport.amqp.rpc import Steps, publish_requests
 from taskmq.transport.amqp.settings import Settings
@@ -166,5 +167,5 @@ def _move(link: BrokerConnection, source: str, target: str) -> None:
         channel.basic_ack(messages[-1][0], multiple=True)
         yield partial(channel.queue_declare, source, passive=True)  # answered after the acknowledgement
 
-    while count := counts(link, [source]).get(source):
+    while count := verified_counts(link, [source]).get(source):
         link.ask(partial(batch, min(count, BATCH)))

@@ -16,6 +16,7 @@ import http.client
 import json
 import logging
 import re
+import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, unquote, urlsplit
@@ -30,6 +31,10 @@ from taskmq.transport.base import Finding
 log = logging.getLogger("taskmq.amqp")
 
 MIN_DELIVERY_LIMIT = 10
+ELECTION_TIMEOUT = 3.0
+"""Seconds for which an empty canary is counted again, because a queue that is electing a leader reports no messages.
+A probe (queue_probe.py) would fetch the canary's message, and so use up its delivery limit."""
+RECOUNT_INTERVAL = 0.1
 EXEMPTION = (
     "exempt taskmq's queues with a policy of higher priority: rabbitmqctl set_policy --priority 100 --apply-to queues "
     """taskmq '^taskmq\\.' '{"overflow": "reject-publish"}'"""
@@ -41,7 +46,9 @@ Policy = Mapping[str, Any]
 
 def check_canary(link: BrokerConnection, names: Names) -> list[Finding]:
     """Return an error finding if the canary queue or its message is gone."""
-    count = counts(link, [names.canary]).get(names.canary)
+    deadline = time.monotonic() + ELECTION_TIMEOUT
+    while (count := counts(link, [names.canary]).get(names.canary)) == 0 and time.monotonic() < deadline:
+        time.sleep(RECOUNT_INTERVAL)
     if count:
         return []
     if count is None:

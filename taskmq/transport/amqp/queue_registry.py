@@ -26,20 +26,21 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, fields
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 import pika
 from pika.channel import Channel
-from pika.exceptions import ChannelClosedByBroker
+from pika.exceptions import ChannelClosedByBroker, ChannelClosedByClient
 
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.randomness import system_random
 from taskmq.errors import ConfigError, InvalidArgument, TransportUnavailable
 from taskmq.queue import QueueConfig, Rate
-from taskmq.transport.amqp.alarms import check_publishing
+from taskmq.transport.amqp.alarms import check_publishing, require_publishing
 from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.queue_probe import advice
 from taskmq.transport.amqp.rpc import BrokerCall, BrokerRequest, Steps, get_requests, publish_requests
@@ -79,8 +80,8 @@ class _RegistryEmpty(TransportUnavailable):
     """The registry's message is held by another client, or is gone."""
 
 
-class _RegistryConflict(Exception):
-    """A change was not stored, because the registry may have a second message."""
+class _ChangePostponed(Exception):
+    """The registry must be changed, but this attempt was not allowed to store the change."""
 
 
 class _RegistryMissing(ConfigError):
@@ -199,21 +200,25 @@ class QueueRegistry:
     ) -> RegistryContents:
         """Call ``edit`` on the contents, store them if it returns True, and return them.
 
-        ``declare`` runs first, and ``creates_queue`` means that it is expected to create a broker queue. After a
-        conflict, both functions are called again.
+        ``declare`` runs first, and ``creates_queue`` means that it is expected to create a broker queue. Both functions
+        can be called several times.
         """
         work = partial(self._work, self._link, edit=edit, declare=declare, creates_queue=creates_queue)
+        with suppress(_ChangePostponed):  # most calls change nothing, and must work during an alarm
+            return self._run(work)
+        # A connection that an alarm blocks while it holds the message would keep all other clients from starting.
+        require_publishing(self._link, self._names.unrouted)
         for _ in range(MAX_CONFLICTS):
             try:
-                return self._run(work)
-            except _RegistryConflict:
+                return self._run(partial(work, store_change="if_sole"))
+            except _ChangePostponed:
                 time.sleep(CONFLICT_DELAY * system_random.uniform(0.5, 1.5))
         log.warning(
             "changing the list of queues although RabbitMQ counts another consumer of %s; "
             "check for a stopped node or a frozen client",
             self._names.directory,
         )
-        return self._run(partial(work, ignore_conflict=True))
+        return self._run(partial(work, store_change="always"))
 
     def _run(self, work: Callable[[Channel], Steps[RegistryContents]]) -> RegistryContents:
         """Run ``work``, creating the registry if it does not exist."""
@@ -244,7 +249,7 @@ class QueueRegistry:
         edit: Callable[[RegistryContents], bool],
         declare: Declare | None = None,
         creates_queue: bool = False,
-        ignore_conflict: bool = False,
+        store_change: Literal["never", "if_sole", "always"] = "never",
     ) -> Steps[RegistryContents]:
         """Fetch, edit and release the registry's message on a channel of ``link``."""
         names, get, publish = self._names, get_requests(channel), publish_requests(channel)
@@ -267,9 +272,12 @@ class QueueRegistry:
         method, _, body = newest
         contents = decode(body)
         changed = edit(contents)
-        if changed and not ignore_conflict and not (yield from _holds_sole_message(channel, names.directory)):
+        may_store = store_change == "always"
+        if changed and store_change == "if_sole":
+            may_store = yield from _holds_sole_message(channel, names.directory)
+        if changed and not may_store:
             yield from self._release_steps(link, channel, get, newest)
-            raise _RegistryConflict
+            raise _ChangePostponed
         # Another client that declared the queue may not have persisted it.
         if declare is not None and (creates_queue or changed):
             yield from persist_declarations(channel, names)
@@ -278,7 +286,9 @@ class QueueRegistry:
             yield publish()
             yield publish(("", names.directory, _encode(contents), _PERSISTENT))
             channel.basic_ack(method.delivery_tag)
-            yield publish((names.notifications, "", _encode(contents)))
+            # RabbitMQ 4 rejects the broadcast if a worker's queue is on a stopped node, but delivers it to the others.
+            with suppress(ChannelClosedByClient):
+                yield publish((names.notifications, "", _encode(contents)))
         else:
             yield from self._release_steps(link, channel, get, newest)
         return contents
@@ -596,6 +606,21 @@ def counts(link: BrokerConnection, queues: Iterable[str], *, consumers: bool = F
     return counts_by_queue
 
 
+def verified_counts(link: BrokerConnection, queues: Collection[str]) -> dict[str, int]:
+    """Return ``counts`` after probing the queues that seem empty, because a queue without a leader reports 0.
+
+    Raise UnresponsiveQueue if one does not respond.
+    """
+    counts_by_queue = counts(link, queues)
+    empty_queues = [name for name, count in counts_by_queue.items() if not count]
+    if unresponsive := link.find_unresponsive(empty_queues):
+        raise UnresponsiveQueue(
+            f"the RabbitMQ queue {unresponsive[0]} does not respond, so its tasks cannot be counted; "
+            "start any stopped nodes and try again"
+        )
+    return counts_by_queue | counts(link, empty_queues)
+
+
 __all__ = [
     "HandlerVersion",
     "QueueEntry",
@@ -606,4 +631,5 @@ __all__ = [
     "decode",
     "persist_declarations",
     "release_lock",
+    "verified_counts",
 ]

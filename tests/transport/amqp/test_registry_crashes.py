@@ -8,6 +8,7 @@ import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from functools import partial
 
 import pytest
 
@@ -140,3 +141,21 @@ def test_running_worker_finds_a_priority_that_was_never_broadcast(app, monkeypat
         assert app.store._claims._contents.queues["mail"].priorities == [0]
         monkeypatch.setattr(transport, "REGISTRY_REFRESH_INTERVAL", 0)
         until(lambda: len(calls) == 3, "the worker does not read priority 7", timeout=30)
+
+
+def test_change_succeeds_if_one_subscriber_rejects_the_broadcast(app):
+    """RabbitMQ 4 rejects a message for the queue of a worker whose node has crashed, as it does for a full queue."""
+    names, calls = app.store._names, []
+    send = app.task(name="send", queue="mail")(lambda: calls.append(True))
+
+    def bind_full_queue(channel):
+        arguments = {"x-max-length": 0, "x-overflow": "reject-publish"}
+        yield partial(channel.queue_declare, f"{names.prefix}.full", exclusive=True, arguments=arguments)
+        yield partial(channel.queue_bind, f"{names.prefix}.full", names.notifications)
+
+    with app.worker():
+        send.enqueue()
+        until(lambda: len(calls) == 1)
+        app.store._publish_link.ask(bind_full_queue)
+        send.using(priority=7).enqueue()
+        until(lambda: len(calls) == 2)

@@ -11,7 +11,8 @@ from click.testing import CliRunner
 
 from taskmq import App, OutcomeUnknown, TransportUnavailable
 from taskmq.cli.main import cli
-from taskmq.transport.amqp import claims, connection, held_delays, queue_probe, reserving
+from taskmq.transport.amqp import claims, connection, held_delays, migrate, policies, queue_probe, reserving
+from taskmq.transport.amqp.queue_registry import counts
 from taskmq.transport.amqp.shards import CONSUME_TIMEOUT
 from taskmq.transport.amqp.topology import SHARDS, ReadyList
 from taskmq.transport.base import IncompleteClaim, Reserve
@@ -213,3 +214,37 @@ def test_end_of_a_probe_keeps_the_connection_that_holds_tasks(open_app, monkeypa
         assert "unexpected error" not in caplog.text
         assert (link.is_up, link.generation) == (True, generation)
         app.store.flush()
+
+
+@pytest.mark.parametrize("partition", [None, "!order-1"])
+def test_unresponsive_queue_is_not_deleted_or_migrated_as_if_it_were_empty(open_app, partition):
+    with closing(open_app()) as app:
+        store = app.store
+        app.ref("work", queue="q").using(partition=partition).enqueue()
+        task_queues = store._queue_registry.read().queues["q"].task_queues(store._names, "q")
+        [name] = [name for name, count in counts(store._work_link, task_queues).items() if count]
+        with suspend_queues(name):
+            with pytest.raises(TransportUnavailable, match="its tasks cannot be counted"):
+                store.delete_queue("q")
+            with pytest.raises(TransportUnavailable, match="its tasks cannot be counted"):
+                migrate._move(store._work_link, name, store._names.dead("q"))
+        until(lambda: store.stats()[0].ready == 1)
+        store.flush()
+
+
+def test_canary_that_is_briefly_unresponsive_is_not_reported_as_a_policy(open_app, monkeypatch):
+    monkeypatch.setattr(policies, "ELECTION_TIMEOUT", 60)
+    replies = []
+    with closing(open_app()) as app, ExitStack() as suspension:
+        store = app.store
+
+        def count_and_resume(link, queues):
+            replies.append(counts(link, queues))
+            suspension.close()
+            return replies[-1]
+
+        monkeypatch.setattr(policies, "counts", count_and_resume)
+        suspension.enter_context(suspend_queues(store._names.canary))
+        assert policies.check_canary(store._publish_link, store._names) == []
+        assert replies[0] == {store._names.canary: 0}
+        store.flush()
