@@ -16,7 +16,13 @@ from pika.adapters.select_connection import SelectConnection
 from pika.channel import Channel
 
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
-from taskmq.transport.amqp.connection import BLOCKED_POLL_INTERVAL, REPLY_TIMEOUT, BrokerConnection, message
+from taskmq.transport.amqp.connection import (
+    BLOCKED_ERROR,
+    BLOCKED_POLL_INTERVAL,
+    REPLY_TIMEOUT,
+    BrokerConnection,
+    message,
+)
 from taskmq.transport.amqp.rpc import BrokerCall, Steps, publish_requests
 from taskmq.transport.amqp.settings import Settings
 
@@ -39,13 +45,16 @@ def has_alarm(settings: Settings, unrouted_key: str) -> bool:
 
 
 def require_publishing(link: BrokerConnection, unrouted_key: str) -> None:
-    """Wait until ``link`` can publish. Raise TransportUnavailable if an alarm outlasts the connection's timeout."""
+    """Wait until ``link`` can publish. Raise TransportUnavailable if an alarm outlasts the connection's timeout.
+
+    ``link`` then stays blocked until the alarm ends.
+    """
     try:
-        link.ask(partial(_send_probes, unrouted_key))
+        link.ask(partial(_publish_unroutable, unrouted_key))
     except OutcomeUnknown as error:
         if not link.is_blocked:
             raise
-        raise TransportUnavailable("RabbitMQ accepts no publishes: memory or disk alarm; nothing was sent") from error
+        raise TransportUnavailable(BLOCKED_ERROR) from error
 
 
 def check_publishing(link: BrokerConnection, unrouted_key: str, callback: Callable[[bool], object]) -> None:
@@ -65,7 +74,7 @@ def check_publishing(link: BrokerConnection, unrouted_key: str, callback: Callab
 
     def on_open(_: SelectConnection) -> None:
         connection.add_on_connection_blocked_callback(lambda *_: link.do(link.drop_socket, connection))
-        BrokerCall(partial(_send_probes, unrouted_key), then=on_end).begin(connection, None)
+        BrokerCall(partial(_publish_unroutable, unrouted_key), then=on_end).begin(connection, None)
 
     if not link.is_usable:
         report(False)
@@ -74,7 +83,7 @@ def check_publishing(link: BrokerConnection, unrouted_key: str, callback: Callab
     link.loop.call_later(CHECK_TIMEOUT, partial(link.drop_socket, connection))
 
 
-def _send_probes(unrouted_key: str, channel: Channel) -> Steps[None]:
+def _publish_unroutable(unrouted_key: str, channel: Channel) -> Steps[None]:
     publish = publish_requests(channel)
     yield publish()
     for _ in range(PROBE_COUNT):

@@ -64,6 +64,8 @@ class QueueProbe:
         self._callbacks: dict[str, list[Callable[[], object]]] = {}
         self.asked_at: dict[str, float] = {}
         """When each queue that has not responded yet was first asked (monotonic). Other threads may read this."""
+        self.fetched_at: dict[str, float] = {}
+        """When a probe last fetched a message of each queue (monotonic). Other threads may read this."""
         self._in_flight: set[str] = set()
         self._max_in_flight = MAX_CHANNELS
         self._connection: QuickConnection | None = None
@@ -114,7 +116,8 @@ class QueueProbe:
         reply = yield partial(channel.queue_declare, name, passive=True)
         if not reply.method.message_count and not reply.method.consumer_count:
             self.asked_at.setdefault(name, time.monotonic())
-            yield get_requests(channel)(name)  # closing the channel returns a message that has just arrived
+            if (yield get_requests(channel)(name)) is not None:  # closing the channel returns the message
+                self.fetched_at[name] = time.monotonic()
 
     def _on_end(self, connection: SelectConnection, name: str, call: BrokerCall[None]) -> None:
         # The broker closes the channel if the queue is missing or has a single active consumer.

@@ -210,7 +210,7 @@ class QueueRegistry:
         require_publishing(self._link, self._names.unrouted)
         for _ in range(MAX_CONFLICTS):
             try:
-                return self._run(partial(work, store_change="if_sole"))
+                return self._run(partial(work, write_mode="if_sole"))
             except _ChangePostponed:
                 time.sleep(CONFLICT_DELAY * system_random.uniform(0.5, 1.5))
         log.warning(
@@ -218,7 +218,7 @@ class QueueRegistry:
             "check for a stopped node or a frozen client",
             self._names.directory,
         )
-        return self._run(partial(work, store_change="always"))
+        return self._run(partial(work, write_mode="always"))
 
     def _run(self, work: Callable[[Channel], Steps[RegistryContents]]) -> RegistryContents:
         """Run ``work``, creating the registry if it does not exist."""
@@ -249,7 +249,7 @@ class QueueRegistry:
         edit: Callable[[RegistryContents], bool],
         declare: Declare | None = None,
         creates_queue: bool = False,
-        store_change: Literal["never", "if_sole", "always"] = "never",
+        write_mode: Literal["never", "if_sole", "always"] = "never",
     ) -> Steps[RegistryContents]:
         """Fetch, edit and release the registry's message on a channel of ``link``."""
         names, get, publish = self._names, get_requests(channel), publish_requests(channel)
@@ -272,8 +272,8 @@ class QueueRegistry:
         method, _, body = newest
         contents = decode(body)
         changed = edit(contents)
-        may_store = store_change == "always"
-        if changed and store_change == "if_sole":
+        may_store = write_mode == "always"
+        if changed and write_mode == "if_sole":
             may_store = yield from _holds_sole_message(channel, names.directory)
         if changed and not may_store:
             yield from self._release_steps(link, channel, get, newest)
@@ -611,14 +611,18 @@ def verified_counts(link: BrokerConnection, queues: Collection[str]) -> dict[str
 
     Raise UnresponsiveQueue if one does not respond.
     """
+    began = time.monotonic()
     counts_by_queue = counts(link, queues)
     empty_queues = [name for name, count in counts_by_queue.items() if not count]
     if unresponsive := link.find_unresponsive(empty_queues):
         raise UnresponsiveQueue(
             f"the RabbitMQ queue {unresponsive[0]} does not respond, so its tasks cannot be counted; "
-            "start any stopped nodes and try again"
+            f"start any stopped nodes and try again. To discard the queue's tasks instead: {advice(unresponsive[0])}"
         )
-    return counts_by_queue | counts(link, empty_queues)
+    for name, count in counts(link, empty_queues).items():
+        was_fetched = link.probe.fetched_at.get(name, float("-inf")) >= began  # the probe may still hold a message
+        counts_by_queue[name] = max(count, 1) if was_fetched else count
+    return counts_by_queue
 
 
 __all__ = [

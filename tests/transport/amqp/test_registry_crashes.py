@@ -143,8 +143,9 @@ def test_running_worker_finds_a_priority_that_was_never_broadcast(app, monkeypat
         until(lambda: len(calls) == 3, "the worker does not read priority 7", timeout=30)
 
 
-def test_change_succeeds_if_one_subscriber_rejects_the_broadcast(app):
+def test_change_succeeds_if_one_subscriber_rejects_the_broadcast(app, monkeypatch):
     """RabbitMQ 4 rejects a message for the queue of a worker whose node has crashed, as it does for a full queue."""
+    monkeypatch.setattr(transport, "REGISTRY_REFRESH_INTERVAL", float("inf"))
     names, calls = app.store._names, []
     send = app.task(name="send", queue="mail")(lambda: calls.append(True))
 

@@ -232,6 +232,23 @@ def test_unresponsive_queue_is_not_deleted_or_migrated_as_if_it_were_empty(open_
         store.flush()
 
 
+def test_task_that_a_probe_holds_after_an_election_is_counted(open_app, monkeypatch):
+    monkeypatch.setattr(connection, "PROBE_TIMEOUT", 60)
+    monkeypatch.setattr(queue_probe, "RETRY_INTERVAL", 60)
+    with closing(open_app()) as app, ThreadPoolExecutor(1) as pool:
+        store, link = app.store, app.store._work_link
+        app.ref("work", queue="q").enqueue()
+        name = store._names.ready_list(ReadyList("q", 0))
+        monkeypatch.setattr(link, "timeout", 60)
+        with monkeypatch.context() as patch:
+            patch.setattr("pika.channel.Channel.close", lambda *_: None)  # the probe does not return the task
+            with suspend_queues(name):
+                deletion = pool.submit(store.delete_queue, "q")
+                until(lambda: name in link.probe.asked_at)
+            assert deletion.result() is False
+        store.flush()
+
+
 def test_canary_that_is_briefly_unresponsive_is_not_reported_as_a_policy(open_app, monkeypatch):
     monkeypatch.setattr(policies, "ELECTION_TIMEOUT", 60)
     replies = []
