@@ -17,7 +17,8 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any, Literal
@@ -280,3 +281,17 @@ def _definitions(policies: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
 def rabbitmq_server() -> RabbitServer:
     """The server of this process."""
     return RabbitServer(policies=POLICIES, management=True)
+
+
+@contextmanager
+def suspend_queues(*names: str) -> Iterator[None]:
+    """Suspend the processes of these broker queues, which then behave like queues without a leader."""
+
+    def send(action: str) -> None:
+        rabbitmq_server().control("eval", ", ".join(f"sys:{action}('%2F_{name}')" for name in names) + ".")
+
+    send("suspend")
+    try:
+        yield
+    finally:
+        send("resume")

@@ -15,7 +15,7 @@ import pytest
 from taskmq import App
 from taskmq.transport.amqp import alarms, queue_registry, transport
 from taskmq.transport.amqp.connection import BrokerConnection
-from taskmq.transport.amqp.queue_registry import counts, decode
+from taskmq.transport.amqp.queue_registry import RegistryContents, counts, decode
 from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.amqp.topology import MAX_RETURNS
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
@@ -98,11 +98,12 @@ def test_change_waits_until_the_second_message_is_removed(app, monkeypatch, sele
     assert change.result().queues["mail"].priorities == [0, 7]
 
 
-def test_change_does_not_wait_indefinitely_for_another_holder(app, monkeypatch):
+def test_change_does_not_wait_indefinitely_for_another_holder(app, monkeypatch, caplog):
     monkeypatch.setattr(queue_registry, "CONFLICT_DELAY", 0.001)
     kill_producer_during_change(app)
     with hold_one_of_two_messages(app.store, min):
         app.store.pause_queue("reports", True)
+    assert f"RabbitMQ counts another consumer of {app.store._names.directory}" in caplog.text
     until(lambda: count_messages(app.store) == 2)
     assert app.store.queue_names() == ["mail", "reports"]
 
@@ -141,6 +142,21 @@ def test_running_worker_finds_a_priority_that_was_never_broadcast(app, monkeypat
         assert app.store._claims._contents.queues["mail"].priorities == [0]
         monkeypatch.setattr(transport, "REGISTRY_REFRESH_INTERVAL", 0)
         until(lambda: len(calls) == 3, "the worker does not read priority 7", timeout=30)
+
+
+def test_worker_replaces_a_conflicting_copy_with_the_same_revision(app, monkeypatch):
+    monkeypatch.setattr(transport, "REGISTRY_REFRESH_INTERVAL", float("inf"))
+    store, calls = app.store, []
+    send = app.task(name="send", queue="mail")(lambda: calls.append(True))
+    send.enqueue()
+    with app.worker():
+        until(lambda: len(calls) == 1)
+        conflicting_copy = RegistryContents(revision=store._queue_registry.read().revision)
+        store._work_link.do(store._claims.take_in, conflicting_copy)
+        until(lambda: store._claims._contents == conflicting_copy)
+        send.enqueue()
+        monkeypatch.setattr(transport, "REGISTRY_REFRESH_INTERVAL", 0)
+        until(lambda: len(calls) == 2, "the worker keeps the copy that lacks its queue", timeout=30)
 
 
 def test_change_succeeds_if_one_subscriber_rejects_the_broadcast(app, monkeypatch):

@@ -3,13 +3,13 @@
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
 from click.testing import CliRunner
 
-from taskmq import App, OutcomeUnknown, TransportUnavailable
+from taskmq import App, ConfigError, OutcomeUnknown, TransportUnavailable
 from taskmq.cli.main import cli
 from taskmq.transport.amqp import claims, connection, held_delays, migrate, policies, queue_probe, reserving
 from taskmq.transport.amqp.queue_registry import counts
@@ -17,7 +17,7 @@ from taskmq.transport.amqp.shards import CONSUME_TIMEOUT
 from taskmq.transport.amqp.topology import SHARDS, ReadyList
 from taskmq.transport.base import IncompleteClaim, Reserve
 from tests.sizes import extended
-from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server, suspend_queues
 from tests.support.waiting import until
 from tests.transport.sql.helpers import claim
 
@@ -27,20 +27,6 @@ pytestmark = [GROUP, extended]
 @pytest.fixture
 def open_app():
     return partial(App, rabbitmq_server().url(), namespace=uuid.uuid4().hex)
-
-
-@contextmanager
-def suspend_queues(*names):
-    """Suspend the processes of these broker queues, which then behave like queues without a leader."""
-
-    def send(action):
-        rabbitmq_server().control("eval", ", ".join(f"sys:{action}('%2F_{name}')" for name in names) + ".")
-
-    send("suspend")
-    try:
-        yield
-    finally:
-        send("resume")
 
 
 def read_findings(app, check):
@@ -229,6 +215,20 @@ def test_unresponsive_queue_is_not_deleted_or_migrated_as_if_it_were_empty(open_
             with pytest.raises(TransportUnavailable, match="its tasks cannot be counted"):
                 migrate._move(store._work_link, name, store._names.dead("q"))
         until(lambda: store.stats()[0].ready == 1)
+        store.flush()
+
+
+def test_queue_is_not_deleted_while_its_delayed_task_cannot_be_counted(open_app):
+    with closing(open_app()) as app:
+        store = app.store
+        app.ref("work", queue="q", delay="1h").enqueue()
+        delay_queues = [store._names.delay_queue(step) for step in range(store._queue_registry.read().steps)]
+        [name] = [name for name, count in counts(store._work_link, delay_queues).items() if count]
+        with pytest.raises(ConfigError, match="while tasks of any queue are delayed"):
+            store.delete_queue("q")
+        with suspend_queues(name), pytest.raises(TransportUnavailable, match="its tasks cannot be counted"):
+            store.delete_queue("q")
+        assert store.queue_names() == ["q"]
         store.flush()
 
 

@@ -11,14 +11,14 @@ import pytest
 from click.testing import CliRunner
 
 from taskmq.cli.migrate import command
-from taskmq.errors import ConfigError, StoreFull
+from taskmq.errors import ConfigError, StoreFull, TransportUnavailable
 from taskmq.state import TaskState
 from taskmq.transport.amqp import migrate
 from taskmq.transport.amqp.connection import BrokerConnection, message
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.base import Find
 from tests.sizes import extended
-from tests.support.rabbitmq_server import GROUP, rabbitmq_server
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server, suspend_queues
 from tests.transport.amqp.real_time import RealTime
 
 pytestmark = [GROUP, extended]
@@ -108,6 +108,20 @@ def test_interrupted_migration_continues_and_keeps_tasks_in_order(old, monkeypat
     with pytest.raises(StoreFull):  # noqa: PT012
         for number in range(30):
             old.publish(f"T{number}")
+
+
+def test_migration_stops_at_an_unresponsive_queue_and_keeps_its_tasks(old):
+    old.publish("A", "B")
+    old.store.close()
+    migrator = migrate.AmqpMigrator(rabbitmq_server().url(), old.namespace)
+    with (
+        suspend_queues(f"taskmq.{old.namespace}.q.q.0"),
+        pytest.raises(TransportUnavailable, match="its tasks cannot be counted"),
+    ):
+        migrator.up()
+    assert run(old, "up").output.endswith("applied=1 current=000002\n")
+    old.store = old.open()
+    assert old.soon(2) == ["A", "B"]
 
 
 def test_heartbeat_without_min_priority_is_read(kit):
