@@ -10,7 +10,10 @@ import pytest
 from taskmq import App, TaskState
 from taskmq._utils import system
 from tests.celery.project import Project
+from tests.sizes import extended
 from tests.support.waiting import until
+
+pytestmark = extended
 
 WORKER = ("-m", "taskmq", "worker", "proj:app", "--log-level", "warning")
 NOTE = """

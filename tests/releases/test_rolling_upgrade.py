@@ -8,6 +8,9 @@ import pytest
 
 from tests.releases.long_tasks import check_encrypted_upgrade, check_rollback
 from tests.releases.upgrade import RELEASES, STORES, check_upgrade, extract
+from tests.sizes import extended
+
+pytestmark = extended
 
 
 @pytest.fixture(scope="module")

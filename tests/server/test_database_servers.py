@@ -28,6 +28,7 @@ from taskmq.transport.base import Publish
 from tests.server.databases import database
 from tests.server.kit import Running, Socket, running, token
 from tests.server.test_command_line import ROOT
+from tests.sizes import extended
 
 LINES = "submitted_priorities=0,9,4 executed_priorities=9,4,0\ncompleted=3 attempts_per_task=1 worker_drained=true\n"
 
@@ -223,6 +224,7 @@ def check_turns(pool: Watched) -> None:
         assert now != last or before & able == {now}, "two turns, while the other one waited for both"
 
 
+@extended
 def test_fifty_queues_and_a_hundred_connections_win_no_turns(secure: Running) -> None:
     """One statement at a time: while an application waits, the other one has at most one turn."""
     apps = applications(secure, {"A": 50, "B": 1}, 1000)

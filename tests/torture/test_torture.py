@@ -9,6 +9,8 @@ import pytest
 from tests.sizes import extended
 from tests.torture.cell import stage_incident, torment
 
+pytestmark = extended
+
 
 @pytest.mark.parametrize(
     ("store", "faults"),
@@ -16,8 +18,8 @@ from tests.torture.cell import stage_incident, torment
         ("sqlite", ["kill-producer", "freeze"]),
         ("redis", ["restart", "kill-worker"]),
         ("postgresql", ["answers", "clock"]),
-        pytest.param("server", ["restart"], marks=extended),
-        pytest.param("websocket", ["stall"], marks=extended),
+        ("server", ["restart"]),
+        ("websocket", ["stall"]),
     ],
 )
 def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, faults: list[str]) -> None:
@@ -31,9 +33,9 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
     [
         ("redis", "data-loss"),
         ("postgresql", "long-outage"),
-        pytest.param("mariadb", "rejected-outcome", marks=extended),
-        pytest.param("sqlite", "missing-code", marks=extended),
-        pytest.param("sqlite", "crashing-task", marks=extended),
+        ("mariadb", "rejected-outcome"),
+        ("sqlite", "missing-code"),
+        ("sqlite", "crashing-task"),
     ],
 )
 def test_workers_recover_from_incident(tmp_path: Path, store: str, incident: str) -> None:

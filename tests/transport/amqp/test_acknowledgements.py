@@ -14,10 +14,11 @@ from taskmq import App, Retry, current, outcome
 from taskmq.transport.amqp import connection, queue_registry, settling
 from taskmq.transport.amqp.topology import MAX_RETURNS
 from taskmq.transport.base import Reserve, Settle, Settlement
+from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 
-pytestmark = GROUP
+pytestmark = [GROUP, extended]
 HOUR = 3_600_000_000
 TASKS = 100
 ORDERED_TASKS = 350

@@ -18,10 +18,11 @@ from taskmq.transport.amqp.connection import BrokerConnection
 from taskmq.transport.amqp.queue_registry import RegistryContents, counts, decode
 from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.amqp.topology import MAX_RETURNS
+from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 
-pytestmark = GROUP
+pytestmark = [GROUP, extended]
 
 PRODUCER = """
 import os, signal, sys

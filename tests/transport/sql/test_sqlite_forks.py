@@ -8,6 +8,10 @@ import textwrap
 
 import pytest
 
+from tests.sizes import extended
+
+pytestmark = extended
+
 PRELUDE = '''
 import os, sqlite3, sys, threading, warnings
 
