@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from contextlib import suppress
 
 import pytest
@@ -118,3 +119,27 @@ def test_probes_work_after_the_process_was_out_of_resources(monkeypatch, owner, 
     with health.Health(lambda: None):
         until(lambda: health.ask(os.getpid(), health.ALIVE) == health.ALIVE)
     assert not errors
+
+
+def test_next_worker_of_a_process_responds_to_probes(monkeypatch):
+    original_accept = socket.socket.accept
+
+    def accept_with_late_return(self):
+        with self.dup():  # like a call that the kernel has not resumed yet, this keeps the socket's name in use
+            try:
+                return original_accept(self)
+            except OSError:
+                time.sleep(0.1)
+                raise
+
+    monkeypatch.setattr(socket.socket, "accept", accept_with_late_return)
+    for _ in range(5):
+        with health.Health(lambda: None):
+            assert health.ask(os.getpid(), health.ALIVE) == health.ALIVE
+
+
+def test_second_worker_of_a_process_leaves_the_probes_to_the_first():
+    with health.Health(lambda: None):
+        with health.Health(lambda: 1 / 0):
+            assert health.ask(os.getpid(), health.READY) == health.READY
+        assert health.ask(os.getpid(), health.READY) == health.READY

@@ -35,6 +35,8 @@ ALIVE, READY = "alive", "ready"
 """The probe requests. The response is the same word, or an error message."""
 ACCEPT_RETRY_DELAY = 0.1
 """Seconds between attempts to accept a probe while the process has no free file descriptor or memory."""
+STOP_TIMEOUT = 1.0
+"""Seconds that a stopping worker waits for the thread that accepts probes."""
 _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
@@ -51,13 +53,14 @@ class Health:
         self._labels = labels
         self._label_sockets: list[socket.socket] = []
         self._socket: socket.socket | None = None
+        self._thread: threading.Thread | None = None
         renew_in_forks(self, Health._leave)  # a forked child must not keep a dead worker's sockets open
 
     def __enter__(self) -> None:
         if not system.HEALTH_PROBES.available:
             return
         try:
-            listening = system.unix_socket()
+            self._socket = listening = system.unix_socket()
             listening.bind(f"{_names()}{os.getpid()}")
             listening.listen()
             for label in self._labels:
@@ -65,16 +68,20 @@ class Health:
                 self._label_sockets[-1].bind(f"{_names(label)}{os.getpid()}")
         except OSError as error:
             log.debug("taskmq health will not find this worker: %s", error)
+            self._leave()
             return
-        self._socket = listening
-        threading.Thread(target=self._serve, args=(listening,), name="taskmq-health", daemon=True).start()
+        self._thread = threading.Thread(target=self._serve, args=(listening,), name="taskmq-health", daemon=True)
+        self._thread.start()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if self._socket is not None:
-            self._socket.shutdown(socket.SHUT_RDWR)  # ends the thread's accept
+        if self._socket is None or self._thread is None:
+            return
+        self._socket.shutdown(socket.SHUT_RDWR)  # ends the thread's accept
         self._leave()
+        # The socket keeps its name until that accept has returned, and the next worker of this process needs the name.
+        self._thread.join(STOP_TIMEOUT)
 
     def _leave(self) -> None:
         if self._socket is not None:
