@@ -23,6 +23,8 @@ from taskmq._diagnostics.wait_counts import FullPartition, longest_waits
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError
 from taskmq.message import Message
+from taskmq.policy import key_rate
+from taskmq.queue import Rate
 from taskmq.transport.base import Finding, LimitInfo, QueueStats, WorkerInfo
 from taskmq.worker.core.counters import BOUNDS, ENDS
 
@@ -46,6 +48,8 @@ if TYPE_CHECKING:
     from taskmq.worker.worker import Worker
 
 STATES = ("scheduled", "ready", "running", "retrying", "dead", "waiting")
+_DEMAND_PERIOD_US = 300_000_000
+"""A queue with a rate has demand only for the starts that the rate allows within this time."""
 
 
 def of_worker(worker: Worker) -> Collector:
@@ -105,10 +109,17 @@ def _demand(queue: QueueStats, parked: int, open_keys: int, now: int) -> int:
         return queue.running
     claimable = max(0, queue.ready - parked) if queue.oldest else 0
     startable = claimable + open_keys
-    if queue.next_start_at is not None and queue.next_start_at > now:  # the queue's rate holds back the backlog
-        startable = 0
+    if isinstance(queue.config.rate, Rate):
+        startable = min(startable, _max_demand(queue.config.rate, (queue.next_start_at or now) - now))
     demand = queue.running + startable
     return min(demand, queue.config.max_running or demand)
+
+
+def _max_demand(rate: Rate, wait_us: int) -> int:
+    """Return how many waiting tasks count as demand, given the time until the queue's rate allows the next start."""
+    if wait_us > 0:  # the workers keep up with the rate, and one of them must remain for a start that is due soon
+        return 1 if wait_us <= _DEMAND_PERIOD_US else 0
+    return key_rate.burst(rate) + rate.count * _DEMAND_PERIOD_US // rate.per_us
 
 
 def count_published(app: App, registry: CollectorRegistry = REGISTRY) -> None:
