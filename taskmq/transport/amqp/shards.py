@@ -126,6 +126,10 @@ class Shard:
         self.unrunnable_since: float | None = None
         """The monotonic time since which this process cannot run any of the shard's ready tasks, or None."""
         self.unrunnable_timeout = UNRUNNABLE_TIMEOUT
+        self.is_delivery_overdue = False
+        """Whether the last count showed that the broker queue does not respond, or has tasks to deliver."""
+        self._needs_count = False
+        """Whether a task has finished, and so made room for another, since the last count with nothing to deliver."""
         self._link = link
         self._members_queue = names.members(queue)
         self._changed = changed
@@ -189,13 +193,38 @@ class Shard:
             self.after_all(on_reply)
 
     def after_all(self, callback: Callable[..., Any]) -> None:
-        """Call ``callback`` when every message that the broker has sent so far has arrived."""
+        """Call ``callback`` when every message that the broker has sent so far has arrived.
+
+        The channel replies without asking the broker queue. If the shard has run out of tasks, the queue is therefore
+        counted as well, to distinguish an empty queue from one that has stopped delivering.
+        """
         if self.is_unresponsive():
             callback(None)
         elif self._channel is None or not self._is_consuming:
             self._callbacks_until_consuming.append(callback)
         else:
-            self._channel.basic_qos(prefetch_count=PREFETCH_LIMIT, callback=callback)
+            on_reply = partial(self._count_if_exhausted, self._channel, callback)
+            self._channel.basic_qos(prefetch_count=PREFETCH_LIMIT, callback=on_reply)
+
+    def _count_if_exhausted(self, channel: Channel, callback: Callable[..., Any], reply: object) -> None:
+        with self._changed:
+            is_exhausted = self._needs_count and self.is_idle() and not any(self.ready_buffers(time.monotonic()))
+        if is_exhausted and channel is self._channel:
+            channel.queue_declare(self.name, passive=True, callback=partial(self._on_count, channel, callback))
+        else:
+            callback(reply)
+
+    def _on_count(self, channel: Channel, callback: Callable[..., Any], reply: Any) -> None:
+        if channel is not self._channel:
+            callback(reply)
+            return
+        is_responsive = reply.method.consumer_count > 0  # a queue without a leader is reported with no consumers
+        with self._changed:
+            has_room = sum(len(buffer.messages) for buffer in self.buffers.values()) < PREFETCH_LIMIT
+            self.is_delivery_overdue = not is_responsive or (has_room and reply.method.message_count > 0)
+            self._needs_count = self.is_delivery_overdue
+        # The count omits messages that are in transit, and its reply can overtake them.
+        channel.basic_qos(prefetch_count=PREFETCH_LIMIT, callback=callback)
 
     def probe(self, on_reply: Callable[[], None]) -> None:
         """Make a round trip on this shard's connection. ``on_reply`` is not called if the connection is lost."""
@@ -210,6 +239,7 @@ class Shard:
         message = ShardMessage(self, method.delivery_tag, properties, body)
         with self._changed:
             self.buffers.setdefault(message.task.partition or "", PartitionBuffer()).messages.append(message)
+            self.is_delivery_overdue = False
             self._changed.notify_all()
 
     def _discard_messages(self) -> None:
@@ -223,7 +253,7 @@ class Shard:
             messages = [message for buffer in self.buffers.values() for message in buffer.messages]
             self.buffers.clear()
             self.crash_counts = None
-            self.is_releasing = False
+            self.is_releasing = self.is_delivery_overdue = self._needs_count = False
             notices = [message.notice for message in messages if message.notice is not None]
             self._changed.notify_all()
         if self._link.channel is None or not self._link.channel.is_open:
@@ -318,6 +348,7 @@ class Shard:
         buffer = self.buffers[message.task.partition or ""]
         buffer.messages.popleft()
         buffer.is_running, buffer.blocked_until = False, 0.0
+        self._needs_count = True
         if not buffer.messages:
             del self.buffers[message.task.partition or ""]
 
@@ -472,9 +503,9 @@ class Shards:
             )
 
     def has_unresponsive(self, queues: Collection[str]) -> bool:
-        """Return whether claims currently skip a shard of these queues that is not paused."""
+        """Return whether a shard of these queues that is not paused may have tasks that claims cannot get."""
         shards = (shard for queue in queues for shard in self._queues.get(queue, ()))
-        return any(shard.is_unresponsive() and not shard.paused for shard in shards)
+        return any((shard.is_unresponsive() or shard.is_delivery_overdue) and not shard.paused for shard in shards)
 
     # ── under the lock, on the threads of workers ──
 

@@ -1,5 +1,6 @@
 """A broker queue that does not respond harms only its own tasks, and held delays are reported."""
 
+import itertools
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -9,12 +10,12 @@ from functools import partial
 import pytest
 from click.testing import CliRunner
 
-from taskmq import App, ConfigError, OutcomeUnknown, TransportUnavailable
+from taskmq import App, ConfigError, OutcomeUnknown, Retry, TransportUnavailable
 from taskmq.cli.main import cli
 from taskmq.transport.amqp import claims, connection, held_delays, migrate, policies, queue_probe, reserving
 from taskmq.transport.amqp.queue_registry import counts
-from taskmq.transport.amqp.shards import CONSUME_TIMEOUT
-from taskmq.transport.amqp.topology import SHARDS, ReadyList
+from taskmq.transport.amqp.shards import CONSUME_TIMEOUT, PREFETCH_LIMIT
+from taskmq.transport.amqp.topology import SHARDS, ReadyList, shard_of
 from taskmq.transport.base import IncompleteClaim, Reserve
 from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server, suspend_queues
@@ -115,6 +116,33 @@ def test_drain_waits_for_an_unresponsive_shard(open_app, monkeypatch):
             assert not worker.drain(timeout=2 * CONSUME_TIMEOUT)
         assert worker.drain(timeout=60)
         assert started == ["ordered"]
+        stack.close()
+        app.store.flush()
+
+
+@pytest.mark.parametrize("has_waiting_retry", [False, True])
+def test_drain_waits_for_a_shard_that_stops_responding(open_app, has_waiting_retry):
+    with closing(open_app()) as app, ExitStack() as stack:
+        started, may_finish, numbers = [], threading.Event(), list(range(2 * PREFETCH_LIMIT))
+        shard_number = shard_of("!order")
+        work = app.task(name="work", queue="q")(lambda number: started.append(number) or may_finish.wait(60))
+        fail = app.task(name="fail", queue="q", retry=Retry(max_attempts=3, base="1h", cap="1h", jitter=False))(
+            lambda: 1 / 0
+        )
+        if has_waiting_retry:
+            codes = (f"!other-{number}" for number in itertools.count())
+            fail.using(partition=next(code for code in codes if shard_of(code) == shard_number)).enqueue()
+        app.enqueue_many(work.using(partition="!order").message(number) for number in numbers)
+        worker = stack.enter_context(app.worker())
+        until(lambda: started)
+        [shard] = [shard for shard in app.store._shards._queues["q"] if shard.buffers]
+        until(lambda: sum(len(buffer.messages) for buffer in list(shard.buffers.values())) == PREFETCH_LIMIT)
+        with suspend_queues(shard.name):
+            may_finish.set()
+            until(lambda: len(started) == PREFETCH_LIMIT - has_waiting_retry)
+            assert not worker.drain(timeout=2)
+        assert worker.drain(timeout=60)
+        assert started == numbers
         stack.close()
         app.store.flush()
 
