@@ -94,7 +94,9 @@ class AmqpMigrator:
         return {name: queue for queue, entry in entries for name in entry.task_queues(self._names, queue)}
 
     def _require_no_consumers(self, link: BrokerConnection, registry: QueueRegistry) -> None:
-        for name, consumers in counts(link, self._task_queues(registry.read()), consumers=True).items():
+        task_queues = self._task_queues(registry.read())
+        verified_counts(link, task_queues)  # raises for a queue without a leader, which would report no consumers
+        for name, consumers in counts(link, task_queues, consumers=True).items():
             if consumers:
                 raise ConfigError(f"{name} still has consumers: stop all workers and producers, then run this again")
 

@@ -110,7 +110,7 @@ def test_interrupted_migration_continues_and_keeps_tasks_in_order(old, monkeypat
             old.publish(f"T{number}")
 
 
-def test_migration_stops_at_an_unresponsive_queue_and_keeps_its_tasks(old):
+def test_migration_does_not_begin_while_a_queue_is_unresponsive(old):
     old.publish("A", "B")
     old.store.close()
     migrator = migrate.AmqpMigrator(rabbitmq_server().url(), old.namespace)
@@ -119,6 +119,7 @@ def test_migration_stops_at_an_unresponsive_queue_and_keeps_its_tasks(old):
         pytest.raises(TransportUnavailable, match="its tasks cannot be counted"),
     ):
         migrator.up()
+    old.open().close()  # an interrupted migration would reject this
     assert run(old, "up").output.endswith("applied=1 current=000002\n")
     old.store = old.open()
     assert old.soon(2) == ["A", "B"]
