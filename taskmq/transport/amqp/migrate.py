@@ -72,7 +72,7 @@ class AmqpMigrator:
                     steps.append("recreate the list of queues")
                 if registry.layout == LAYOUT:
                     return steps
-                self._require_no_consumers(link, registry)
+                self._require_idle_queues(link, registry)
                 link.ask(lambda channel: _ask(channel.exchange_declare, self._names.migrating, "fanout", durable=True))
             self._upgrade(link, registry)
             link.ask(lambda channel: _ask(channel.exchange_declare, self._names.layout, "fanout", durable=True))
@@ -93,9 +93,11 @@ class AmqpMigrator:
         entries = contents.queues.items()
         return {name: queue for queue, entry in entries for name in entry.task_queues(self._names, queue)}
 
-    def _require_no_consumers(self, link: BrokerConnection, registry: QueueRegistry) -> None:
-        task_queues = self._task_queues(registry.read())
-        verified_counts(link, task_queues)  # raises for a queue without a leader, which would report no consumers
+    def _require_idle_queues(self, link: BrokerConnection, registry: QueueRegistry) -> None:
+        """Raise an error if a queue has consumers, or does not respond and would therefore report none."""
+        contents = registry.read()
+        task_queues = self._task_queues(contents)
+        verified_counts(link, [*task_queues, *map(self._names.dead, contents.queues)])
         for name, consumers in counts(link, task_queues, consumers=True).items():
             if consumers:
                 raise ConfigError(f"{name} still has consumers: stop all workers and producers, then run this again")

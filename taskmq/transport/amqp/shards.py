@@ -129,7 +129,7 @@ class Shard:
         self.is_delivery_overdue = False
         """Whether the last count showed that the broker queue does not respond, or has tasks to deliver."""
         self._needs_count = False
-        """Whether a task has finished, and so made room for another, since the last count with nothing to deliver."""
+        """Whether a task has finished since a count last showed nothing to deliver."""
         self._link = link
         self._members_queue = names.members(queue)
         self._changed = changed
@@ -208,7 +208,8 @@ class Shard:
 
     def _count_if_exhausted(self, channel: Channel, callback: Callable[..., Any], reply: object) -> None:
         with self._changed:
-            is_exhausted = self._needs_count and self.is_idle() and not any(self.ready_buffers(time.monotonic()))
+            has_runnable_task = self.unrunnable_since is None and any(self.ready_buffers(time.monotonic()))
+            is_exhausted = self._needs_count and self.is_idle() and not has_runnable_task
         if is_exhausted and channel is self._channel:
             channel.queue_declare(self.name, passive=True, callback=partial(self._on_count, channel, callback))
         else:

@@ -120,18 +120,16 @@ def test_drain_waits_for_an_unresponsive_shard(open_app, monkeypatch):
         app.store.flush()
 
 
-@pytest.mark.parametrize("has_waiting_retry", [False, True])
-def test_drain_waits_for_a_shard_that_stops_responding(open_app, has_waiting_retry):
+@pytest.mark.parametrize("other_handler", [None, "fail", "unknown"])
+def test_drain_waits_for_a_shard_that_stops_responding(open_app, other_handler):
     with closing(open_app()) as app, ExitStack() as stack:
         started, may_finish, numbers = [], threading.Event(), list(range(2 * PREFETCH_LIMIT))
-        shard_number = shard_of("!order")
         work = app.task(name="work", queue="q")(lambda number: started.append(number) or may_finish.wait(60))
-        fail = app.task(name="fail", queue="q", retry=Retry(max_attempts=3, base="1h", cap="1h", jitter=False))(
-            lambda: 1 / 0
-        )
-        if has_waiting_retry:
+        app.task(name="fail", queue="q", retry=Retry(max_attempts=3, base="1h", cap="1h", jitter=False))(lambda: 1 / 0)
+        if other_handler:  # this task remains in the shard, and cannot start
             codes = (f"!other-{number}" for number in itertools.count())
-            fail.using(partition=next(code for code in codes if shard_of(code) == shard_number)).enqueue()
+            code = next(code for code in codes if shard_of(code) == shard_of("!order"))
+            app.ref(other_handler, queue="q", partition=code).enqueue()
         app.enqueue_many(work.using(partition="!order").message(number) for number in numbers)
         worker = stack.enter_context(app.worker())
         until(lambda: started)
@@ -139,7 +137,7 @@ def test_drain_waits_for_a_shard_that_stops_responding(open_app, has_waiting_ret
         until(lambda: sum(len(buffer.messages) for buffer in list(shard.buffers.values())) == PREFETCH_LIMIT)
         with suspend_queues(shard.name):
             may_finish.set()
-            until(lambda: len(started) == PREFETCH_LIMIT - has_waiting_retry)
+            until(lambda: len(started) == PREFETCH_LIMIT - bool(other_handler))
             assert not worker.drain(timeout=2)
         assert worker.drain(timeout=60)
         assert started == numbers

@@ -110,12 +110,13 @@ def test_interrupted_migration_continues_and_keeps_tasks_in_order(old, monkeypat
             old.publish(f"T{number}")
 
 
-def test_migration_does_not_begin_while_a_queue_is_unresponsive(old):
+@pytest.mark.parametrize("name", ["q.q.0", "dead.q"])
+def test_migration_does_not_begin_while_a_queue_is_unresponsive(old, name):
     old.publish("A", "B")
     old.store.close()
     migrator = migrate.AmqpMigrator(rabbitmq_server().url(), old.namespace)
     with (
-        suspend_queues(f"taskmq.{old.namespace}.q.q.0"),
+        suspend_queues(f"taskmq.{old.namespace}.{name}"),
         pytest.raises(TransportUnavailable, match="its tasks cannot be counted"),
     ):
         migrator.up()
