@@ -48,6 +48,8 @@ INTERRUPTIONS = ["crash", "shutdown", "deploy", "retry", "cancel", "timeout", "o
 """A worker learns of a "cancel" from a heartbeat, and of a "request" to cancel only from its own writes."""
 LEASE = 30
 MAX_CLAIMS = 300
+PART_COUNT = size(1, 15)
+"""The number of tests that share the seeds of a store, so that each ends within the timeout of a test."""
 
 
 class Crash(TransportError):
@@ -212,6 +214,7 @@ class Harness:
             self.connect = lambda: psycopg.connect(host=server.folder, user="postgres", options=options)
         if self.connect is not None:
             with closing(self.connect()) as connection:
+                connection.execute("DROP TABLE IF EXISTS bookings")  # the test server reuses its schemas
                 connection.execute("CREATE TABLE bookings (run INTEGER, name TEXT)")
                 connection.commit()
 
@@ -277,7 +280,7 @@ def _quiet(caplog):
     gc.collect()
 
 
-@pytest.mark.timeout(size(300, 1800))
+@pytest.mark.parametrize("part", range(PART_COUNT))
 @pytest.mark.parametrize(
     ("store", "seeds"),
     [
@@ -287,8 +290,8 @@ def _quiet(caplog):
     ],
     ids=["memory", "sqlite", "postgresql"],
 )
-def test_interrupted_handler_follows_the_rule(store, seeds, tmp_path):
-    assert find_faults(store, tmp_path, seeds, size(1, 3)) is None
+def test_interrupted_handler_follows_the_rule(store, seeds, part, tmp_path):
+    assert find_faults(store, tmp_path, seeds[part::PART_COUNT], size(1, 3)) is None
 
 
 @pytest.mark.timeout(size(300, 1800))
