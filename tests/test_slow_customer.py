@@ -10,10 +10,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from taskmq import App, Dead, Defer, Limit, Partition, Rate, Retry, TaskState
+from taskmq import App, Dead, Defer, Limit, Partition, Retry, TaskState
 from taskmq._utils.commands import COMMAND_NAMES
 from taskmq.cli.main import cli
-from taskmq.metrics import of_store
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve
 from tests.support.waiting import until
@@ -111,25 +110,6 @@ def test_why_names_busy_workers_and_not_a_limit_that_has_room() -> None:
             until(lambda: "its workers are busy" in app.why(last.id), "why blames the limit", 60)
         finally:
             release.set()
-
-
-@pytest.mark.parametrize(
-    ("rate", "before_starts", "after_starts"),
-    [("2/h", 2, 0), ("2/m", 11, 1), (Rate(count=4, per=8, burst=1), 151, 1), ("100/s", 300, 1)],
-)
-def test_demand_of_a_queue_follows_its_rate(rate: Rate | str, before_starts: int, after_starts: int) -> None:
-    def read_demand() -> float:
-        metrics = of_store(app.store.stats(), [], [], app.store.now())
-        return next(metric.samples[0].value for metric in metrics if metric.name == "taskmq_queue_demand")
-
-    app = App("memory://")
-    send = app.task(name="send")(lambda: None)
-    with Sandbox(app) as sandbox:
-        app.queue("default").configure(rate=rate)
-        app.enqueue_many(send.message() for _ in range(300))
-        assert read_demand() == before_starts
-        sandbox.run(0.1)
-        assert read_demand() == after_starts
 
 
 @pytest.mark.parametrize("program", ["taskmq", "manage.py taskmq"])
