@@ -14,7 +14,7 @@ from taskmq import App, ConfigError, OutcomeUnknown, Retry, TransportUnavailable
 from taskmq.cli.main import cli
 from taskmq.transport.amqp import claims, connection, held_delays, migrate, policies, queue_probe, reserving
 from taskmq.transport.amqp.queue_registry import counts
-from taskmq.transport.amqp.shards import CONSUME_TIMEOUT, PREFETCH_LIMIT
+from taskmq.transport.amqp.shards import CONSUME_TIMEOUT, PREFETCH_LIMIT, Shard
 from taskmq.transport.amqp.topology import SHARDS, ReadyList, shard_of
 from taskmq.transport.base import IncompleteClaim, Reserve
 from tests.sizes import extended
@@ -139,6 +139,24 @@ def test_drain_waits_for_a_shard_that_stops_responding(open_app, other_handler):
             may_finish.set()
             until(lambda: len(started) == PREFETCH_LIMIT - bool(other_handler))
             assert not worker.drain(timeout=2)
+        assert worker.drain(timeout=60)
+        assert started == numbers
+        stack.close()
+        app.store.flush()
+
+
+def test_drain_waits_for_tasks_that_a_responsive_shard_has_not_delivered(open_app, monkeypatch):
+    with closing(open_app()) as app, ExitStack() as stack:
+        started, acknowledgements, numbers = [], [], list(range(2 * PREFETCH_LIMIT))
+        work = app.task(name="work", queue="q")(started.append)
+        app.enqueue_many(work.using(partition="!order").message(number) for number in numbers)
+        with monkeypatch.context() as patch:  # the broker delivers no more tasks until the acknowledgements arrive
+            patch.setattr(Shard, "acknowledge", lambda *arguments: acknowledgements.append(arguments))
+            worker = stack.enter_context(app.worker())
+            until(lambda: len(acknowledgements) == PREFETCH_LIMIT)
+            assert not worker.drain(timeout=2)
+        for arguments in acknowledgements:
+            app.store._work_link.do(Shard.acknowledge, *arguments)
         assert worker.drain(timeout=60)
         assert started == numbers
         stack.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import uuid
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
@@ -121,6 +121,26 @@ def test_migration_does_not_begin_while_a_queue_is_unresponsive(old, name):
     ):
         migrator.up()
     old.open().close()  # an interrupted migration would reject this
+    assert run(old, "up").output.endswith("applied=1 current=000002\n")
+    old.store = old.open()
+    assert old.soon(2) == ["A", "B"]
+
+
+@pytest.mark.parametrize("suspended_queue", ["old", "temporary"])
+def test_migration_keeps_the_tasks_of_a_queue_that_stops_responding(old, suspended_queue, monkeypatch):
+    old.publish("A", "B")
+    old.store.close()
+    name, move = f"taskmq.{old.namespace}.q.q.0", migrate._move
+    with ExitStack() as suspension, monkeypatch.context() as patch:
+
+        def suspend_and_move(link, source, target):
+            if name == (source if suspended_queue == "old" else target):
+                suspension.enter_context(suspend_queues(source))
+            move(link, source, target)
+
+        patch.setattr(migrate, "_move", suspend_and_move)
+        with pytest.raises(TransportUnavailable, match="its tasks cannot be counted"):
+            migrate.AmqpMigrator(rabbitmq_server().url(), old.namespace).up()
     assert run(old, "up").output.endswith("applied=1 current=000002\n")
     old.store = old.open()
     assert old.soon(2) == ["A", "B"]
