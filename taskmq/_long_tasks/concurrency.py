@@ -249,6 +249,11 @@ class Coordinator:
     def _is_ending(self) -> bool:
         return not self._journal.is_active or self._journal.is_stop_requested
 
+    def _has_handler_ended(self) -> bool:
+        """Return whether the handler has returned or raised. A pool's thread tells the journal only later."""
+        handler_task = self._handler_task()
+        return self._journal.ending or (handler_task is not None and handler_task.done())
+
     def _may_be_stopping(self) -> bool:
         """Return whether a cancellation may come from the worker. The task's timeout only cancels the handler."""
         handler_task = self._handler_task()
@@ -481,6 +486,8 @@ class Coordinator:
             if not (self._journal.is_active or self._journal.ending):
                 self._stop_handler()
                 return
+            if self._journal.ending:
+                self.cancel_waits()  # a running step may have begun another wait
             has_delivered = self._deliver_next()
             self._pause_timers()
             if has_delivered or (not self._store_calls and self._overcome_obstacle()):
@@ -639,6 +646,8 @@ class Coordinator:
 
     def _may_suspend(self) -> bool:
         """Return whether all branches wait in taskmq calls. A busy branch counts until ``BRANCH_TIMEOUT``."""
+        if self._has_handler_ended():
+            return False
         needs = [parked.pending for parked in self._parked if not parked.future.done()]
         is_handed_back = HAND_BACK in needs
         if not (is_handed_back or (needs and None not in needs)) or self._has_working_step():
@@ -691,7 +700,7 @@ class Coordinator:
         for parked in self._parked:
             if parked.scope is self.replay.root or parked.pending is not None:
                 parked.future.cancel()
-        self.note_activity()
+                self.note_activity()
 
     def interrupt_steps(self) -> None:
         """Cancel the running coroutine functions. A function in a thread cannot be stopped."""

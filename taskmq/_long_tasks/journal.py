@@ -707,8 +707,9 @@ class Journal:
             self.suspend(HAND_BACK)
 
     def suspend(self, pending: Pending) -> NoReturn:
-        """End the attempt, so that the task waits in the store."""
-        self.suspension.append(pending)
+        """End the attempt, so that the task waits in the store. A wait that outlives the handler ends only itself."""
+        if pending is HAND_BACK or not self.ending:
+            self.suspension.append(pending)
         raise Suspended
 
     def fail(self, error: Exception) -> NoReturn:
