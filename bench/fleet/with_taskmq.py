@@ -1,0 +1,57 @@
+"""The fleet on taskmq. It also runs on earlier revisions."""
+
+# mypy: ignore-errors
+import signal
+import sys
+import time
+
+from workload import SETTINGS, backlog, produce, record, run_processes, task_duration
+
+from taskmq import App, Limit
+
+app = App(SETTINGS["url"])
+
+
+@app.task(name="ship")
+def ship(order: str, step: int) -> None:
+    record("start", order, step)
+    time.sleep(task_duration())
+    record("end", order, step)
+
+
+def task_for(order):
+    if SETTINGS["shape"] == "plain":
+        return ship
+    if SETTINGS["shape"] == "groups":
+        return ship.using(ordered_by=order)
+    customer = order.partition("-")[0]
+    return ship.using(partition=customer, ordered_by=order, limit=Limit(f"customer:{customer}", SETTINGS["limit"]))
+
+
+def run_worker(_number):
+    reserve = app.store.reserve
+
+    def record_claim(claim):
+        record("claim")
+        return reserve(claim)
+
+    app.store.reserve = record_claim
+    with app.worker(concurrency=SETTINGS["slots"]):
+        record("ready")
+        signal.pause()
+
+
+def run_producer(number):
+    produce(number, lambda order, step: task_for(order).enqueue(order, step))
+
+
+if sys.argv[1] == "fill":
+    messages = [task_for(order).message(order, step) for order, step in backlog()]
+    for start in range(0, len(messages), 1000):
+        app.enqueue_many(messages[start : start + 1000])
+else:
+    with App(SETTINGS["url"]) as other_app:  # imports the worker and the driver once, before the forks
+        other_app.task(name="unused", queue="unused")(task_duration)
+        with other_app.worker(queues=["unused"]):
+            pass
+    run_processes(run_worker, run_producer)
