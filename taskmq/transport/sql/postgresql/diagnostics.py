@@ -87,19 +87,29 @@ GROUP BY kind ORDER BY kind DESC
 
 def checkup(connection: PipelineConnection, settings: Settings, namespace: str) -> list[Finding]:
     """Return all problems found with the database."""
-    return [
+    findings = [
         *replica(connection),
         *rights(connection),
         *durability(connection),
         *check_encoding(connection),
         *pooler(connection, settings),
-        *lock_holders(connection),
-        *saturated_locks(connection, namespace),
-        *old_transactions(connection),
-        *bookmarks(connection),
-        *vacuum(connection),
-        *promotion(connection, namespace),
     ]
+    checks = (  # these generators read views that an administrator may have closed
+        ("lock", "name a lock's holder, and a frozen process can keep its locks", lock_holders(connection)),
+        ("queue-lock", "check the locks of queues", saturated_locks(connection, namespace)),
+        ("snapshot", "check for open transactions", old_transactions(connection)),
+        ("bookmarks", "check the bookmarks", bookmarks(connection)),
+        ("autovacuum", "check for dead rows", vacuum(connection)),
+        ("housekeeping", "check for late tasks", promotion(connection, namespace)),
+    )
+    for check, purpose, check_findings in checks:
+        try:
+            findings += check_findings
+        except psycopg.errors.InsufficientPrivilege as error:
+            text = f"{error.diag.message_primary}: doctor cannot {purpose}"
+            fix = f"grant the user {connection.info.user} SELECT on that view or table, or EXECUTE on that function"
+            findings.append(Finding(check=check, level="warning", text=text, fix=fix))
+    return findings
 
 
 def _read_setting(connection: Connection, name: str) -> str:
