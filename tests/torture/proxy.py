@@ -1,10 +1,11 @@
-"""A proxy with a fixed address that can withhold responses, silence a connection, or switch to another server."""
+"""A proxy with a fixed address that can withhold responses, slow or silence a connection, or switch servers."""
 
 from __future__ import annotations
 
 import selectors
 import socket
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -48,6 +49,7 @@ class Proxy:
         self.target = target
         self.kept_back = threading.Semaphore(0)
         self.silence: Silence | None = None
+        self.bytes_per_second: float | None = None
         self._silent = False
         self._lock = threading.Lock()
         self._ends: set[socket.socket] = set()
@@ -71,6 +73,8 @@ class Proxy:
             with suppress(OSError):  # either end is gone, or cut
                 server.connect(self.target)
                 client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                if self.bytes_per_second:  # a slow link does not acknowledge megabytes in advance
+                    client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
                 with self._lock:
                     self._ends |= {client, server}
                 self._pass_on(client, server)
@@ -101,6 +105,8 @@ class Proxy:
                         self.kept_back.release()
                     else:
                         key.data.sendall(data)
+                    if self.bytes_per_second:
+                        time.sleep(len(data) / self.bytes_per_second)
 
     def _begin(self, silence: Silence, data: bytes, is_request: bool) -> int | None:
         """Return the position in ``data`` at which the silence begins, or None if it does not begin there."""

@@ -170,8 +170,8 @@ class BaseSession:
 
     # ── limits, rates and parked tasks, which PostgreSQL reads ahead (policy/key_line.py) ──
 
-    def delete_idle_limits(self) -> None:
-        """Do nothing, because ``write_limits`` keeps no row for an idle key."""
+    def delete_unused_names(self) -> None:
+        """Do nothing, because no row is kept for an idle limit key or a deleted partition."""
 
     def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
         for key in limits:

@@ -107,8 +107,8 @@ class Engine(Protocol):
         """Block until the task has finished or been deleted."""
         ...
 
-    def end_stalled_sessions(self) -> None:
-        """End sessions of taskmq that hold locks for a frozen or lost process, unless the database does so itself."""
+    def maintain(self) -> None:
+        """Do the maintenance that only this database needs, such as ending the sessions of frozen processes."""
         ...
 
     def checkup(self) -> list[Finding]:

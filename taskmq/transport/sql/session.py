@@ -330,8 +330,8 @@ class Session(Protocol):
         """Take the lock of ``load_limits``, and return the namespace's limit rules."""
         ...
 
-    def delete_idle_limits(self) -> None:
-        """Delete the rows that ``write_limits`` has kept for keys that are not in use."""
+    def delete_unused_names(self) -> None:
+        """Delete the rows that were kept for idle limit keys and for deleted partitions."""
         ...
 
     def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:

@@ -334,7 +334,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlIn
         limit = params.limit or self._engine.batch
         promoted = reaped = 0
         has_more = False
-        self._engine.end_stalled_sessions()
+        self._engine.maintain()
         due = self._engine.read(lambda queries: read_due_work(queries, self._clock.now(), self._maintenance_cursor))
         maintain_queue = partial(leases.maintain_queue, limit=limit, reap_until=params.reap_until)
         for queue in due.queues:

@@ -11,5 +11,5 @@ def use_mode(store: Any, mode: Mode) -> Any:
     """Make the store keep this mode, whatever the age of the snapshots, and return the store."""
     monitor = store._engine._snapshots
     monitor.mode = mode
-    monitor._choose_mode = lambda next_id, age: None
+    monitor._choose_mode = lambda next_id, age: setattr(monitor, "mode", mode)  # an error resets the mode
     return store

@@ -1,7 +1,7 @@
 """A process that stops in the middle of a request loses its locks, and ``doctor`` names a holder that keeps them."""
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, contextmanager, suppress
 
 import psycopg
@@ -11,6 +11,7 @@ from taskmq import App, TaskMQError
 from taskmq.transport.base import Maintain
 from taskmq.transport.sql.postgresql import diagnostics as postgresql_diagnostics
 from taskmq.transport.sql.postgresql import lock_holders
+from tests.sizes import extended
 from tests.support.waiting import until
 from tests.torture.proxy import Proxy, Silence
 from tests.transport.sql.helpers import claim
@@ -30,20 +31,26 @@ def location(side):
 
 
 @contextmanager
+def through_proxy(side, location):
+    """Yield a proxy for the server, and the store's URL, to which options can be appended."""
+    is_mariadb = isinstance(side, Mariadb)
+    with closing(Proxy(side.server.socket if is_mariadb else f"{side.server.folder}/.s.PGSQL.5432")) as proxy:
+        url = f"postgresql://postgres@127.0.0.1:{proxy.port}/postgres?options=-csearch_path%3D{location}&"
+        yield proxy, f"mariadb://root@127.0.0.1:{proxy.port}/{location}?" if is_mariadb else url
+
+
+@contextmanager
 def lost_during(side, location, call, *, in_request, mark=MARK):
     """Run ``call`` with an app whose connection goes silent inside the first marked request or response."""
 
     def position(data, is_request):
         return data.index(mark.encode()) if is_request == in_request and mark.encode() in data else None
 
-    is_mariadb = isinstance(side, Mariadb)
-    with closing(Proxy(side.server.socket if is_mariadb else f"{side.server.folder}/.s.PGSQL.5432")) as proxy:
-        url = f"postgresql://postgres@127.0.0.1:{proxy.port}/postgres?options=-csearch_path%3D{location}&"
-        url = f"mariadb://root@127.0.0.1:{proxy.port}/{location}?" if is_mariadb else url
+    with through_proxy(side, location) as (proxy, url):
         proxy.silence = Silence(position)
         with App(f"{url}read_timeout=3&timeout=0.1") as app:
             app.store._engine.restart = 0  # a lost process does not repeat its call
-            if not is_mariadb:
+            if not isinstance(side, Mariadb):
                 app.store._engine._stalled_sessions.check_in_background = lambda: None
 
             def call_and_fail():
@@ -127,3 +134,40 @@ def test_doctor_names_the_holder_and_a_foreign_session_is_not_ended(side, locati
             assert [session in finding.text for finding in findings] == [True, True]
             holder.commit()
         assert sum(len(future.result(30)) for future in claims) == 1
+
+
+@extended
+@pytest.mark.parametrize(("call", "partition"), [("enqueue", "large"), ("claim", "large"), ("claim", None)])
+def test_slow_connection_that_makes_progress_is_not_ended(side, location, caplog, monkeypatch, call, partition):
+    """The transfer takes longer than the read timeout, while another process needs the queue's lock."""
+    text, read_timeout = MARK * 100, 3 if isinstance(side, Mariadb) else 6
+    # On a busy machine, escaping the batch takes more than a third of that timeout.
+    monkeypatch.setattr("taskmq.transport.sql.mysql.connection.idle_transaction_timeout", lambda _: 4)
+
+    def enqueue(app):
+        return app.enqueue_many([app.ref("h", queue="q").using(partition=partition).message(text) for _ in range(40)])
+
+    with through_proxy(side, location) as (proxy, url), App(side.url(location)) as app, ThreadPoolExecutor(1) as pool:
+        proxy.bytes_per_second = 500_000
+        enqueue(app)
+        with App(f"{url}read_timeout={read_timeout}&timeout=0.1") as slow_app:
+            transfer = pool.submit(enqueue, slow_app) if call == "enqueue" else pool.submit(claim, slow_app.store, 40)
+            while wait([transfer], 0.2).not_done:
+                app.store._engine.write(lambda session: session.lock_queues(["q"]))
+            assert len(transfer.result()) == 40
+        deliveries = claim(app.store, 80)[40:] if call == "enqueue" else transfer.result()
+    assert [text.encode() in delivery.body for delivery in deliveries] == [True] * 40
+    assert "ended a database session" not in caplog.text
+
+
+@pytest.mark.parametrize("side", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("view", ["pg_stat_activity", "pg_locks", "pg_stat_user_tables"])
+def test_doctor_only_warns_of_a_statistics_view_that_it_may_not_read(side, location, view):
+    with App(side.url(location, user=side.create_writer(location))) as app:
+        usual_findings = app.store.checkup()
+        side.execute(f"REVOKE SELECT ON {view} FROM PUBLIC")
+        try:
+            findings = [finding for finding in app.store.checkup() if finding not in usual_findings]
+        finally:
+            side.execute(f"GRANT SELECT ON {view} TO PUBLIC")
+    assert {(finding.level, view in finding.text) for finding in findings} == {("warning", True)}

@@ -6,11 +6,13 @@ import os
 import subprocess
 from contextlib import ExitStack, closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import psycopg
 import pytest
 
-from taskmq import Limit
+from taskmq import Limit, TaskMQError
+from taskmq.transport.base import Maintain
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.postgresql import old_snapshots
 from taskmq.transport.sql.postgresql.variants import Mode
@@ -18,6 +20,7 @@ from tests.sizes import extended
 from tests.support.pgbouncer import pgbouncer
 from tests.support.sql_servers import PostgresServer, postgres_server, programs
 from tests.support.waiting import until
+from tests.torture.proxy import Proxy
 from tests.transport.sql.bookmark_kit import use_mode
 from tests.transport.sql.helpers import acknowledge, claim, message, publish, publish_all, work_off
 
@@ -39,6 +42,8 @@ SHAPES = {
 @pytest.fixture
 def stack(monkeypatch):
     monkeypatch.setattr(old_snapshots, "CHECK_INTERVAL", 0)
+    monkeypatch.setattr(old_snapshots, "MIN_SECONDS", 0)
+    monkeypatch.setattr(old_snapshots, "MIN_AGE_AT_START", 500)
     monkeypatch.setattr(old_snapshots, "TRANSACTIONS_PER_CHECK", 40)
     with ExitStack() as stack:
         yield stack
@@ -129,6 +134,7 @@ def test_bookmarks_and_rows_of_idle_keys_are_kept_only_while_a_snapshot_is_old(s
     assert store.limits() == store.busy_limits() == []
     reader.rollback()
     assert run_tasks(store, 400) is Mode.STAMPED
+    store.maintain(Maintain())
     assert not any(pooler.server.execute(f"SELECT 1 FROM {table}", schema) for table in tables)
 
 
@@ -141,6 +147,80 @@ def test_deleting_tasks_leaves_no_row_of_their_idle_limit_key(stack, tmp_path):
     assert server.execute("SELECT limit_key FROM taskmq_limits", schema) == [("customer-7",)]
     assert connect(stack, server.url(schema)).purge([task.id]) == 1
     assert server.execute("SELECT limit_key FROM taskmq_limits", schema) == []
+
+
+def test_deleting_tasks_leaves_no_record_of_their_deleted_partition(stack, server, tmp_path):
+    schema = server.place(str(tmp_path))
+    store, task = use_mode(connect(stack, server.url(schema)), Mode.VARIANTS), message(partition="customer-7")
+    publish_all(store, task)
+    acknowledge(store, claim(store, 1))
+    assert server.execute("SELECT code FROM taskmq_deleted_flows", schema) == [("customer-7",)]
+    assert connect(stack, server.url(schema)).purge([task.id]) == 1
+    assert server.execute("SELECT code FROM taskmq_deleted_flows", schema) == []
+
+
+def test_maintenance_of_another_process_keeps_only_the_newest_rows_that_a_snapshot_needs(stack, server, tmp_path):
+    schema = server.place(str(tmp_path))
+    reader = hold_snapshot(stack, server)
+    run_tasks(use_mode(connect(stack, server.url(schema)), Mode.VARIANTS), 400, "customers")
+    queries = (
+        "SELECT count(*), max(since) FROM taskmq_bookmarks GROUP BY kind, owner ORDER BY kind, owner",
+        "SELECT count(*), max(since) FROM taskmq_deleted_flows GROUP BY code ORDER BY code",
+    )
+
+    def read_groups():
+        return [row for query in queries for row in server.execute(query, schema)]
+
+    groups = read_groups()
+    assert min(count for count, _ in groups) > 1
+    connect(stack, server.url(schema)).maintain(Maintain())
+    assert read_groups() == [(1, newest) for _, newest in groups]
+    reader.rollback()
+
+    def is_empty_after_maintenance():  # autovacuum may have a snapshot too
+        with closing(open_store(server.url(schema))) as store:
+            store.maintain(Maintain())
+        return not read_groups()
+
+    until(is_empty_after_maintenance)
+
+
+@pytest.mark.parametrize(("lag", "old_seconds"), [(10, []), (30, []), (40, list(range(31, 100)))])
+def test_snapshot_is_old_only_after_thirty_seconds(monkeypatch, lag, old_seconds):
+    monitor, modes = old_snapshots.SnapshotMonitor(), []
+    monkeypatch.setattr(old_snapshots, "time", SimpleNamespace(monotonic=lambda: len(modes)))
+    for second in range(100):
+        monitor._choose_mode(next_id=1000 * second, age=1000 * min(second, lag))
+        modes.append(monitor.mode)
+    assert [second for second, mode in enumerate(modes) if mode is Mode.VARIANTS] == old_seconds
+
+
+def test_producer_leaves_a_replica_that_it_has_reached_while_a_snapshot_was_old(stack):
+    primary = start_server(stack)
+    open_schema(primary.url()).up()
+    replica = start_server(stack, follows=primary)
+    primary_socket, replica_socket = (f"{server.folder}/.s.PGSQL.5432" for server in (primary, replica))
+    proxy = stack.enter_context(closing(Proxy(primary_socket)))
+    store = use_mode(connect(stack, f"postgresql://postgres@127.0.0.1:{proxy.port}/postgres"), Mode.VARIANTS)
+    publish(store)
+    proxy.target = replica_socket
+    proxy.cut()
+    with pytest.raises(TaskMQError, match="read-only"):
+        publish(store)
+    proxy.target = primary_socket
+    publish(store)
+    assert len(claim(store)) == 2
+
+
+def test_running_store_recovers_when_a_restore_has_removed_the_bookmarks(stack):
+    server = start_server(stack)
+    open_schema(server.url()).up()
+    store = connect(stack, server.url())
+    publish(store)
+    server.execute(UNDO_MIGRATION)
+    with pytest.raises(TaskMQError, match='"tx"'):
+        claim(store)
+    assert len(claim(store)) == 1
 
 
 def test_snapshot_of_a_replica_is_noticed_and_a_failover_hides_no_task(stack):

@@ -91,6 +91,9 @@ class MysqlConnection(Protocol):
 
 
 NO_TLS, NO_TLS_TEXT = 2026, "TLS is required, but the server does not support it"
+_PART_BYTES = 64 * 1024
+_SEND_OPTIONS = {"TCP_NOTSENT_LOWAT": 2 * _PART_BYTES}
+"""Keeps the read timeout from starting while megabytes of the request still wait in the kernel's buffer."""
 
 
 class Driver(Protocol):
@@ -186,8 +189,13 @@ class PyMysql:
                 super().connect(sock)
                 if not self.unix_socket:
                     line: socket.socket = self._sock  # type: ignore[attr-defined]
-                    for option, value in keep_alive().items():
+                    for option, value in (keep_alive() | system.tcp_options(_SEND_OPTIONS)).items():
                         line.setsockopt(socket.IPPROTO_TCP, option, value)
+
+            def _write_bytes(self, data: bytes) -> None:
+                """Send in parts, because the write timeout would otherwise limit the time for the whole packet."""
+                for start in range(0, len(data), _PART_BYTES):
+                    super()._write_bytes(data[start : start + _PART_BYTES])  # type: ignore[misc]
 
             def _request_authentication(self) -> None:
                 """Reject a server without TLS before sending the password. Older drivers would continue without TLS."""

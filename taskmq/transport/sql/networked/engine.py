@@ -404,8 +404,8 @@ class ServerEngine(ABC, Generic[C]):
     def wake(self) -> None:
         self._waiters.wake()
 
-    def end_stalled_sessions(self) -> None:
-        """Do nothing. By default, the server's timeouts end them."""
+    def maintain(self) -> None:
+        """Do nothing. By default, the server's timeouts end the sessions of frozen processes."""
 
     def damage(self) -> list[Finding]:
         """Return no findings, because the server checks its own files."""

@@ -187,7 +187,7 @@ def purge(session: Session, task_ids: Sequence[str]) -> int:
             for task_id, (queue, code) in held_partitions.items():
                 lift_hold(queue_states[queue], code, task_id)
     deleted_count = delete_records(session, task_ids)
-    session.delete_idle_limits()  # a key may name the customer who is being erased
+    session.delete_unused_names()  # a limit key or a partition may name the customer who is being erased
     return deleted_count
 
 

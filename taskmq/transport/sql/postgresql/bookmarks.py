@@ -162,9 +162,6 @@ UNION ALL {_new_bookmark(RUNNING_TASKS, "q.queue_id", "queues q")}
 UNION ALL {_new_bookmark(TURNS, "q.queue_id", "queues q")}) bookmarks
 """
 """Must run in a transaction that writes no tasks, because a snapshot does not list its own transaction."""
-DELETE_BOOKMARKS = """
-DELETE FROM taskmq_bookmarks WHERE ctid = ANY(ARRAY(SELECT ctid FROM taskmq_bookmarks FOR UPDATE SKIP LOCKED))
-"""
 
 
 def _register_shared_fragments() -> None:

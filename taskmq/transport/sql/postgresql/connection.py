@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import os
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, ClassVar, TypeVar
 from weakref import WeakSet
@@ -27,7 +28,7 @@ from taskmq.transport.sql.postgresql.caller_drivers import caller_connection
 from taskmq.transport.sql.postgresql.commit_watcher import CommitWatcher
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE
 from taskmq.transport.sql.postgresql.errors import (
-    READ_ONLY,
+    REPLICA_ERRORS,
     connection_error,
     is_retryable,
     lost,
@@ -119,6 +120,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
         connection.exchanger = Exchanger(connection, self.settings.prepared, session_tag(self._stall_timeout))
         connection.exchanger.limit = self.settings.read_timeout
         connection.exchanger.current_mode = partial(getattr, self._snapshots, "mode")
+        connection.exchanger.on_error = self._snapshots.reset
         host, port, address = connection.info.host, connection.info.port, connection.info.hostaddr
         # ``several`` means that the URL lists several hosts, so an unresponsive one can be left for another.
         if self.settings.several and address:
@@ -167,7 +169,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
             connection.close()
 
     def _lost(self, error: Exception) -> bool:
-        return isinstance(error, psycopg.Error) and (lost(error) or error.sqlstate == READ_ONLY)
+        return isinstance(error, psycopg.Error) and (lost(error) or error.sqlstate in REPLICA_ERRORS)
 
     def _may_run_again(self, error: Exception) -> bool:
         return isinstance(error, psycopg.Error) and is_retryable(error)
@@ -188,8 +190,10 @@ class PgEngine(ServerEngine[PipelineConnection]):
     def _run_on_reader(self, pending: Sequence[Sent]) -> None:
         self._on_reader(lambda connection: connection.exchanger.run(pending))
 
-    def end_stalled_sessions(self) -> None:
+    def maintain(self) -> None:
         self._stalled_sessions.check_if_due()
+        with suppress(TaskMQError):  # the other statements of maintenance report an outage
+            self._snapshots.clean_up_if_due(self._run_on_reader)
 
     # ── notifications ──
 

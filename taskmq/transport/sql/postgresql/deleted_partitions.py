@@ -11,6 +11,7 @@ variants.py explains the variants.
 from __future__ import annotations
 
 from taskmq.transport.sql.postgresql.variants import with_variant
+from taskmq.transport.sql.schema.postgresql_bookmarks import is_writable
 
 _DELETE = "DELETE FROM taskmq_flows WHERE flow_id = ANY(%s::bigint[])"
 # A snapshot does not list its own transaction, which may create the partition again.
@@ -21,9 +22,9 @@ INSERT INTO taskmq_deleted_flows(server, queue_id, code, since, running)
 SELECT pg_postmaster_start_time(), queue_id, code, txid_snapshot_xmax(txid_current_snapshot()),
   ARRAY(SELECT txid_snapshot_xip(txid_current_snapshot())) || txid_current() FROM deleted""",
 )
-DELETE_RECORDS = """
-DELETE FROM taskmq_deleted_flows WHERE ctid = ANY(ARRAY(SELECT ctid FROM taskmq_deleted_flows FOR UPDATE SKIP LOCKED))
-"""
+DELETE_RECORDS = f"""DO $$BEGIN IF {is_writable("taskmq_deleted_flows")} THEN
+DELETE FROM taskmq_deleted_flows WHERE ctid = ANY(ARRAY(SELECT ctid FROM taskmq_deleted_flows FOR UPDATE SKIP LOCKED));
+END IF; END$$"""
 
 
 def partition_by_code(queue_id: str, code: str, columns: str = "*") -> str:

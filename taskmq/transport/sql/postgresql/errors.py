@@ -24,6 +24,8 @@ from taskmq.transport.sql.networked.user_connection import repeated_message
 CONFLICTS = frozenset({"40001", "40P01"})
 """Serialization failure and deadlock. The transaction was rolled back and can be retried."""
 READ_ONLY = "25006"
+REPLICA_ERRORS = frozenset({READ_ONLY, "0A000"})
+"""A replica rejects a write as read-only, and a statement that reads an unlogged table as not supported."""
 _SKIPPED_ROW = "21000"
 """A cardinality violation, with which statements.py reports that another session has changed a row."""
 _LOCKED = "55P03"

@@ -25,11 +25,11 @@ from taskmq.transport.sql.constants import (
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.postgresql.bookmarks import READY_TASKS, first_entries
 from taskmq.transport.sql.postgresql.dialect import COUNTS, integers
+from taskmq.transport.sql.postgresql.large_values import claimed_columns
 from taskmq.transport.sql.postgresql.newest_rows import add_to_counts, is_locked_queue, namespace_of, of_named_queues
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue
 from taskmq.transport.sql.postgresql.statements import (
-    CLAIMED,
     COUNT_KEY,
     DELETED_COLUMNS,
     DELTA_KEY,
@@ -115,7 +115,7 @@ WITH
   claimed AS (UPDATE taskmq_tasks t SET {STAMP} state={RUNNING},
     due_at=(SELECT now+coalesce(lease_us, %(lease)s) FROM claimable),
     epoch=epoch+1, worker=%(worker)s, batch=%(batch)s, position=picked.place, started=0, run_lane=NULL, progress=NULL
-    FROM picked WHERE t.ctid=picked.tid RETURNING picked.place, {columns(*CLAIMED, prefix="t.")}),
+    FROM picked WHERE t.ctid=picked.tid RETURNING picked.place, {claimed_columns("(SELECT count(*) FROM picked)")}),
   {add_to_counts("taskmq_counts", COUNT_KEY, _CLAIMED_COUNTS)},
   served AS (UPDATE taskmq_queues SET served=served+(SELECT count(*) FROM claimed)
     WHERE {is_locked_queue("(SELECT queue_id FROM claimable)")} AND EXISTS (SELECT 1 FROM claimed))
@@ -142,6 +142,8 @@ class PlainStatements:
     slots: Sequence[int]
     fixed_time: int | None
     """Replaces the server's time in tests."""
+    _claims: tuple[Sent, ...] = ()
+    """The statements that return ``claimed_columns``."""
 
     def _defer(self, statement: str, parameters: Parameters = ()) -> Sent:
         raise NotImplementedError
@@ -224,6 +226,7 @@ class PlainStatements:
             "now": self.fixed_time,
         }
         sent = self._defer(CLAIM_PLAIN, parameters)
+        self._claims += (sent,)
 
         def read_result() -> PlainClaim | None:
             # Each row has five columns of the queue, the position in the claim, and a task. If no task was claimed,

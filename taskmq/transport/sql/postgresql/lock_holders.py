@@ -6,6 +6,9 @@ such a session: workers during maintenance, and any process whose own write is o
 
 Each statement on taskmq's own connections begins with a comment (``session_tag``). The comment tells these sessions
 from all others, also behind a pooler, and states how long the session may keep others waiting.
+
+The server shows progress only from one statement to the next. A slow client is not taken for a frozen one, because
+large values are transferred in several statements (large_values.py).
 """
 
 from __future__ import annotations
@@ -13,13 +16,12 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from taskmq.errors import TaskMQError
 from taskmq.transport.sql.networked.timeouts import LONG_TIMEOUT_FACTOR, PROBE_INTERVAL
-from taskmq.transport.sql.postgresql.pipeline import Sent
+from taskmq.transport.sql.postgresql.pipeline import Run, Sent
 
 log = logging.getLogger("taskmq")
 
@@ -62,7 +64,7 @@ class LockHolder(NamedTuple):
     timeout: int | None
     """The timeout in the session's comment, or None if the session is not taskmq's."""
     age: float
-    """The seconds since the session's last statement began or ended."""
+    """The seconds without progress, which are those since the session's last statement began or ended."""
     waits_for_client: bool
     has_row_locks: bool
     blocks_others: bool
@@ -76,7 +78,7 @@ class LockHolder(NamedTuple):
     def is_stalled(self) -> bool:
         """Whether this is a session of taskmq that has waited too long for its client.
 
-        The server cannot tell a slow client from a frozen one, so a session that blocks no other gets more time.
+        A session that blocks no other gets more time, because it may be receiving the large result of one query.
         """
         if self.timeout is None or not self.waits_for_client:
             return False
@@ -93,10 +95,6 @@ class LockHolder(NamedTuple):
     def describe(self) -> str:
         """Return the session's pid, user and program."""
         return ", ".join(filter(None, (f"pid {self.pid}", self.user and f"user {self.user}", self.program)))
-
-
-Run = Callable[[Sequence[Sent]], object]
-"""Runs statements in one implicit transaction."""
 
 
 def read_lock_holders(run: Run) -> list[LockHolder]:

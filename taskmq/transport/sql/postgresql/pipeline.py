@@ -24,6 +24,7 @@ from psycopg.errors import error_from_result
 
 from taskmq._utils import system
 from taskmq.transport.sql.networked.timeouts import PROBE_INTERVAL, READ_TIMEOUT
+from taskmq.transport.sql.postgresql.large_values import PART_LENGTH, STORE_PART, join_parts, split_value
 from taskmq.transport.sql.postgresql.variants import Mode, text_in
 
 Parameters = Sequence[Any] | dict[str, Any]
@@ -36,6 +37,9 @@ _Prepared = tuple[bytes, tuple[int, ...]]
 """A statement with the types of its parameters."""
 _UNKNOWN, _BIGINT, _DOUBLE, _TEXT_ARRAY = 0, 20, 701, 1009
 """Parameter type OIDs. The server infers the type of a string or NULL."""
+_LARGE_TEXT, _LARGE_ARRAY = -1, -2
+_LARGE_TYPES = {_LARGE_TEXT: "text", _LARGE_ARRAY: "text[]"}
+"""The markers that replace the OID of a parameter that is sent in parts, with the names of their types."""
 PLACEHOLDER = re.compile(r"%(?:\((\w+)\))?s")
 
 
@@ -53,6 +57,10 @@ class Sent:
         """Whether the server rejected the statement."""
         self.statement = statement
         self.parameters = parameters
+
+
+Run = Callable[[Sequence[Sent]], object]
+"""Runs statements in one implicit transaction."""
 
 
 @lru_cache(1024)
@@ -78,7 +86,7 @@ def _bound(value: Any) -> tuple[int, bytes | None]:
     if isinstance(value, str):
         if "\0" in value:  # NUL would terminate the C string
             raise psycopg.DataError("text for PostgreSQL cannot contain NUL (0x00)")
-        return _UNKNOWN, value.encode()
+        return _UNKNOWN if len(value) <= PART_LENGTH else _LARGE_TEXT, value.encode()
     if isinstance(value, int):
         return _BIGINT, b"%d" % value
     if value is None:
@@ -86,7 +94,8 @@ def _bound(value: Any) -> tuple[int, bytes | None]:
     if isinstance(value, float):
         return _DOUBLE, repr(value).encode()
     items = ["NULL" if text is None else '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"' for text in value]
-    return _TEXT_ARRAY, _bound("{" + ",".join(items) + "}")[1]
+    text_type, literal = _bound("{" + ",".join(items) + "}")
+    return _LARGE_ARRAY if text_type == _LARGE_TEXT else _TEXT_ARRAY, literal
 
 
 _Expected = tuple[Sent, _Prepared | None]
@@ -124,6 +133,8 @@ class Exchanger:
         """Called periodically with the start time of an overdue wait. Returns whether to abandon the connection."""
         self.on_overdue: Callable[[], None] = lambda: None
         """Called periodically during an overdue wait. It must return immediately."""
+        self.on_error: Callable[[], None] = lambda: None
+        """Called when the server has rejected a statement."""
         self.current_mode: Callable[[], Mode] = lambda: Mode.UNSTAMPED
         """Returns the form in which statements are sent (variants.py)."""
         self._loader = Transformer(connection)
@@ -174,6 +185,10 @@ class Exchanger:
             types, encoded_values = zip(*map(_bound, values), strict=True) if values else ((), ())
             key = (text, types)
             name = names.get(key) or fresh.get(key)
+            if name is None and not _LARGE_TYPES.keys().isdisjoint(types):
+                key, encoded_values, part_count = self._send_parts(text, types, encoded_values)
+                expected += [(sent, None)] * part_count
+                (text, types), name = key, names.get(key) or fresh.get(key)
             if name is None and self._prepared and self._prepared_count < MAX_PREPARED:
                 self._prepared_count += 1
                 name = fresh[key] = b"taskmq_%d" % self._prepared_count
@@ -188,6 +203,22 @@ class Exchanger:
         pgconn.pipeline_sync()
         self._fresh = fresh
         return expected
+
+    def _send_parts(
+        self, text: bytes, types: Sequence[int], values: Sequence[Any]
+    ) -> tuple[_Prepared, tuple[Any, ...], int]:
+        """Queue the parts of large parameters. Return the statement that joins them, its values and their count."""
+        types, values, part_count = list(types), list(values), 0
+        for index, type_name in enumerate(map(_LARGE_TYPES.get, types)):
+            if type_name is not None:
+                parts = split_value(values[index], part_count)
+                for name, part in parts.items():
+                    self._pgconn.send_query_params(self._tag + STORE_PART, [name, part])
+                    self._pgconn.send_flush_request()  # each response restarts the read timeout
+                text = join_parts(text, index + 1, type_name)
+                types[index], values[index] = _TEXT_ARRAY, b"{%b}" % b",".join(parts)
+                part_count += len(parts)
+        return (text, tuple(types)), tuple(values), part_count
 
     def _receive(self, expected: Sequence[_Expected]) -> psycopg.Error | None:
         """Read all results and return the first error."""
@@ -204,6 +235,7 @@ class Exchanger:
                     raise error or psycopg.OperationalError(result.get_error_message())
                 error = error or error_from_result(result)
                 sent.failed = True
+                self.on_error()
             elif error is None and key is not None:
                 self._names[key] = self._fresh[key]
             elif error is None:

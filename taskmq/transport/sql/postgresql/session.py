@@ -36,6 +36,7 @@ import msgspec
 import psycopg
 
 from taskmq._utils.randomness import system_random
+from taskmq.errors import OutcomeUnknown
 from taskmq.policy.limits import MAX_PARKED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
@@ -45,9 +46,10 @@ from taskmq.transport.sql.constants import DUE, READY
 from taskmq.transport.sql.fast_session import FastStatements, Notice, Promise, UnlockedPublisher, UnlockedStatements
 from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Statements
 from taskmq.transport.sql.postgresql import prefetch_statements, statements
-from taskmq.transport.sql.postgresql.deleted_partitions import DELETE_PARTITIONS
+from taskmq.transport.sql.postgresql.deleted_partitions import DELETE_PARTITIONS, DELETE_RECORDS
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
+from taskmq.transport.sql.postgresql.large_values import BODIES_PER_STATEMENT, BODY, READ_BODIES, SEQ
 from taskmq.transport.sql.postgresql.old_snapshots import SnapshotMonitor
 from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.prefetch import Prefetch, QueueHints
@@ -184,6 +186,22 @@ class PgSession(PlainStatements, NetworkedSession):
         self.committing = False
         if upkeep and self._snapshots is not None:
             self._snapshots.record(upkeep)
+        for claim in self._claims:
+            if seqs := [row[SEQ] for row in claim.rows if row[BODY] is None and row[SEQ] is not None]:
+                self._read_large_bodies(claim, seqs)
+
+    def _read_large_bodies(self, claim: Sent, seqs: Sequence[int]) -> None:
+        """Add the bodies that a committed claim has omitted. After an error, the worker hands the tasks back."""
+        starts = range(0, len(seqs), BODIES_PER_STATEMENT)
+        reads = [self._defer(READ_BODIES, (integers(seqs[start : start + BODIES_PER_STATEMENT]),)) for start in starts]
+        try:
+            self.send()
+        except psycopg.Error as error:
+            raise OutcomeUnknown(f"tasks were claimed but could not be read ({error}); claim again") from error
+        bodies = {seq: body for sent in reads for seq, body in sent.rows}
+        if len(bodies) < len(seqs):
+            raise OutcomeUnknown("a claimed task was deleted before it could be read; claim again")
+        claim.rows = [(*row[:BODY], bodies.get(row[SEQ], row[BODY]), *row[BODY:][1:]) for row in claim.rows]
 
     def notify_after_commit(self, notice: Notice) -> None:
         self._notice = notice
@@ -417,6 +435,7 @@ class PgSession(PlainStatements, NetworkedSession):
         seqs = integers(seq for seq, _ in picks)
         runs = "{" + ",".join("f" if run is None else "t" for _, run in picks) + "}"
         claimed = self._defer(statements.CLAIM, (seqs, runs, until, worker, batch))
+        self._claims += (claimed,)
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:
@@ -511,9 +530,10 @@ class PgSession(PlainStatements, NetworkedSession):
         self.send()
         return {row[0]: LimitRow(*row[1:]) for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
 
-    def delete_idle_limits(self) -> None:
+    def delete_unused_names(self) -> None:
         self._lock_limits()
         self._defer(statements.DELETE_IDLE_LIMITS, (self.namespace,))
+        self._defer(DELETE_RECORDS)
 
     def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
         for key in limits:

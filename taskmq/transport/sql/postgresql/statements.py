@@ -30,6 +30,7 @@ from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_R
 from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS, TURNS, ListKind, first_entries
 from taskmq.transport.sql.postgresql.deleted_partitions import partition_by_code
 from taskmq.transport.sql.postgresql.dialect import COUNTS
+from taskmq.transport.sql.postgresql.large_values import claimed_columns
 from taskmq.transport.sql.postgresql.newest_rows import (
     add_to_counts,
     is_locked_queue,
@@ -42,7 +43,6 @@ from taskmq.transport.sql.postgresql.newest_rows import (
 )
 from taskmq.transport.sql.postgresql.variants import STAMP, with_stamp, with_variant
 from taskmq.transport.sql.rows import (
-    ClaimedTask,
     DueTask,
     Ending,
     NewTask,
@@ -249,12 +249,11 @@ MAKE_READY = _update_all(
     given_tasks("unnest(%s::bigint[], %s::bigint[], %s::bigint[]) r(seq, lane, state)"),
     f"UPDATE taskmq_tasks t SET {STAMP} state=r.state, due_at=NULL, lane=r.lane FROM r WHERE t.ctid=r.place",
 )
-CLAIMED = ClaimedTask.__struct_fields__
 CLAIM = _update_all(
     given_tasks("unnest(%s::bigint[], %s::boolean[]) WITH ORDINALITY r(seq, run, n)", f" AND g.state+0={READY}"),
     f"""UPDATE taskmq_tasks t SET {STAMP} state={RUNNING}, due_at=%s, epoch=epoch+1, worker=%s, batch=%s,
   position=r.n-1, started=0, run_lane=CASE WHEN r.run THEN lane END, progress=NULL FROM r WHERE t.ctid=r.place""",
-    columns(*CLAIMED, prefix="t."),
+    claimed_columns("(SELECT count(*) FROM r)"),
 )
 BY_SEQ = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE seq = ANY(%s::bigint[])

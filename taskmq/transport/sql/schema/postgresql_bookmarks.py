@@ -29,6 +29,12 @@ def has_moved(table: str, new: str, old: str) -> str:
     return f"({new_place}) IS DISTINCT FROM ({old_place})"
 
 
+def is_writable(table: str) -> str:
+    """Return the condition that a table exists, and that this user may read and change its rows."""
+    return f"""(SELECT bool_and(has_table_privilege(to_regclass('{table}'), privilege))
+    FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) privilege)"""
+
+
 def _add_stamps(table: str) -> list[str]:
     statements = [
         f"ALTER TABLE {table} ADD COLUMN IF NOT EXISTS tx BIGINT DEFAULT 0 NOT NULL",  # a constant rewrites no row
@@ -105,6 +111,4 @@ IS_COMPLETE = f"""(SELECT count(*) FROM pg_index WHERE indisvalid
     AND tgrelid IN ({", ".join(f"to_regclass('{name}')" for name in PLACE_COLUMNS)}))={2 * len(PLACE_COLUMNS)}
   AND {" AND ".join(f"to_regclass('{name}') IS NOT NULL" for name in TABLES)}"""
 """The condition that all of this exists."""
-IS_USABLE = f"""{IS_COMPLETE} AND NOT pg_is_in_recovery()
-  AND (SELECT bool_and(has_table_privilege(to_regclass(name), privilege))
-    FROM unnest(ARRAY{list(TABLES)}) name, unnest('{{SELECT,INSERT,UPDATE,DELETE}}'::text[]) privilege)"""
+IS_USABLE = f"{IS_COMPLETE} AND NOT pg_is_in_recovery() AND {' AND '.join(map(is_writable, TABLES))}"

@@ -273,7 +273,7 @@ class SqliteEngine:
         self._check()
         return self._wakeup.watch(self.reader, self._gate, self.namespace, task_id, timeout)
 
-    def end_stalled_sessions(self) -> None:
+    def maintain(self) -> None:
         """Do nothing, because a file has no sessions."""
 
     def checkup(self) -> list[Finding]:
