@@ -38,6 +38,11 @@ register_after_fork(app, lambda _: open(f"{HERE}/after-fork-{os.getpid()}", "w")
 managed_folder, plain_folder = tempfile.TemporaryDirectory(dir=HERE), tempfile.mkdtemp(dir=HERE)
 atexit.register(shutil.rmtree, plain_folder)
 atexit.register(lambda: open(f"{HERE}/exit-{os.getpid()}", "w").close())
+if os.path.exists("certificate"):
+    tunnel = subprocess.Popen(["sleep", "120"])
+    open(f"tunnel-{tunnel.pid}", "w").close()
+    atexit.register(lambda: os.remove("certificate"))
+    atexit.register(lambda: os.kill(tunnel.pid, signal.SIGKILL))
 with open("imports", "a") as imports:
     print(os.getpid(), file=imports)
 index = None
@@ -82,6 +87,13 @@ def crash():
 @app.task(name="count_temporary_folders")
 def count_temporary_folders():
     return os.path.exists(managed_folder.name) + os.path.exists(plain_folder)
+
+@app.task(name="create_own_folders")
+def create_own_folders():
+    global own_folder
+    own_folder = tempfile.TemporaryDirectory(dir=HERE, prefix="own-")
+    atexit.register(os.rmdir, tempfile.mkdtemp(dir=HERE, prefix="own-"))
+    return os.getpid()
 
 @app.task(name="use_alarm", soft_timeout=0.3, retry=Retry(max_attempts=1))
 def use_alarm():
@@ -211,6 +223,18 @@ def test_forked_child_runs_after_fork_hooks_and_exit_functions_but_deletes_no_sh
         until((tmp_path / f"exit-{pid}").exists, timeout=60)
         assert (tmp_path / f"after-fork-{pid}").exists()
         assert call(app, "count_temporary_folders") == 2
+
+
+def test_child_cleans_up_after_itself_and_only_the_worker_after_the_import(app, tmp_path):
+    (tmp_path / "certificate").touch()
+    with run_worker(tmp_path, "--concurrency", "1", "--max-tasks-per-child", "1"):
+        until((tmp_path / f"exit-{call(app, 'create_own_folders')}").exists, timeout=60)
+        tunnel_pid = int(next(tmp_path.glob("tunnel-*")).name.removeprefix("tunnel-"))
+        assert list(tmp_path.glob("own-*")) == []
+        assert (tmp_path / "certificate").exists()
+        assert is_running(tunnel_pid)
+    assert not (tmp_path / "certificate").exists()
+    until(lambda: not is_running(tunnel_pid))
 
 
 def test_soft_timeout_interrupts_a_handler_that_has_used_the_alarm_timer(app, tmp_path):

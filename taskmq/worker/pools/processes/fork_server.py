@@ -31,7 +31,11 @@ from typing import Any, NoReturn
 from taskmq._utils import system
 from taskmq._utils.clock import monotonic
 from taskmq.worker.lifecycle.os_signals import ignore_signals
-from taskmq.worker.pools.processes.fork_hooks import drop_exit_functions, run_after_fork_hooks
+from taskmq.worker.pools.processes.fork_hooks import (
+    drop_exit_functions,
+    restrict_inherited_exit_functions,
+    run_after_fork_hooks,
+)
 
 log = logging.getLogger("taskmq.worker")
 
@@ -261,6 +265,7 @@ def _fork(fds: list[int]) -> int:
 
 
 def _run_child(child_main: ChildMain, fds: list[int]) -> int:
+    restrict_inherited_exit_functions()
     run_after_fork_hooks()
     code = child_main(*fds)
     atexit._run_exitfuncs()
