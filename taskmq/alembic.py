@@ -87,7 +87,7 @@ class _RevisionBackend:
         return self._op.get_bind().exec_driver_sql(statement).scalar()
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        return missing_names(self.engine, self.query, names)
+        return missing_names(self.engine, self._op.get_bind().exec_driver_sql, names)
 
     def together(self, statements: Sequence[str]) -> None:
         for statement in statements:

@@ -15,6 +15,7 @@ from taskmq._utils.clock import SystemClock
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Schema, SchemaStatus
 from taskmq.transport.registry import open_schema
+from taskmq.transport.sql.schema.contents import read_contents
 from taskmq.transport.sql.schema.migrations import ADD_COLUMN, Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 
@@ -39,15 +40,17 @@ def server_plan(to: int | None, engine: str, collation: str = "") -> Plan:
     """Return the migration plan up to step ``to``."""
     steps = STEPS[:to]
     table_statements = read_script(Path(__file__).parent, engine, collation)
+    tables = {name: table_statements[name] for name in (*(table for step in steps for table in step.tables), *ADDED)}
     return Plan(
         book="taskmq_migrations",
         version=steps[-1].version,
-        tables={name: table_statements[name] for name in (*(table for step in steps for table in step.tables), *ADDED)},
+        tables=tables,
         begun=tuple(_done(step) for step in steps),
         done=_done,
         undone=lambda step: f"DELETE FROM taskmq_migrations WHERE version={step.version}",  # noqa: S608 - a number of ours
         steps=steps,
         added=ADDED,
+        contents=read_contents(engine, tables),
     )
 
 

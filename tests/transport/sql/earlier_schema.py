@@ -90,7 +90,7 @@ POSTGRESQL = Step(
     back=(
         "DROP TRIGGER IF EXISTS taskmq_order ON taskmq_tasks",
         "ALTER TABLE taskmq_tasks DROP COLUMN priority CASCADE, DROP COLUMN aging_us CASCADE, "
-        + ", ".join(f"DROP COLUMN IF EXISTS {name}" for name in ORDER),
+        + ", ".join(f"DROP COLUMN IF EXISTS {name} CASCADE" for name in ORDER),
     ),
 )
 _CHECK = "CHECK (priority BETWEEN 0 AND 9)"  # as a constraint of the table it would have it copied

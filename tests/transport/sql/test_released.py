@@ -20,6 +20,7 @@ from taskmq.transport.base import Maintain
 from taskmq.transport.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.constants import ADDED_COLUMNS
+from taskmq.transport.sql.schema.contents import Contents
 from taskmq.transport.sql.schema.migrations import COLLATIONS
 from taskmq.transport.sql.schema.plan import store_plan
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
@@ -68,7 +69,9 @@ def _add_columns(url: str) -> None:
     """Run only the part of the migration that claims need. SQLite runs it when the file is opened."""
     if not url.startswith("sqlite"):
         tables = ("taskmq_limit_settings",)
-        open_schema(url, lambda *arguments: replace(store_plan(*arguments), added=tables, indexes={})).up()
+        open_schema(
+            url, lambda *arguments: replace(store_plan(*arguments), added=tables, indexes={}, contents=Contents())
+        ).up()
 
 
 def test_store_asks_for_the_added_columns(released: str) -> None:

@@ -48,13 +48,16 @@ class MysqlBackend:
             )
         self._cursor.execute(f"SET SESSION lock_wait_timeout={LOCK:.0f}, innodb_lock_wait_timeout={LOCK:.0f}")
 
-    def query(self, statement: str) -> Any:
+    def _read_rows(self, statement: str) -> Sequence[Sequence[Any]]:
         self._cursor.execute(statement)
-        row = self._cursor.fetchone()
-        return row[0] if row else None
+        return self._cursor.fetchall()
+
+    def query(self, statement: str) -> Any:
+        rows = self._read_rows(statement)
+        return rows[0][0] if rows else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        return missing_names("mysql", self.query, names)
+        return missing_names("mysql", self._read_rows, names)
 
     def together(self, statements: Sequence[str]) -> None:
         """Run statements one by one, retrying each that cannot get its locks quickly."""

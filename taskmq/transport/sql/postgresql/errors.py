@@ -122,6 +122,8 @@ def translate(error: psycopg.Error) -> TaskMQError:
         return RecoverableConfigError(
             f"the database has another taskmq version's schema ({detail}): run taskmq migrate up"
         )
+    if state == "42P10":  # no unique index matches ON CONFLICT
+        return RecoverableConfigError(f"a table of taskmq lacks its key ({detail}): run taskmq migrate up")
     if state in (READ_ONLY, "25P02"):
         return TransportError(
             "the server is read-only: it is a replica, or default_transaction_read_only is on; "

@@ -45,7 +45,7 @@ class PgBackend:
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        return missing_names("postgresql", self.query, names)
+        return missing_names("postgresql", lambda query: self._connection.execute(query, prepare=False), names)
 
     def together(self, statements: Sequence[str]) -> None:
         """Run statements in one transaction, which rolls back and retries if it cannot get its locks quickly."""

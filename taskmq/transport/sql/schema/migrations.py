@@ -17,6 +17,9 @@ version is written last.
 A table, index or nullable column that older versions can ignore needs no step. Versions with and without it
 can run side by side and start in any order. It has no version number and is added wherever it is missing.
 
+A partial restore can leave any object out, so each one is checked (contents.py). Keys, indexes, functions and triggers
+are created again. Any other missing table, column or sequence is an error, because an empty one would hide lost data.
+
 There are two plans, each with its own version table: one for the store (``plan.py``) and one for the server's tables
 (``server/database/migrations.py``).
 """
@@ -30,6 +33,7 @@ from typing import Any, Protocol
 
 from taskmq.errors import ConfigError
 from taskmq.transport.base import SchemaStatus
+from taskmq.transport.sql.schema.contents import Contents
 from taskmq.transport.sql.schema.scripts import drops
 
 LOCK = 1.0
@@ -44,33 +48,36 @@ ADD_COLUMN = "add column"
 """How the description of a step begins if the step adds an unversioned column."""
 COLLATIONS = {"mariadb": "utf8mb4_nopad_bin", "mysql": "utf8mb4_0900_bin"}
 """Each server's name for the collation that compares bytes."""
-_EXISTS = {
-    "sqlite": "SELECT 1 FROM sqlite_master WHERE name='{0}'",
+_EXISTING_NAMES = {
+    "sqlite": """SELECT name FROM sqlite_master WHERE name IN ({0}) UNION ALL
+SELECT m.name || '.' || c.name FROM sqlite_master m, pragma_table_xinfo(m.name) c
+WHERE m.type='table' AND m.name IN ({0})""",
     # An interrupted CREATE INDEX leaves an invalid index.
-    "postgresql": "SELECT 1 WHERE to_regclass('{0}') IS NOT NULL AND NOT EXISTS "
-    "(SELECT 1 FROM pg_index WHERE NOT indisvalid AND indexrelid=to_regclass('{0}'))",
-    # Every table has a key, so this view lists all tables.
-    "mysql": "SELECT 1 FROM information_schema.statistics "
-    "WHERE table_schema=DATABASE() AND '{0}' IN (table_name, index_name) LIMIT 1",
+    "postgresql": """WITH objects AS (SELECT name, to_regclass(name) AS id FROM unnest(ARRAY[{0}]) name)
+SELECT name FROM objects WHERE to_regproc(name) IS NOT NULL
+  OR id IS NOT NULL AND NOT EXISTS (SELECT 1 FROM pg_index WHERE NOT indisvalid AND indexrelid=id)
+UNION ALL SELECT name || '_pkey' FROM objects JOIN pg_index ON indrelid=id AND indisprimary
+UNION ALL SELECT name || '.' || attname FROM objects JOIN pg_attribute ON attrelid=id
+UNION ALL SELECT name || '.' || tgname FROM objects JOIN pg_trigger ON tgrelid=id""",
+    "mysql": """SELECT table_name FROM information_schema.tables WHERE table_schema=DATABASE() AND table_name IN ({0});
+SELECT concat(table_name, '.', column_name) FROM information_schema.columns
+WHERE table_schema=DATABASE() AND table_name IN ({0});
+SELECT concat(table_name, '_pkey') FROM information_schema.statistics
+WHERE table_schema=DATABASE() AND table_name IN ({0}) AND index_name='PRIMARY';
+SELECT index_name FROM information_schema.statistics WHERE table_schema=DATABASE() AND table_name IN ({0})""",
 }
-_COLUMN_EXISTS = {
-    "sqlite": "SELECT 1 FROM pragma_table_info('{0}') WHERE name='{1}'",
-    "postgresql": "SELECT 1 FROM pg_attribute WHERE attrelid=to_regclass('{0}') AND attname='{1}'",
-    "mysql": "SELECT 1 FROM information_schema.columns "
-    "WHERE table_schema=DATABASE() AND table_name='{0}' AND column_name='{1}'",
-}
 
 
-def missing_names(engine: str, query: Callable[[str], Any], names: Iterable[str]) -> list[str]:
-    """Return the tables, indexes and columns (``table.column``) among ``names`` that do not exist.
+def missing_names(engine: str, read_rows: Callable[[str], Iterable[Sequence[Any]]], names: Iterable[str]) -> list[str]:
+    """Return the objects among ``names`` that do not exist. The table of each key and index must be among them.
 
-    ``query`` returns a query's first value.
+    A column or a trigger is named ``table.name``, and a primary key ``table_pkey``.
     """
-    return [
-        name
-        for name in names
-        if query((_COLUMN_EXISTS if "." in name else _EXISTS)[engine].format(*name.split("."))) is None
-    ]
+    names = dict.fromkeys(names)
+    literals = ", ".join(sorted({_literal(name.partition(".")[0]) for name in names}))
+    queries = _EXISTING_NAMES[engine].format(literals).split(";")
+    existing_names = {name for query in queries for (name,) in read_rows(query)}
+    return [name for name in names if name not in existing_names]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -136,6 +143,7 @@ class Plan:
     * ``added``: unversioned tables.
     * ``columns``: unversioned columns as ``table.column``, with the statements that add them.
     * ``indexes``: unversioned indexes, with the statements that create them outside a transaction.
+    * ``contents``: the objects of ``tables``.
     """
 
     book: str
@@ -148,6 +156,7 @@ class Plan:
     added: tuple[str, ...] = ()
     columns: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     indexes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    contents: Contents = field(default_factory=Contents)
 
     def make(self, tables: Iterable[str]) -> list[str]:
         """Return the statements that create these tables if they are missing."""
@@ -181,7 +190,7 @@ class MigrationBackend(Protocol):
         ...
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        """Return those of these tables, indexes or columns that do not exist."""
+        """Return the objects among these that do not exist (``missing_names``)."""
         ...
 
     def together(self, statements: Sequence[str]) -> None:
@@ -233,10 +242,49 @@ class Migrator:
             steps = []
         else:
             steps = [f"{step.version}: {step.title}" for step in plan.above(stored_version)]
-            steps += [f"add table {name}" for name in backend.lacks(plan.added)]
-            steps += [f"{ADD_COLUMN} {name}" for name in backend.lacks(plan.columns)]
-            steps += [f"add index {name}" for name in backend.lacks(plan.indexes)]
+            steps += self._describe(self._find_missing(backend), is_latest=stored_version == plan.version)
         return SchemaStatus(found=stored_version, needed=plan.version, steps=steps)
+
+    def _find_missing(self, backend: MigrationBackend) -> list[str]:
+        """Return the names of the missing objects, without the parts of missing tables."""
+        plan, contents = self._plan, self._plan.contents
+        repairable_names = (name for repair in contents.repairs for name in repair.names)
+        names = backend.lacks(
+            (*plan.added, *plan.columns, *plan.indexes, *plan.tables, *contents.table_of, *repairable_names)
+        )
+        return [name for name in names if contents.table_of.get(name) not in names]
+
+    def _describe(self, names: Iterable[str], *, is_latest: bool) -> Iterator[str]:
+        """Yield the steps for missing objects. An older schema gets its versioned objects from the numbered steps."""
+        plan = self._plan
+        for name in names:
+            if name in plan.added:
+                yield f"add table {name}"
+            elif name in plan.columns:
+                yield f"{ADD_COLUMN} {name}"
+            elif name in plan.indexes:
+                yield f"add index {name}"
+            elif is_latest:
+                yield f"{'restore' if name in plan.contents.data else 'add'} {name}"
+
+    def _add_missing(self, backend: MigrationBackend) -> None:
+        """Create the missing objects. Raise ConfigError, and change nothing, if one of them had data."""
+        plan, names = self._plan, self._find_missing(backend)
+        additions = {name: plan.tables[name] for name in plan.added} | dict(plan.columns)
+        if lost_names := [name for name in names if name in plan.contents.data and name not in additions]:
+            raise ConfigError(
+                f"the database lacks {', '.join(lost_names)}, whose data a migration cannot recreate: restore a "
+                "complete backup, or accept the loss and use the definitions that taskmq migrate sql prints"
+            )
+        repairs = [repair for repair in plan.contents.repairs if not set(names).isdisjoint(repair.names)]
+        for repair in repairs:
+            backend.together(repair.statements)
+        indexes = plan.contents.indexes | dict(plan.indexes)
+        for name in self._find_missing(backend) if repairs else names:
+            if name in additions:
+                backend.together(additions[name])
+            elif name in indexes:
+                backend.alone(indexes[name])
 
     def up(self) -> list[str]:
         """Apply the steps that ``status`` lists, if any, and return them."""
@@ -252,12 +300,7 @@ class Migrator:
             else:
                 for step in plan.above(status.found):
                     self._take(backend, step)
-                for name in backend.lacks(plan.added):
-                    backend.together(plan.make([name]))
-                for name in backend.lacks(plan.columns):
-                    backend.together(plan.columns[name])
-                for name in backend.lacks(plan.indexes):
-                    backend.alone(plan.indexes[name])
+            self._add_missing(backend)
         return [*status.steps]
 
     def _take(self, backend: MigrationBackend, step: Step) -> None:

@@ -16,6 +16,7 @@ from taskmq.transport.sql.constants import (
     SHORTLIST_INDEXES,
 )
 from taskmq.transport.sql.schema import postgresql_bookmarks
+from taskmq.transport.sql.schema.contents import create_index, read_contents
 from taskmq.transport.sql.schema.migrations import Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 
@@ -26,6 +27,7 @@ STEPS: tuple[Step, ...] = ()
 def store_plan(engine: str, collation: str = "") -> Plan:
     """Return the plan for this engine."""
     tables = read_script(Path(__file__).parent, engine, collation)
+    contents = read_contents(engine, tables)
     plan = Plan(
         book="taskmq_schema",
         version=SCHEMA_VERSION,
@@ -37,8 +39,9 @@ def store_plan(engine: str, collation: str = "") -> Plan:
         added=ADDED_TABLES + (ADDED_TO_FILES if engine == "sqlite" else ()),
         columns={name: _column(tables, name) for name in ADDED_COLUMNS},
         indexes={
-            name: statement for name in ADDED_INDEXES + SHORTLIST_INDEXES if (statement := _index(engine, tables, name))
+            name: contents.indexes[name] for name in ADDED_INDEXES + SHORTLIST_INDEXES if name in contents.indexes
         },
+        contents=contents,
     )
     return _with_bookmarks(plan) if engine == "postgresql" else plan
 
@@ -46,17 +49,19 @@ def store_plan(engine: str, collation: str = "") -> Plan:
 def _with_bookmarks(plan: Plan) -> Plan:
     """Add PostgreSQL's bookmarks. Only a new database gets their indexes inside its transaction."""
     indexes = postgresql_bookmarks.INDEXES.items()
+    tables = {**plan.tables, **postgresql_bookmarks.TABLES}
+    contents = read_contents("postgresql", tables)
+    for name in postgresql_bookmarks.REPLACED_KEYS:
+        del contents.table_of[name]
+    repairs = [repair for repair in contents.repairs if repair.names[0] in contents.table_of]
     return replace(
         plan,
-        tables={**plan.tables, **postgresql_bookmarks.TABLES},
+        tables=tables,
         added=(*plan.added, *postgresql_bookmarks.TABLES),
         begun=(*(f"CREATE INDEX IF NOT EXISTS {name} {text}" for name, text in indexes), *plan.begun),
-        indexes={**plan.indexes, **{name: _concurrent_index(name, text) for name, text in indexes}},
+        indexes={**plan.indexes, **{name: create_index("postgresql", name, text) for name, text in indexes}},
+        contents=replace(contents, repairs=[*repairs, postgresql_bookmarks.REPAIR]),
     )
-
-
-def _concurrent_index(name: str, text: str) -> tuple[str, ...]:
-    return f"DROP INDEX CONCURRENTLY IF EXISTS {name}", f"CREATE INDEX CONCURRENTLY {name} {text}"
 
 
 def _column(tables: Mapping[str, Sequence[str]], name: str) -> tuple[str, ...]:
@@ -65,15 +70,3 @@ def _column(tables: Mapping[str, Sequence[str]], name: str) -> tuple[str, ...]:
     (definition,) = re.findall(rf"^ +({column} .*?),?(?:  -- .*)?$", tables[table][0], re.MULTILINE)
     comments = [statement for statement in tables[table] if statement.startswith(f"COMMENT ON COLUMN {name} ")]
     return f"ALTER TABLE {table} ADD COLUMN {definition}", *comments
-
-
-def _index(engine: str, tables: Mapping[str, Sequence[str]], name: str) -> tuple[str, ...]:
-    """Return the statements that add an index, or none if this engine does not use it."""
-    for table, statements in tables.items():
-        for text in re.findall(rf"\bINDEX (?:IF NOT EXISTS )?{name} (.*)", "\n".join(statements)):
-            if engine == "mysql":  # declared inside CREATE TABLE
-                return (f"CREATE INDEX {name} ON {table} {text.rstrip(',')}",)
-            if engine == "sqlite":
-                return (f"CREATE INDEX {name} {text}",)
-            return _concurrent_index(name, text)
-    return ()

@@ -8,6 +8,7 @@ a restore, at the cost of a second write.
 from __future__ import annotations
 
 from taskmq.transport.sql.constants import READY
+from taskmq.transport.sql.schema.contents import Repair
 
 PLACE_COLUMNS = {
     "taskmq_tasks": ("queue_id", "state", "lane", "due_at", "s1", "s2", "seq"),
@@ -98,7 +99,20 @@ _DELETED_PARTITIONS = (
     ),
 )
 TABLES = {"taskmq_bookmarks": _BOOKMARKS, "taskmq_deleted_flows": _DELETED_PARTITIONS}
-"""The statements that a migration runs if the table is missing."""
+REPLACED_KEYS = ("uq_taskmq_flows_code", "taskmq_limits_pkey")
+REPAIR = Repair(
+    names=(
+        *TABLES,
+        *(
+            f"{table}.{name}"
+            for table in PLACE_COLUMNS
+            for name in ("tx", "taskmq_stamp_insert", "taskmq_stamp_update")
+        ),
+        *("taskmq_stamp", "taskmq_limits.tx", "taskmq_limits_pkey", "ix_taskmq_flows_code", *_HOT_ROW_INDEXES),
+    ),
+    # The remaining rows could hide tasks and partitions that were written without the triggers.
+    statements=(*_BOOKMARKS, *_DELETED_PARTITIONS, *(f"DELETE FROM {table}" for table in TABLES)),
+)
 INDEXES = {
     "ix_taskmq_tasks_written": f"ON taskmq_tasks ((-state), (CASE WHEN state={READY} THEN lane ELSE queue_id END), tx)",
     "ix_taskmq_flows_written": "ON taskmq_flows ((-elig), (queue_id+0), tx)",

@@ -30,7 +30,7 @@ class SqliteBackend:
         return row[0] if row else None
 
     def lacks(self, names: Iterable[str]) -> list[str]:
-        return missing_names("sqlite", self.query, names)
+        return missing_names("sqlite", self._connection.execute, names)
 
     def together(self, statements: Sequence[str]) -> None:
         for statement in statements:
