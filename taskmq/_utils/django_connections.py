@@ -16,5 +16,5 @@ def close_django_connections(*, with_pools: bool = False) -> None:
     for connection in sys.modules["django.db"].connections.all(initialized_only=True):
         if not connection.in_atomic_block:
             connection.close()
-            if with_pools and connection.alias in getattr(connection, "_connection_pools", ()):
+            if with_pools and connection.settings_dict["OPTIONS"].get("pool"):
                 connection.close_pool()

@@ -17,8 +17,10 @@ from celery import signals
 from celery.app.control import Control
 from celery.backends.base import Backend
 from celery.result import AsyncResult, ResultSet
+from kombu.transport import virtual
 from kombu.utils.json import register_type
 
+from taskmq._utils.library_names import require_names
 from taskmq.celery import broker, control, fencing, transactions
 from taskmq.celery.apps import runs_schedules, uses_taskmq
 from taskmq.errors import TaskMQError
@@ -27,6 +29,9 @@ from taskmq.queue import Limit, Partition
 
 def install() -> None:
     """Register the broker ``taskmq://``, and route the calls that bypass a broker's publish method to taskmq."""
+    require_names("kombu", virtual.Channel, "_purge", "_size")
+    for module in (celery.app.base, celery.canvas):
+        require_names("Celery", module, "uuid")
     kombu.transport.TRANSPORT_ALIASES["taskmq"] = "taskmq.celery.broker:Transport"
     celery.Celery.send_task = _with_original(celery.Celery.send_task, broker.send_task)
     celery.Task.retry = _with_original(celery.Task.retry, broker.retry_task)

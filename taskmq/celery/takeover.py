@@ -18,6 +18,7 @@ import kombu
 from kombu.exceptions import ChannelError, OperationalError
 from kombu.utils import json as kombu_json
 
+from taskmq._utils.library_names import require_names
 from taskmq._utils.urls import scheme_of
 from taskmq._utils.validation import short
 from taskmq.app import App
@@ -94,6 +95,7 @@ class Takeover:
         with celery.Celery(set_as_current=False, fixups=[]) as pinger:
             pinger.conf.control_exchange = self._celery.conf.control_exchange
             mailbox = pinger.control.mailbox(connection)
+            require_names("kombu", mailbox, "_producer_pool", "_broadcast")
             mailbox._producer_pool = None
             replies = mailbox._broadcast("ping", {}, reply=True, timeout=PING_TIMEOUT, limit=1)
         if replies:

@@ -17,13 +17,13 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
 from websockets.asyncio.client import ClientConnection, connect
-from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
 from websockets.protocol import State
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import CLOSES, MAX_MESSAGE, SUBPROTOCOL
 from taskmq._utils.clock import monotonic
+from taskmq._utils.library_names import require_overridden_methods
 from taskmq._utils.randomness import system_random
 from taskmq.client.errors import PermissionDenied, Unauthenticated, of_error
 from taskmq.errors import ConfigError, TaskMQError
@@ -63,12 +63,14 @@ class _Connect(connect):
         return exc
 
 
-class _UnloggedConnection(ClientConnection):
-    """A connection without debug logging, which would expose the token and task payloads."""
+require_overridden_methods("websockets", _Connect)
 
-    def __init__(self, protocol: ClientProtocol, **options: Any) -> None:
-        protocol.debug = False
-        super().__init__(protocol, **options)
+
+class _LoggerWithoutDebug(logging.LoggerAdapter[logging.Logger]):
+    """A logger that drops debug messages, which would expose the token and task payloads."""
+
+    def isEnabledFor(self, level: int) -> bool:  # noqa: N802  # name defined by logging
+        return level > logging.DEBUG and super().isEnabledFor(level)
 
 
 class OpenSocket:
@@ -200,7 +202,7 @@ class Connection:
                 compression=None,
                 open_timeout=10,
                 close_timeout=1,
-                create_connection=_UnloggedConnection,
+                logger=_LoggerWithoutDebug(logging.getLogger("websockets.client")),
                 ssl=trust if url.startswith("wss:") else None,
             )
         except InvalidStatus as error:

@@ -6,16 +6,19 @@ Django creates a backend for each thread, so the app is cached for the whole pro
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, cast
 
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.backends.dummy.base import DatabaseWrapper
+from django.db.transaction import atomic
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from taskmq._config.sources import configured_value
+from taskmq._utils.library_names import require_names
 from taskmq._utils.validation import short
 from taskmq.app import App
 from taskmq.django.app import DjangoApp
@@ -51,6 +54,14 @@ class ArgumentTypeError(InvalidArgument, TypeError):
     """The arguments do not match the task's signature. Django's own backends raise TypeError in this case."""
 
 
+@cache
+def _check_django() -> None:
+    """Raise ConfigError if Django lacks an undocumented name with which taskmq follows transactions."""
+    connection_names = ("run_on_commit", "atomic_blocks", "in_atomic_block", "execute_wrappers", "commit")
+    require_names("Django", DatabaseWrapper({}), *connection_names)
+    require_names("Django", atomic(), "_from_testcase", "savepoint")
+
+
 class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
     """A Django task backend that keeps tasks in a taskmq store.
 
@@ -76,6 +87,7 @@ class TaskmqBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no typ
 
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         super().__init__(alias, params)
+        _check_django()
         self._settings = dict(self.options)
         self._database = self._settings.pop("database", DEFAULT_DB_ALIAS)
         self._test_url = self._settings.pop("test_url", None)

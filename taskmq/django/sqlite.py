@@ -14,6 +14,7 @@ from typing import Any
 from django.db import OperationalError
 
 from taskmq._handlers.context import _current
+from taskmq._utils.library_names import require_names
 from taskmq.transport.sql.constants import RUNNING
 
 _HAS_LEASE = f"SELECT 1 FROM taskmq_tasks WHERE id=? AND epoch=? AND state={RUNNING}"  # noqa: S608
@@ -31,6 +32,7 @@ def configured_mode(connection: Any) -> str | None:
 def begin_immediately(connection: Any) -> None:
     """Make the connection's transactions take the write lock when they begin, unless the settings name a mode."""
     if configured_mode(connection) is None:
+        require_names("Django", connection, "transaction_mode")
         connection.transaction_mode = "IMMEDIATE"
 
 

@@ -27,8 +27,9 @@ import uvicorn
 
 from taskmq._protocol.codes import MAX_MESSAGE
 from taskmq._utils import system
+from taskmq._utils.library_names import require_names, require_overridden_methods
 from taskmq.server.app import Application
-from taskmq.server.http.protocols import HttpProtocol, SocketProtocol
+from taskmq.server.http.protocols import HttpProtocol, SocketProtocol, check_protocols
 from taskmq.server.settings import Settings
 from taskmq.worker.lifecycle.os_signals import shutdown_signals
 
@@ -44,6 +45,8 @@ class Server(uvicorn.Server):
 
     def __init__(self, config: uvicorn.Config, application: Application) -> None:
         super().__init__(config)
+        require_overridden_methods("uvicorn", Server)
+        require_names("uvicorn", self, "should_exit", "force_exit", "server_state")
         self._application = application
         self._draining: asyncio.Task[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -52,6 +55,7 @@ class Server(uvicorn.Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Start the server and print its address."""
         self._loop = asyncio.get_running_loop()
+        check_protocols(config=self.config, server_state=self.server_state, app_state={})
         await super().startup(sockets)
         if self.started and sockets:
             scheme = "https" if self.config.is_ssl else "http"

@@ -6,6 +6,7 @@ import socket
 from types import FrameType
 
 from taskmq._utils.extras import how_to_install
+from taskmq._utils.library_names import require_names, require_overridden_methods
 from taskmq.errors import ConfigError
 from taskmq.web.adapters import Responder, asgi
 
@@ -38,4 +39,7 @@ def serve(respond: Responder, listening: socket.socket, root: str, tls_cert: str
         ssl_keyfile=tls_key,
         timeout_graceful_shutdown=2,
     )
-    _Server(config).run(sockets=[listening])
+    server = _Server(config)
+    require_overridden_methods("uvicorn", _Server)
+    require_names("uvicorn", server, "should_exit", "force_exit")
+    server.run(sockets=[listening])

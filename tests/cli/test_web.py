@@ -70,3 +70,4 @@ def test_actions_are_logged_with_their_user(project: Path) -> None:
         finally:
             web.terminate()
         assert b"taskmq.web: kim: pause_queue queue='default', 1" in web.communicate(timeout=30)[1]
+        assert web.returncode == 0

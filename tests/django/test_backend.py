@@ -2,23 +2,36 @@
 
 from __future__ import annotations
 
+import sqlite3
 import subprocess
 import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from datetime import UTC, date, datetime, timedelta
 from functools import partial
 from importlib import import_module
 from pathlib import Path
+from pkgutil import resolve_name
 from types import SimpleNamespace
 from typing import Any
 from urllib.parse import unquote_plus
 
 import pytest
 
-from taskmq import App, Debounce, IdempotencyConflict, QueueConfig, Retry, TaskMQError, TaskNotFound, TaskState, current
+from taskmq import (
+    App,
+    ConfigError,
+    Debounce,
+    IdempotencyConflict,
+    QueueConfig,
+    Retry,
+    TaskMQError,
+    TaskNotFound,
+    TaskState,
+    current,
+)
 from taskmq.testing import Sandbox
 from tests.support.mariadb_server import mariadb_server
 from tests.support.mysqldb import need_mysqldb
@@ -556,6 +569,20 @@ def test_store_works_with_pymysql_installed_as_mysqldb(monkeypatch: pytest.Monke
     assert driver_of("mysql+mysqldb") is pymysql_driver()
 
 
+@pytest.mark.parametrize(
+    ("owner", "name"),
+    [("backends.base.base:BaseDatabaseWrapper", "run_on_commit"), ("transaction:Atomic", "_from_testcase")],
+)
+def test_backend_reports_a_name_that_django_lacks(tasks, monkeypatch, owner, name):
+    from taskmq.django.backend import TaskmqBackend, _check_django
+
+    _check_django.cache_clear()
+    with monkeypatch.context() as patch:
+        patch.setattr(resolve_name(f"django.db.{owner}"), name, property(fset=lambda *_: None), raising=False)
+        with pytest.raises(ConfigError, match=name):
+            TaskmqBackend("default", {})
+
+
 def test_sqlite_transactions_take_the_write_lock_first(tasks: Any, backend: Settings, tmp_path: Path) -> None:
     """Store operations inside them do not deadlock. The system check warns about an explicit DEFERRED."""
     from django.core.checks import run_checks
@@ -564,8 +591,12 @@ def test_sqlite_transactions_take_the_write_lock_first(tasks: Any, backend: Sett
     connection = add_database("locking", sqlite(tmp_path))
     with backend(database="locking", queues={"default": QueueConfig(weight=2)}) as app:
         with transaction.atomic(using="locking"):
+            with (
+                closing(sqlite3.connect(connection.settings_dict["NAME"], timeout=0)) as other_connection,
+                pytest.raises(sqlite3.OperationalError, match="locked"),
+            ):
+                other_connection.execute("BEGIN IMMEDIATE")
             handle = app.handle(tasks.add.enqueue(1).id)  # the first use of the store, which has no tables yet
-            assert connection.transaction_mode == "IMMEDIATE"
             assert handle.cancel() is TaskState.CANCELLED
             app.schedule("nightly", app.ref("clean").message(), cron="0 3 * * *").pause()
         assert (handle.state(), app.schedule("nightly").info().status) == (TaskState.CANCELLED, "paused")

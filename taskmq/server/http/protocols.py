@@ -16,6 +16,8 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
 from websockets.exceptions import InvalidState
 
+from taskmq._utils.library_names import require_names, require_overridden_methods
+
 MAX_HEADERS = 100
 MAX_HEADER = 8192
 """Maximum bytes of a header line."""
@@ -161,3 +163,13 @@ class SocketProtocol(WebSocketsSansIOProtocol):
         await super().run_asgi()
         if not self.writable.is_set():
             self.transport.abort()
+
+
+def check_protocols(**arguments: Any) -> None:
+    """Raise ConfigError if uvicorn lacks a name that the limits need. The arguments are those of a protocol."""
+    require_overridden_methods("uvicorn", HttpProtocol)
+    require_overridden_methods("uvicorn", SocketProtocol)
+    require_names("uvicorn", HttpToolsProtocol(**arguments), "headers", "loop", "scheme", "transport")
+    socket_protocol = WebSocketsSansIOProtocol(**arguments)
+    require_names("uvicorn", socket_protocol, "conn", "handle_parser_exception", "transport", "writable")
+    require_names("websockets", socket_protocol.conn, "debug")

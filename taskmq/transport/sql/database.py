@@ -16,6 +16,7 @@ from sqlalchemy.pool import Pool, QueuePool
 
 from taskmq._utils.clock import monotonic
 from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.library_names import require_overridden_methods
 from taskmq._utils.urls import check_url, with_own_scheme, without_secrets
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 from taskmq.transport.sql.networked.timeouts import LONG_TIMEOUT_FACTOR
@@ -71,6 +72,7 @@ def _open_postgresql(url: str, has_timeouts: bool) -> Engine:
     from taskmq.transport.sql.postgresql.settings import Settings
     from taskmq.transport.sql.postgresql.timed_connection import TimedConnection
 
+    require_overridden_methods("psycopg", TimedConnection)
     settings = Settings(url)
 
     def connect() -> Any:

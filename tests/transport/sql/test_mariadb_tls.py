@@ -7,10 +7,13 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
+import pymysql
 import pytest
 
 from taskmq.errors import ConfigError
 from taskmq.transport.registry import open_store
+from taskmq.transport.sql.mysql.connection import connect
+from taskmq.transport.sql.mysql.settings import Settings
 from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.support.mysqldb import need_mysqldb
 from tests.support.servers import openssl
@@ -79,3 +82,30 @@ def test_server_without_tls_is_rejected_if_tls_is_required(scheme):
     url = plain_server.url(plain_server.place("without tls")).replace("mariadb://", f"{scheme}://")
     with pytest.raises(ConfigError, match="no connection with TLS"):
         open_store(f"{url}&ssl_mode=required")
+
+
+@pytest.mark.parametrize("calls_override", [True, False])
+def test_tls_is_required_even_if_the_driver_would_continue_without_it(monkeypatch, calls_override):
+    plain_server, logins = mariadb_server(), []
+    settings = Settings(plain_server.url(plain_server.place("without tls")) + "&ssl_mode=required")
+    authenticate = pymysql.Connection._request_authentication
+
+    def authenticate_without_tls(connection):
+        logins.append(connection)
+        connection.ssl = False
+        connection.client_flag &= ~pymysql.constants.CLIENT.SSL
+        authenticate(connection)
+
+    owner = pymysql.Connection if calls_override else settings.driver._connection
+    monkeypatch.setattr(owner, "_request_authentication", authenticate_without_tls)
+    with pytest.raises(ConfigError, match="no connection with TLS"):
+        connect(settings)
+    assert bool(logins) != calls_override
+
+
+def test_only_the_first_unverified_connection_loads_the_system_certificates(server, monkeypatch):
+    settings, loads = Settings(f"mariadb{server.replace('HOST', '127.0.0.1').partition('?')[0]}"), []
+    connect(settings).close()
+    monkeypatch.setattr("ssl.SSLContext.load_default_certs", lambda *arguments: loads.append(arguments))
+    connect(settings).close()
+    assert loads == []

@@ -62,9 +62,9 @@ def test_every_key_index_and_trigger_is_created_again(kind, url):
 @pytest.mark.parametrize("kind", ["postgresql"])
 def test_each_object_of_the_bookmarks_is_checked(kind, url):
     definitions = execute(url, DERIVED_OBJECTS[kind])
-    words = ("TRIGGER", "taskmq_limits", "flows_code", "bookmarks", "deleted_flows")
+    names = ("TRIGGER", "taskmq_limits", "flows_code", "bookmarks", "deleted_flows")
     for damage in (
-        *(statement for statement in definitions if any(word in statement for word in words)),
+        *(statement for statement in definitions if any(name in statement for name in names)),
         *(f"ALTER TABLE taskmq_{table} DROP tx CASCADE" for table in ("tasks", "flows", "limits")),
         "DROP FUNCTION taskmq_stamp CASCADE",
     ):

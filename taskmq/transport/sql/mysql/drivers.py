@@ -13,12 +13,14 @@ import sys
 from collections.abc import Mapping, Sequence
 from functools import cache
 from importlib import import_module
+from ssl import SSLSocket
 from tempfile import NamedTemporaryFile
 from time import monotonic
 from typing import Any, Protocol
 
 from taskmq._utils import system
 from taskmq._utils.extras import how_to_install
+from taskmq._utils.library_names import require_names
 from taskmq.errors import ConfigError
 from taskmq.transport.reconnect import keep_alive
 from taskmq.transport.sql.mysql.tls import Tls
@@ -169,6 +171,9 @@ class PyMysql:
                 f"mysql:// and mariadb:// need {error.name!r}, which is not installed: {how_to_install('mysql')}"
             ) from error
 
+        private_names = ("_request_authentication", "_create_ssl_ctx", "_write_bytes", "_secure")
+        require_names("PyMySQL", pymysql.connections.Connection, *private_names)
+
         class TidyConnection(pymysql.connections.Connection):
             """A connection that closes its Unix socket if connecting fails, which the driver does not do."""
 
@@ -187,8 +192,12 @@ class PyMysql:
                         raise pymysql.OperationalError(2002, error.strerror or str(error)) from error
                     self._secure = True  # as in the driver: the password may be sent over this socket
                 super().connect(sock)
+                require_names("PyMySQL", self, "_sock", "_rfile", "_read_timeout")
+                line: socket.socket = self._sock  # type: ignore[attr-defined]
+                if self.requires_tls and not isinstance(line, SSLSocket):  # in case the driver bypasses the check below
+                    self.close()
+                    raise pymysql.OperationalError(NO_TLS, NO_TLS_TEXT)
                 if not self.unix_socket:
-                    line: socket.socket = self._sock  # type: ignore[attr-defined]
                     for option, value in (keep_alive() | system.tcp_options(_SEND_OPTIONS)).items():
                         line.setsockopt(socket.IPPROTO_TCP, option, value)
 
@@ -372,6 +381,7 @@ def _aiomysql_cursor() -> type[Any]:
 
     The default class turns server notes, such as an ignored duplicate key, into Python warnings.
     """
+    require_names("aiomysql", import_module("aiomysql").Cursor, "_show_warnings")
 
     class PlainCursor(import_module("aiomysql").Cursor):  # type: ignore[misc]
         def mogrify(self, query: str, args: Any = None) -> str:
@@ -382,7 +392,7 @@ def _aiomysql_cursor() -> type[Any]:
         def _literal(self, value: Any) -> str:
             if isinstance(value, (list, tuple)):
                 return f"({','.join(map(self._literal, value))})"
-            return str(self._get_db().escape(value))
+            return str(self.connection.escape(value))
 
         async def _show_warnings(self, connection: Any) -> None: ...
 

@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 from taskmq._utils.connections import Bridge, current_session, is_async
 from taskmq._utils.connections import driver_of as _driver_of
 from taskmq._utils.fork_safety import renew_in_forks
+from taskmq._utils.library_names import require_names
 from taskmq.errors import InvalidArgument
 from taskmq.transport.external_ids import RepeatedId
 from taskmq.transport.sql.session import OwnTransactions, Session
@@ -197,6 +198,7 @@ class Awaited:
 
     def call_in_driver_thread(self, function: Callable[[Any], T]) -> T:
         """Call ``function`` with the sqlite3 connection inside aiosqlite. No other statement runs meanwhile."""
+        require_names("aiosqlite", type(self._own), "_execute", "_conn")
         return cast(T, self._execute(function, self._own._conn))
 
     def __iter__(self) -> Iterator[Any]:
