@@ -59,11 +59,12 @@ class AsyncStep:
         while True:
             if step.has_retries and (backoff := await coordinator.call_journal(step.backoff)) is not None:
                 await coordinator.wait_out(backoff)
-            await self._try()
+            if not await self._try():
+                await coordinator.hand_back()
             if step.call.is_new:
                 break
             await self._pause()
-        if step.call.failure is None:
+        if step.call.failure is None and not self._journal.running:  # a result never waits for other steps
             await coordinator.hand_back_if_due()
 
     async def _pause(self) -> None:
@@ -74,14 +75,15 @@ class AsyncStep:
         finally:
             self._journal.running.discard(self)
 
-    async def _try(self) -> None:
-        """Call the function once, and record its outcome unless it is to be retried."""
+    async def _try(self) -> bool:
+        """Call the function once, and record its outcome unless it is to be retried. Return False during a shutdown."""
         step, journal, coordinator = self._step, self._journal, self._coordinator
         # A nested step takes no slot, because the steps around it could hold them all.
         async with nullcontext() if self._is_coroutine or enclosing_steps.get() else coordinator.thread_slots:
             journal.check_active()
             await coordinator.reach_stopping_point(journal.stop_if_asked)
-            await coordinator.hand_back_if_due()
+            if await coordinator.call_journal(journal.must_hand_back):
+                return False
             failures_before, scope = coordinator.failure_count, Scope(coordinator.replay, step.key)
             journal.running.add(scope)
             task = coordinator.step_tasks[step.key] = coordinator.loop.create_task(self._call_and_record(scope))
@@ -95,6 +97,7 @@ class AsyncStep:
                 raise
         if error is not None:
             raise error
+        return True
 
     async def _leave(self, task: asyncio.Task[Any], scope: Scope, *, sibling_failed: bool) -> None:
         """Handle the cancellation of the caller.

@@ -26,6 +26,7 @@ _JOINED_VARIABLES = {"_wait": "fs", "wait_for": "fut", "_cancel_and_wait": "fut"
 """The functions of ``asyncio.tasks`` that wait for other futures, each with the variable that has those futures."""
 _TASK_GROUP_EXITS = ("TaskGroup.__aexit__", "TaskGroup._aexit")
 """The task groups of asyncio and of anyio wait here."""
+_THROTTLES = ("Semaphore.acquire", "Lock.acquire", "Queue.put", "Queue.join")
 
 
 def find_branches(owner: object) -> dict[Task, object]:
@@ -75,6 +76,13 @@ def _is_in_join(task: Task, branches: Container[object]) -> bool:
         if frame.f_globals.get("__name__") != "asyncio.queues":
             break
     return False
+
+
+def are_throttled(tasks: list[Task]) -> bool:
+    """Return whether some tasks wait for a semaphore, a lock or a queue's consumers, and the others for results."""
+    stacks = [{frame.f_code.co_qualname for frame in _awaiting_frames(task)} for task in tasks]
+    other_stacks = [stack for stack in stacks if stack.isdisjoint(_THROTTLES)]
+    return len(other_stacks) < len(stacks) and all("Queue.get" in stack for stack in other_stacks)
 
 
 def location_of(task: Task) -> str:

@@ -34,7 +34,7 @@ from taskmq._long_tasks.asyncio_timeouts import (
     position_of_expired,
     timers_around,
 )
-from taskmq._long_tasks.branches import Task, find_branches, is_busy, location_of
+from taskmq._long_tasks.branches import Task, are_throttled, find_branches, is_busy, location_of
 from taskmq._long_tasks.callers import Callers, Slots, WatchedFuture
 from taskmq._long_tasks.entries import CHILD, name_of
 from taskmq._long_tasks.failures import Failure, TimerPosition
@@ -56,6 +56,8 @@ MAX_STORE_CALLS = 4
 """The number of store calls that one attempt makes at a time."""
 BRANCH_TIMEOUT = 30.0
 """Seconds for which a busy branch delays a suspension, or the outcomes after a call that it may still make."""
+THROTTLE_TIMEOUT = 3.0
+"""Seconds for which branches behind a semaphore delay those outcomes. Only another task's handler could release it."""
 POLL_INTERVAL = 1.0
 """Seconds between polls of parked waits while the attempt keeps running."""
 MIN_TICK, MAX_TICK = 0.002, 0.1
@@ -166,7 +168,10 @@ class Coordinator:
         self._delivered_at = self._polled_at = self.loop.time()
         self._obstacles: dict[object, float] = {}
         """The time since which each obstacle has delayed the run."""
-        self._busy_task: Task | None = None
+        self._skipped_branches: set[Task | None] = set()
+        """The branches that were busy when a mark was skipped. No outcome waits for them until their next call."""
+        self._raising_tasks: list[Task | None] = []
+        """The tasks that have got a failure within the last ``LOOP_TURNS``."""
         self._supervisor: asyncio.Task[None] | None = None
         self._activity = asyncio.Event()
 
@@ -255,7 +260,7 @@ class Coordinator:
         return self._journal.ending or (handler_task is not None and handler_task.done())
 
     def _may_be_stopping(self) -> bool:
-        """Return whether a cancellation may come from the worker. The task's timeout only cancels the handler."""
+        """Return whether a cancellation may come from the worker. A soft timeout only cancels the handler."""
         handler_task = self._handler_task()
         return self._is_ending() or handler_task is None or handler_task.cancelling() > 0
 
@@ -278,17 +283,39 @@ class Coordinator:
             with self.making(call := begin_call()):
                 await self._delay_cancellation(call)
                 raise
+        if self.failure_count and key.startswith(WORK) and self._journal.runtime.defaults.failures_are_final:
+            await self._let_failures_propagate()
         await self.reach_stopping_point(partial(self._journal.check_call, key))
         if self._open_calls and key.startswith(WORK):
+            await self.hand_back_if_due()
             self.record_requested_cancellations()
         call = self.replay.begin(key, kind, is_ordered=is_ordered)
         self.note_activity()
         return call
 
+    async def _let_failures_propagate(self) -> None:
+        """Delay a branch's work after another branch's failure, and cancel the work if that failure ends the scope.
+
+        The failed branch may have released a semaphore. The work of a sibling would then make the failure final.
+        """
+        scope = self.replay.scope()
+        while self._raising_tasks and asyncio.current_task() not in self._raising_tasks and self._is_in_branch():  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        if scope.undecided and (self._has_handler_ended() if scope is self.replay.root else scope.is_over):
+            raise asyncio.CancelledError
+
+    def _forget_raising_task(self, turns: int) -> None:
+        """Remove the first of ``_raising_tasks`` after this many iterations of the event loop."""
+        if turns:
+            self.loop.call_soon(self._forget_raising_task, turns - 1)
+        else:
+            del self._raising_tasks[0]
+
     def making(self, call: Call) -> _Making:
         """Return a context manager that tracks a call until it returns or raises, and records its cancellation."""
         task = asyncio.current_task(self.loop)
         self.callers.add(task)
+        self._skipped_branches.discard(task)
         self._open_calls[call] = _Caller(task, self.loop.time(), 0 if task is None else task.cancelling(), {})
         self.loop.call_soon(self._record_timers, call)
         return _Making(partial(self._end_call, call, task))
@@ -303,7 +330,7 @@ class Coordinator:
 
         ``Task.cancel`` raises in a call only later, but the work that follows the request must make it final.
         """
-        if not (self.callers.has_cancel_request() and self._journal.is_active):
+        if not self.callers.has_cancel_request() or self._is_ending():
             return
         scope = self.replay.scope()
         for call, caller in list(self._open_calls.items()):
@@ -315,10 +342,13 @@ class Coordinator:
         caller = self._open_calls.pop(call, None)
         try:
             if error is not None and caller is not None:
-                if isinstance(error, asyncio.CancelledError) and self._journal.is_active and not call.scope.is_over:
+                if isinstance(error, asyncio.CancelledError) and not (self._is_ending() or call.scope.is_over):
                     self._record_cancellation(call, caller)
                 self._journal.release(call.key)
-                self.failure_count += isinstance(error, Exception)
+                if isinstance(error, Exception):
+                    self.failure_count += 1
+                    self._raising_tasks.append(task)
+                    self._forget_raising_task(LOOP_TURNS)
         finally:
             self.callers.remove(task)
             self.replay.finish(call)
@@ -418,7 +448,11 @@ class Coordinator:
     async def hand_back_if_due(self) -> None:
         """During a shutdown, hand the task back once its running steps have finished."""
         if await self.call_journal(self._journal.must_hand_back):
-            await self._park(_Parked(self.replay.root, pending=HAND_BACK))
+            await self.hand_back()
+
+    async def hand_back(self) -> None:
+        """Block the caller until the task is handed back."""
+        await self._park(_Parked(self.replay.root, pending=HAND_BACK))
 
     def _is_in_branch(self) -> bool:
         """Return whether the caller is neither the handler's own task nor that of the enclosing step."""
@@ -464,6 +498,10 @@ class Coordinator:
             self._supervisor = self.loop.create_task(self._supervise())
         try:
             await self.callers.block_on(parked.future)
+        except asyncio.CancelledError:
+            if parked.pending is not HAND_BACK or self._is_ending() or self._handler_task() is None:
+                raise
+            await self.hand_back()  # the shutdown has delayed the call, so the handler must not see a timeout
         finally:
             self._parked.discard(parked)
             self._timers.resume(parked.paused_timers)
@@ -579,12 +617,12 @@ class Coordinator:
         order, outcomes = scope.order, [item for item in self._marked.get(scope, []) if not item[2].future.done()]
         if order.next_mark is None or self._is_storing(scope):
             return False
-        may_wait = self._may_wait_for((scope, order.next_mark))
+        may_wait = self._may_wait_for((scope, order.next_mark), BRANCH_TIMEOUT)
         cancellation_marks = [
             parked.call.seen or () for parked in self._cancellations if parked.call and parked.scope is scope
         ]
         is_cancelling = bool(cancellation_marks) and (not is_overdue or order.is_due(min(cancellation_marks)))
-        if is_cancelling or (may_wait and self._busy_branches(scope)):
+        if is_cancelling or self._may_reach_mark(scope, [parked.call for _, _, parked in outcomes if parked.call]):
             return False
         order.stale_mark = order.next_mark
         new_outcomes = [parked for _, _, parked in sorted(outcomes) if parked.call is not None and parked.call.is_new]
@@ -602,13 +640,35 @@ class Coordinator:
             order.skip_to(mark)
         return self._wake(parked)
 
+    def _may_reach_mark(self, scope: Scope, parked_calls: list[Call]) -> bool:
+        """Return whether a busy branch may still reach the next mark. If not, stop waiting for the busy branches.
+
+        A parked call keeps its semaphore. If that call is new or has begun early, it has taken another call's slot.
+        """
+        busy_tasks = [task for task in self._busy_branches(scope) if task not in self._skipped_branches]
+        if not busy_tasks:
+            return False
+        seconds, mark = BRANCH_TIMEOUT, scope.order.next_mark or ()
+        if are_throttled(busy_tasks):
+            is_reordered = any(call.is_new or (call.began or ()) > mark for call in parked_calls)
+            seconds = 0 if is_reordered else THROTTLE_TIMEOUT
+        if self._may_wait_for((scope, mark), seconds):
+            return True
+        if seconds:
+            log.warning(
+                "the replay of task %s has waited %g s for the await at %s, and continues in another order",
+                *(self._journal.delivery.id, seconds, _locations_of(busy_tasks)),
+            )
+        self._skipped_branches.update(busy_tasks)
+        return False
+
     def _is_storing(self, scope: Scope) -> bool:
         """Return whether the next mark belongs to a new result whose write has not returned."""
         return any(call.is_new and call.seen == scope.order.next_mark for call in scope.pending)
 
-    def _may_wait_for(self, obstacle: object) -> bool:
+    def _may_wait_for(self, obstacle: object, seconds: float) -> bool:
         now = self.loop.time()
-        return now < self._obstacles.setdefault(obstacle, now) + BRANCH_TIMEOUT
+        return now < self._obstacles.setdefault(obstacle, now) + seconds
 
     def _busy_branches(self, scope: Scope) -> list[Task]:
         """Return the tasks of a scope that can still move. The tasks that finished steps have left do not count."""
@@ -655,12 +715,11 @@ class Coordinator:
         busy_tasks = self._busy_branches(self.replay.root)
         if is_handed_back or not busy_tasks:  # the next run starts immediately after a hand-back
             return True
-        if self._may_wait_for(self._delivered_at) or self._handler_task() in busy_tasks:
+        if self._may_wait_for(self._delivered_at, BRANCH_TIMEOUT) or self._handler_task() in busy_tasks:
             return False
-        locations = ", ".join(sorted({location_of(task) for task in busy_tasks}))
         self._journal.warn(
             f"it was suspended although an await outside a step had not finished after {BRANCH_TIMEOUT:g} s, "
-            f"at {locations}: move that await into a step, or end its asyncio task before waiting"
+            f"at {_locations_of(busy_tasks)}: move that await into a step, or end its asyncio task before waiting"
         )
         return True
 
@@ -706,6 +765,10 @@ class Coordinator:
         """Cancel the running coroutine functions. A function in a thread cannot be stopped."""
         while self.interruptible:
             self.interruptible.pop().cancel()
+
+
+def _locations_of(tasks: list[Task]) -> str:
+    return ", ".join(sorted({location_of(task) for task in tasks}))
 
 
 def _first_of(heap: _Heap) -> _Parked | None:

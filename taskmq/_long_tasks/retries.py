@@ -54,7 +54,7 @@ def _count_deferral(journal: Journal) -> bool:
 
 
 def _advice_for(failures: Mapping[str, Failure]) -> str:
-    final_names = [name_of(key) for key, failure in failures.items() if not failure.open and failure.count]
+    final_names = [name_of(key) for key, failure in failures.items() if not failure.open]
     spent_names = [name_of(key) for key, failure in failures.items() if failure.open and failure.spent is not None]
     sentences = []
     if final_names:

@@ -9,6 +9,8 @@ twice     A function that has returned is not called again, unless the worker di
 undone    A step does not start after the compensation or fallback for it, and no run takes both sides of a decision.
 policy    A step's function is not called after it has failed ``max_attempts`` times, until an operator retries.
 late      After a request to cancel, the handler starts no step once it has seen the result of a step that ran later.
+early     A timer that allows enough time for its steps does not expire.
+slow      Steps behind a semaphore take no longer than they would in sequence.
 value     A step or a topic gives every run the same value, and no post is read twice.
 """
 
@@ -16,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -60,11 +63,15 @@ FAILURES = (StepError, TaskFailed)
 
 @dataclass(frozen=True)
 class Program:
-    """If it ``catches`` nothing, all failures of its steps pass, so the task can succeed."""
+    """If it ``catches`` nothing, all failures of its steps pass, so the task can succeed.
+
+    It ``must_succeed`` if no step follows a failure either.
+    """
 
     body: list
     is_async: bool
     catches: bool
+    must_succeed: bool = False
 
 
 @cache
@@ -151,6 +158,23 @@ def generate_timed(seed):
 
     blocks = [[*[step()] * random.randrange(2), part()] for _ in range(random.choice([2, 3, 4]))]
     return Program([node("gather", *blocks), step(), ["sleep", "end", 2], step()], is_async=True, catches=True)
+
+
+@cache
+def generate_uncaught(seed):
+    """Return a program that catches nothing, with a listener, steps behind a semaphore and a generous timer."""
+    random, numbers = Random(seed), count()
+
+    def node(kind, *arguments):
+        return [kind, f"n{next(numbers)}", *arguments]
+
+    def step(failure_rate=0):
+        return node("step", int(random.random() < failure_rate), random.choice([0.1, 0.3]), 0)
+
+    throttled = node("throttled", [step(0.2) for _ in range(5)], random.choice([1, 2, 3]))
+    timed = node("gather", [node("in_time", [step(), step()])], [node("step", 0, 3, 0)])
+    body = [*random.sample([throttled, timed, node("listen")], 3), ["sleep", "end", 2], step()]
+    return Program(body, is_async=True, catches=False, must_succeed=True)
 
 
 def _is_block(part):
@@ -460,6 +484,28 @@ class Run:
                     group.create_task(self.block(scope, block))
         except BaseExceptionGroup as errors:
             raise errors.exceptions[0] from None
+
+    async def throttled(self, scope, name, steps, size):
+        """Run steps behind a semaphore. Each run starts them in another order, so they have no common history."""
+        semaphore, began_at = asyncio.Semaphore(size), time.monotonic()
+
+        async def run_step(node):
+            async with semaphore:
+                await self.step(node[1], *node[1:])
+
+        await asyncio.gather(*map(run_step, Random(self.observer.run_count).sample(steps, len(steps))))
+        if time.monotonic() - began_at > len(steps):
+            self.observer.fault("slow", name)
+
+    async def in_time(self, scope, name, body):
+        try:
+            await asyncio.wait_for(self.block(scope, body), 2)
+        except TimeoutError:
+            if not self.observer.has_new_code:
+                self.observer.fault("early", name)
+
+    async def listen(self, scope, name):
+        self.branch(self.call("receive", name))
 
     def raise_glitch(self, branches):
         """Raise the error outside a step with which a branch has ended. It is not stored, so it must decide nothing."""

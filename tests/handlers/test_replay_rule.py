@@ -38,6 +38,7 @@ from tests.handlers.programs import (
     drive,
     generate,
     generate_timed,
+    generate_uncaught,
 )
 from tests.simulation.patches import simulate
 from tests.sizes import extended, size
@@ -172,7 +173,8 @@ class Execution(Observer):
     def judge(self):
         task, harness = self.handle.info(), self.harness
         errors = f"{task.error} {self.previous_error * self.is_interrupted}"  # an interruption replaces the last error
-        if task.state is TaskState.FAILED and not self.program.catches and "try_again" not in errors:
+        may_fail = self.program.catches or ("try_again" in errors and not self.program.must_succeed)
+        if task.state is TaskState.FAILED and not may_fail:
             self.fault("gives up", task.error)
         is_own_error = (task.error or "").startswith(("StepError", "TaskFailed", "Glitch", "Dead", "Halt"))
         if task.state is TaskState.FAILED and not is_own_error and self.interruption not in ("crash", "timeout"):
@@ -298,6 +300,11 @@ def test_interrupted_handler_follows_the_rule(store, seeds, part, tmp_path):
 def test_handler_with_concurrent_timers_follows_the_rule(tmp_path):
     assert find_faults("memory", tmp_path, range(size(60, 200)), 0, generate_timed) is None
     assert find_faults("memory", tmp_path, range(size(5, 25)), 1, generate_timed) is None
+
+
+@extended
+def test_handler_that_catches_nothing_succeeds_without_delay(tmp_path):
+    assert find_faults("memory", tmp_path, range(size(6, 40)), 1, generate_uncaught) is None
 
 
 @pytest.mark.parametrize(

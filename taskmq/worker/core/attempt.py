@@ -70,6 +70,11 @@ class Execution(msgspec.Struct, eq=False):
         """Whether the attempt was asked to stop. An expired timeout does not count: it is reported when awaited."""
         return self.stop_requested or (self.context._cancelled and monotonic() < self.ends_at)
 
+    def time_out(self) -> None:
+        """Record that the timeout has passed, so that no further step starts."""
+        self.stop = self.stop or Stop.TIMEOUT
+        self.context.cancelled = True
+
 
 class Pause(msgspec.Struct, eq=False):
     """An attempt that is suspended until something has been awaited.

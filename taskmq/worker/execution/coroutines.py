@@ -86,15 +86,26 @@ class CoroutineRun:
 
 async def _within(attempt: Execution, pause: Pause) -> Any:
     """Await the handler within its timeout."""
-    bound = attempt.timeout
-    scope = asyncio.timeout(None if bound is None else attempt.ends_at - monotonic())
+    if attempt.timeout is None:
+        return await pause.begin()
+    task, has_expired = asyncio.current_task(), False
+    assert task is not None
+
+    def expire() -> None:
+        nonlocal has_expired
+        has_expired = True
+        attempt.time_out()
+        task.cancel()
+
+    timer = task.get_loop().call_later(attempt.ends_at - monotonic(), expire)
     try:
-        async with scope:
-            result = await pause.begin()
-    except TimeoutError as error:
-        if bound is not None and scope.expired():
-            raise timed_out(bound) from error
+        result = await pause.begin()
+    except (asyncio.CancelledError, TimeoutError) as error:
+        if has_expired:
+            raise timed_out(attempt.timeout) from error
         raise
-    if bound is not None and scope.expired() and not attempt.context._keeps_result:
-        raise timed_out(bound, "the handler stopped early")
+    finally:
+        timer.cancel()
+    if has_expired and not attempt.context._keeps_result:
+        raise timed_out(attempt.timeout, "the handler stopped early")
     return result

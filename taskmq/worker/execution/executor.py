@@ -237,8 +237,7 @@ class Executor:
         """Set ``cancelled`` for threaded handlers whose timeout has passed at ``now`` (monotonic)."""
         for attempt in list(self._running.values()):
             if now >= attempt.overdue_at and attempt.stop is None:
-                attempt.stop = Stop.TIMEOUT
-                attempt.context.cancelled = True
+                attempt.time_out()
                 log.warning(
                     "task %s (%s) runs longer than its timeout: current().cancelled is set; a thread cannot be stopped",
                     attempt.delivery.id,

@@ -25,7 +25,7 @@ from typing import Any
 from taskmq._utils.clock import monotonic
 from taskmq.message import Delivery
 from taskmq.outcome import Outcome
-from taskmq.worker.core.attempt import Pause
+from taskmq.worker.core.attempt import Execution, Pause
 from taskmq.worker.core.failure import interruption_error, timed_out
 from taskmq.worker.execution.executor import Executor
 
@@ -133,14 +133,17 @@ class Drive:
             return None
         if attempt.stop_requested:
             self._cancel()
-        return None if attempt.timeout is None else self._loop.call_later(attempt.ends_at - monotonic(), self._expire)
+        if attempt.timeout is None:
+            return None
+        return self._loop.call_later(attempt.ends_at - monotonic(), self._expire, attempt)
 
     def _cancel(self) -> None:
         if self._task is not None and self._pause.attempt is not None and not self._cancelled:
             self._cancelled = True
             self._task.cancel()
 
-    def _expire(self) -> None:
+    def _expire(self, attempt: Execution) -> None:
+        attempt.time_out()
         self._expired = True
         if self._task is not None:
             self._task.cancel()
