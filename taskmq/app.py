@@ -529,6 +529,7 @@ class App:
         queues = {task.queue for task in self.handlers.values()} or {DEFAULT_QUEUE}
         plan = Plan(value, also, DEFAULT_QUEUE if DEFAULT_QUEUE in queues else min(queues))
         plan.raised_priorities, plan.steps_inherit = self._raised_priorities, self.config._defaults.steps_inherit
+        plan.compares_encrypted_values = self.config._defaults.compares_encrypted_values
         plan.reports_abort = bool(self.hooks.aborted) and self.config._defaults.reports_aborted_roots
         receipt, queue = plan.start(self._enqueue_store, options, self.hooks, self._carriers)
         typed = typed_by({}, self.config._keyring, decoder(value))

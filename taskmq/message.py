@@ -120,6 +120,11 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
             digests += variant._own_digests()
         return digests + self.same
 
+    def _without_fingerprints(self) -> Message[R_co]:
+        """Return the message with encrypted values that are not compared. It still equals the original message."""
+        same = (*self.same, *self._own_digests())
+        return msgspec.structs.replace(self, body=with_fingerprints(self.body, ()), same=same)
+
     def _other_encryptions(self) -> list[Message]:
         """Return the message as it is compared under each further key of its producer, and as 1.1 compared it."""
         fingerprints = fingerprints_of(self.body)

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from taskmq import App, ConfigError, InvalidArgument, Limit, Retry, TaskState
 from taskmq._actions.limit_definitions import DeclaredLimits
 from taskmq._actions.schedule_options import follow_handlers
+from taskmq._handlers.code_digest import code_digest
 from taskmq.cli.limit import command
 from taskmq.schedules import interval_trigger, make_definition, put
 from taskmq.testing import Sandbox
@@ -185,7 +186,7 @@ def _app_with_function(limit_of: Callable[..., Limit | None]) -> tuple[App, Any]
 
 
 @pytest.mark.parametrize("route", ["enqueue", "ref", "step"])
-def test_backlog_follows_its_function_while_workers_run(route: str) -> None:
+def test_function_is_not_called_again_unless_its_code_has_changed(route: str) -> None:
     rates = {"a": "1/h", "b": "1/h"}
     app, call = _app_with_function(lambda customer, **_: Limit(customer, rate=rates[customer]))
     text = app.task(name="text")(lambda: "text")
@@ -201,11 +202,57 @@ def test_backlog_follows_its_function_while_workers_run(route: str) -> None:
         rates["a"] = "10/s"
         sandbox.advance("30s")
         sandbox.run("1s")
+        assert [(info.key, info.parked) for info in app.limits()] == [("a", 3), ("b", 3)]
+        new, _ = _app_with_function(lambda customer, **_: Limit(customer, rate=rates[customer]))
+        new._store = app.store
+        _start_worker(new)
+        sandbox.run("1s")
         assert [(info.key, info.parked) for info in app.limits()] == [("b", 3)]
-        rates["a"] = "1/h"
         sandbox.advance("30s")
         sandbox.run()
         assert stored_rules(app.store).text == ""
+
+
+@pytest.mark.parametrize(("defaults", "slots"), [("", 5), ("1.0", 1), ("1.1", 1), ("1.2", 5), ("1.3", 1)])
+@pytest.mark.parametrize("body", [None, b'{"args":["a"],"computed_limit":true}'], ids=["current", "stored by 1.2"])
+def test_setting_decides_whether_a_new_function_is_called(
+    defaults: str, slots: int, body: bytes | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TASKMQ_DEFAULTS", defaults)
+    (old, call), (new, _) = _app_with_function(lambda: Limit("api", 1)), _app_with_function(lambda: Limit("api", 5))
+    new._store, message = old.store, call.message("a")
+    old.enqueue_many([replace(message, body=body or message.body)])
+    _start_worker(new)
+    assert _slots(new, Limit("api", 1)) == slots
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "limit = lambda: NUMBER",
+        "limit = lambda slots=NUMBER: slots",
+        "PLANS = {'trial': [NUMBER]}\nlimit = lambda: PLANS['trial']",
+        "def slots(): return NUMBER or slots()\nlimit = lambda: slots()",
+        "limit = (lambda slots, state: lambda: slots or state)(NUMBER, object())",
+        "import functools\nlimit = functools.partial(lambda slots: slots, NUMBER)",
+        "class Plan:\n def __call__(self): return NUMBER\nlimit = Plan()",
+        "class Plan:\n def limit(self): return NUMBER\nlimit = Plan().limit",
+    ],
+)
+def test_digest_of_a_function_depends_on_its_numbers_and_not_on_its_line(source: str) -> None:
+    def digest_with(number: str, prefix: str = "") -> str:
+        namespace: dict[str, Any] = {}
+        exec(prefix + source.replace("NUMBER", number), namespace)
+        return code_digest(namespace["limit"])
+
+    assert digest_with("1") == digest_with("1", "unused = 3\n") != digest_with("2")
+
+
+def test_keyed_workflow_is_a_duplicate_after_its_limit_function_was_rewritten() -> None:
+    old, old_call = _app_with_function(lambda: Limit("api", 1))
+    new, new_call = _app_with_function(lambda: Limit("api", n=1))
+    new._store = old.store
+    assert old.start(old_call.step("a"), key="k").id == new.start(new_call.step("a"), key="k").id
 
 
 def _fail() -> Limit:

@@ -5,6 +5,8 @@ their limit keys and in their queues. If all sampled tasks with one copy of a li
 the same key, those numbers replace the copy (limit_definitions.py). The sample is repeated while the worker runs, so a
 replacement lasts only as long as waiting tasks confirm it. A constant that has replaced a function is treated
 as a function with that result.
+
+A function may read the state of its caller, so it is not called for a task that got its limit from the same code.
 """
 
 from __future__ import annotations
@@ -34,11 +36,12 @@ Copy = tuple[str, str]
 
 
 def handlers_with_limits(handlers: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the handlers that declare a limit, as a function or a constant, by name and by alias."""
+    """Return the handlers whose limit, a function or a constant, applies to waiting tasks, by name and by alias."""
     return {
         name: task
         for task in handlers.values()
-        if "limit" in task._handler_functions or task._handler_fields.get("limit") is not None
+        if ("limit" in task._handler_functions and task._app.config._defaults.recomputes_limits)
+        or task._handler_fields.get("limit") is not None
         for name in (task.name, *task.aliases)
     }
 
@@ -70,7 +73,9 @@ def changed_copies(
             stored = envelope.decode(message.body)
             if not (stored.computed_limit or copy in former_constants.get(message.handler, ())):
                 continue  # the producer has chosen the limit
-            limit = compute_limit(task, stored)
+            function = task._handler_functions.get("limit")
+            is_current = function is not None and function.code_digest == stored.limit_code
+            limit = message.limit if is_current else compute_limit(task, stored)
         except TaskMQError:
             limit = None
         labels[copy].add(label_of(limit) if limit is not None and limit.key == key else label)

@@ -6,11 +6,12 @@ fields of ``Defaults``, and never compare version numbers.
 
 from __future__ import annotations
 
+import math
 from typing import NamedTuple
 
 
 class Defaults(NamedTuple):
-    """The meanings that differ between releases. The default of each field is the meaning of 1.1.
+    """The meanings that differ between releases. The default of each field applies without the setting.
 
     * ``steps_inherit``: The steps of a workflow inherit the partition, priority, tags and headers of their origin.
     * ``failed_tasks_take_messages``: A FAILED task accepts messages, which it reads if it is retried.
@@ -25,6 +26,15 @@ class Defaults(NamedTuple):
     * ``reports_aborted_roots``: The root of a workflow reaches the ``aborted`` hooks, as other tasks do.
     * ``sandbox_calls_aborted``: ``Sandbox.run`` calls the ``aborted`` hooks.
     * ``resets_celery_retries``: An operator's retry sets a Celery task's ``request.retries`` back to 0.
+    * ``spends_step_retries``: A step whose own ``retry=`` is used up runs again only after an operator's retry.
+    * ``max_renewals``: How often progress renews the retry budget between two suspensions.
+    * ``keeps_seen_last_attempt``: Progress renews nothing once the handler has read ``attempt`` in its last attempt.
+    * ``waits_for_busy_branches``: An ``await`` outside a step delays a suspension.
+    * ``calls_dead_before_after_run``: ``dead`` precedes the ``after_run`` hooks, and so also the store's decision.
+    * ``combines_partition_and_order``: ``using(partition=…)`` keeps a handler's order, and the other way round.
+    * ``compares_encrypted_values``: A repeated call or message with another encrypted value is a conflict.
+    * ``recomputes_limits``: A worker calls a limit function whose code has changed for the waiting tasks.
+    * ``logs_changes``: A worker warns where a program of 1.1 may rely on a meaning that only ``"1.1"`` restores.
     """
 
     steps_inherit: bool = True
@@ -40,10 +50,50 @@ class Defaults(NamedTuple):
     reports_aborted_roots: bool = False
     sandbox_calls_aborted: bool = False
     resets_celery_retries: bool = False
+    spends_step_retries: bool = True
+    max_renewals: float = 100
+    keeps_seen_last_attempt: bool = True
+    waits_for_busy_branches: bool = True
+    calls_dead_before_after_run: bool = False
+    combines_partition_and_order: bool = True
+    compares_encrypted_values: bool = True
+    recomputes_limits: bool = True
+    logs_changes: bool = True
 
 
+class _Unset(str):
+    """The value of an app without the setting. It equals "1.1", which ``Config.defaults`` has always shown."""
+
+    __slots__ = ()
+
+
+UNSET = _Unset("1.1")
+STANDARD = Defaults()
+"""The meanings without the setting. They never change."""
+
+_VERSION_1_1 = Defaults(
+    spends_step_retries=False,
+    max_renewals=math.inf,
+    keeps_seen_last_attempt=False,
+    waits_for_busy_branches=False,
+    calls_dead_before_after_run=True,
+    combines_partition_and_order=False,
+    compares_encrypted_values=False,
+    recomputes_limits=False,
+    logs_changes=False,
+)
+_VERSION_1_2 = Defaults(
+    failures_are_final=True,
+    copies_errors=True,
+    marks_non_json_errors=False,
+    batches_children=True,
+    reports_aborted_roots=True,
+    sandbox_calls_aborted=True,
+    resets_celery_retries=True,
+    logs_changes=False,
+)
 BY_VERSION = {
-    "1.0": Defaults(
+    "1.0": _VERSION_1_1._replace(
         steps_inherit=False,
         failed_tasks_take_messages=False,
         pipes_show_waits=False,
@@ -51,18 +101,14 @@ BY_VERSION = {
         storage_errors_end_task=False,
         keeps_caught_failures=False,
         marks_non_json_errors=False,
+        max_renewals=0,
     ),
-    "1.1": Defaults(),
-    "1.2": Defaults(
-        failures_are_final=True,
-        copies_errors=True,
-        marks_non_json_errors=False,
-        batches_children=True,
-        reports_aborted_roots=True,
-        sandbox_calls_aborted=True,
-        resets_celery_retries=True,
-    ),
+    "1.1": _VERSION_1_1,
+    "1.2": _VERSION_1_2,
+    "1.3": _VERSION_1_2._replace(keeps_seen_last_attempt=False, recomputes_limits=False),
 }
-DEFAULT_VERSION = "1.1"
-"""The value of an app that does not have the setting. It never changes."""
-STANDARD = BY_VERSION[DEFAULT_VERSION]
+
+
+def defaults_for(setting: str) -> Defaults:
+    """Return the meanings that a value of the setting chooses."""
+    return STANDARD if isinstance(setting, _Unset) else BY_VERSION[setting]

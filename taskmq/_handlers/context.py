@@ -115,7 +115,8 @@ class Context(LongTaskMethods):
     def attempt(self) -> int:
         """The number of this attempt, starting at 1. A long task's progress sets it back for the next attempt.
 
-        If the handler reads it and finds the last attempt, that attempt stays the last.
+        Without the setting ``defaults``, or with ``"1.2"``, an attempt stays the last once the handler has read here
+        that it is.
         """
         self._saw_last_attempt = self._delivery.attempt >= self._delivery.max_attempts
         return self._delivery.attempt

@@ -38,17 +38,26 @@ class PartitionOptions(NamedTuple):
 
 
 def apply_call(
-    declared: Mapping[str, Any], functions: Mapping[str, F], call: Mapping[str, Any], call_fields: Mapping[str, Any]
+    declared: Mapping[str, Any],
+    functions: Mapping[str, F],
+    call: Mapping[str, Any],
+    call_fields: Mapping[str, Any],
+    *,
+    combines: bool,
 ) -> tuple[PartitionOptions, dict[str, F]]:
     """Return the constant options and the remaining option functions, after a call has replaced the handler's.
 
     ``declared`` has the handler's fields, and ``call`` has the options of ``using``, whose fields are ``call_fields``.
+    Unless the app ``combines`` the two options, or the handler declares both, either option replaces the other.
     """
     values, passed = PartitionOptions.of(declared)._asdict(), PartitionOptions.of(call_fields)._asdict()
     replaced = {name for name in OPTIONS if name in call or passed[name] is not None}
     declares_partition = values["partition"] is not None or "partition" in functions
     if "partition" in call and call["partition"] is None and not declares_partition:
         replaced.add("ordered_by")  # the order is the handler's only partition
+    declares_order = values["ordered_by"] is not None or "ordered_by" in functions
+    if replaced and not (combines or (declares_partition and declares_order)):
+        replaced.update(OPTIONS)
     values |= {name: passed[name] for name in replaced}
     replaced |= call_fields.keys() - {"partition"}
     return PartitionOptions(**values), {name: function for name, function in functions.items() if name not in replaced}

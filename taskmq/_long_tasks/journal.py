@@ -59,8 +59,6 @@ FLUSH_INTERVAL = 1.0
 """Seconds between two writes of a task's cursors and other deferred values."""
 MAX_WAIT = 60.0
 """Seconds for which a call is retried while the store is full or locked, unless the lease is shorter."""
-MAX_RENEWALS = 100
-"""How often progress renews the retry budget between two suspensions."""
 MAX_CURSOR_REPLAYS = 1000
 """How often a test replays one task after it has moved a cursor."""
 FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 1.0
@@ -124,7 +122,7 @@ class Journal:
         delivery: Delivery,
         must_stop: Callable[[], bool] = lambda: True,  # without a handler, nothing waits for the end of an outage
         on_load: Callable[[Mapping[str, str]], object] = bool,
-        is_last_attempt: Callable[[], bool] = bool,
+        saw_last_attempt: Callable[[], bool] = bool,
     ) -> None:
         self.runtime = runtime
         self.delivery = delivery
@@ -141,7 +139,7 @@ class Journal:
         self.lock = threading.RLock()
         self._on_load = on_load
         self._must_stop = self._must_stop_waiting = must_stop
-        self._is_last_attempt = is_last_attempt
+        self._saw_last_attempt = saw_last_attempt
         self._is_aborted = False
         self._checked_store: Checkpoints | None = None
         self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
@@ -174,6 +172,11 @@ class Journal:
     def is_stop_requested(self) -> bool:
         """Whether the worker has asked the handler to stop."""
         return self._must_stop()
+
+    @property
+    def is_last_attempt(self) -> bool:
+        """Whether no retry may follow despite progress, because the handler has seen that this attempt is the last."""
+        return self.runtime.defaults.keeps_seen_last_attempt and self._saw_last_attempt()
 
     def check_active(self) -> None:
         """Raise if the attempt must not do more work."""
@@ -441,7 +444,7 @@ class Journal:
         self.stream.seal()
         if not self.has_progressed:
             self.has_progressed = True
-            if self.delivery.epoch > 1 and not (self.delivery.attempt > 1 and self._is_last_attempt()):
+            if self.delivery.epoch > 1 and not (self.delivery.attempt > 1 and self.is_last_attempt):
                 self._renew(initial_cursors)
 
     def _renew(self, initial_cursors: str | None) -> None:
@@ -449,7 +452,7 @@ class Journal:
         last = renewal_in(values)
         suspended_in = int(values.get(SUSPENDED, "0").partition(" ")[0])
         count = (0 if suspended_in >= last.epoch else last.count) + is_retry
-        if count <= MAX_RENEWALS:
+        if count <= self.runtime.defaults.max_renewals:
             forgiven, self.has_renewed = self._forgiven_attempts + self.delivery.attempt - 1, True
             self.defer(RENEWED, json_entry(Renewal(self.delivery.epoch, forgiven, initial_cursors, count)))
 

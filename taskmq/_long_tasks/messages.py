@@ -92,9 +92,9 @@ def check_sendable(store: object, task: TaskInfo, outgoing: Outgoing, defaults: 
     if stored:
         stored |= checkpoints.load_checkpoints([task.id], companion_of(key))[0]
     if earlier_message(key, stored) == key:
-        _raise_for(Sent("exists", stored[key]), task.id, outgoing)
+        _raise_for(Sent("exists", stored[key]), task.id, outgoing, defaults)
     elif not stored and _is_closed(task, defaults):
-        _raise_for(Sent("finished"), task.id, outgoing)
+        _raise_for(Sent("finished"), task.id, outgoing, defaults)
 
 
 def _is_closed(task: TaskInfo, defaults: Defaults) -> bool:
@@ -121,11 +121,11 @@ def send(
         sent = checkpoints.send_message(task_id, key, Entry(data).text())
     else:
         sent = joining_of(store, "connection=").send_within(task_id, key, Entry(data).text(), connection)
-    _raise_for(sent, task_id, outgoing)
+    _raise_for(sent, task_id, outgoing, defaults)
     return sent.status == "stored"
 
 
-def _raise_for(sent: Sent, task_id: str, outgoing: Outgoing) -> None:
+def _raise_for(sent: Sent, task_id: str, outgoing: Outgoing, defaults: Defaults) -> None:
     """Raise unless the message was stored, now or earlier."""
     key, data, label, advice = outgoing
     if sent.status == "missing":
@@ -142,7 +142,7 @@ def _raise_for(sent: Sent, task_id: str, outgoing: Outgoing) -> None:
         if key.startswith(POST):  # a retry from a checkpoint has dropped the earlier post
             raise MessageConflict(f"task {task_id} has dropped {label}: {advice}")
         raise MessageConflict(f"{label} is too late: task {task_id} has timed out waiting for it")
-    if sent.status == "conflict" or (existing is not None and not values.same_value(existing.value, data)):
+    if sent.status == "conflict" or (existing is not None and not values.same_value(existing.value, data, defaults)):
         raise MessageConflict(
             f"task {task_id} already has {label} with another value than "
             f"{short(values.decode(data, values.UNTYPED))}: {advice}"

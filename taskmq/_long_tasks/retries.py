@@ -41,7 +41,17 @@ def prepare_retry(replay: Replay, children: Children | None, error: BaseExceptio
         if any(is_final or failure.spent is not None for failure in failures.values()) and _count_deferral(journal):
             text = f"the task was deferred {MAX_IDLE_DEFERRALS} times in a row without progress"
             journal.fatal = permanent(TaskMQError(text))
+    if journal.runtime.defaults.logs_changes and (spent_names := _spent_names(failures)):
+        log.warning(
+            "a retry of task %s (%s) does not call step %r again, because the step's own retry= is used up. Version "
+            '1.1 called it again: to restore that, set App(defaults="1.1"), or call task.try_again(%r) before raising',
+            *(journal.delivery.id, journal.delivery.handler, spent_names[0], spent_names[0]),
+        )
     return _advice_for(failures)
+
+
+def _spent_names(failures: Mapping[str, Failure]) -> list[str]:
+    return [name_of(key) for key, failure in failures.items() if failure.open and failure.spent is not None]
 
 
 def _count_deferral(journal: Journal) -> bool:
@@ -55,7 +65,6 @@ def _count_deferral(journal: Journal) -> bool:
 
 def _advice_for(failures: Mapping[str, Failure]) -> str:
     final_names = [name_of(key) for key, failure in failures.items() if not failure.open]
-    spent_names = [name_of(key) for key, failure in failures.items() if failure.open and failure.spent is not None]
     sentences = []
     if final_names:
         names = ", ".join(map(repr, final_names[:MAX_NAMES]))
@@ -63,7 +72,7 @@ def _advice_for(failures: Mapping[str, Failure]) -> str:
             f"{names} failed and will not run again, because other steps followed. "
             f"If that is safe, call task.try_again({names}) before raising"
         )
-    if spent_names:
+    if spent_names := _spent_names(failures):
         names = ", ".join(map(repr, spent_names[:MAX_NAMES]))
         sentences.append(f"{names} has used up its own retries, and runs again only if an operator retries the task")
     return ". ".join(sentences)

@@ -190,7 +190,7 @@ class Step:
             summary = capture(error).summary
             journal.defer(key, replace(entry, value=msgspec.Raw(b"%d" % tries), until=until, error=summary))
         else:
-            replays = journal.replays()
+            replays = journal.replays() if journal.runtime.defaults.spends_step_retries else None
             with journal.lock:  # no write may store only one of the two
                 if tries > 1:
                     journal.defer(key, entry)

@@ -369,6 +369,8 @@ class Plan:
 
     steps_inherit = True
     """Whether the steps inherit the priority, tags and headers of ``app.start``. They always get its partition."""
+    compares_encrypted_values = True
+    """Whether an idempotency key compares the encrypted arguments of the steps."""
     reports_abort = False
     """Whether the root reaches the ``aborted`` hooks."""
 
@@ -569,7 +571,8 @@ class Plan:
         if keyring is None:
             return root
         fingerprints = keyring.call_fingerprints(key, plaintext_hash.digest())
-        return msgspec.structs.replace(root, body=with_fingerprints(root.body, fingerprints))
+        root = msgspec.structs.replace(root, body=with_fingerprints(root.body, fingerprints))
+        return root if self.compares_encrypted_values else root._without_fingerprints()
 
     def _with_content(self, root: Message, labels: Heritage) -> Message:
         """Return the root with the digests of the whole workflow, whose steps inherit these labels.

@@ -347,6 +347,7 @@ class DjangoApp(App):
     def _defer_workflow(self, plan: Plan, decode: Callable[[Any], Any], options: PublishOptions) -> Handle[Any]:
         workflow, plan.raised_priorities = new_workflow(), self._raised_priorities
         plan.steps_inherit = self.config._defaults.steps_inherit
+        plan.compares_encrypted_values = self.config._defaults.compares_encrypted_values
         plan.reports_abort = bool(self.hooks.aborted) and self.config._defaults.reports_aborted_roots
         root, typed = plan._root(workflow, options), typed_by({}, self.config._keyring, decode)
         steps = [call.message(workflow, gated=False, guards=()) for call in plan.calls]

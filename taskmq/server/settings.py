@@ -7,7 +7,7 @@ import socket
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from taskmq._config.defaults import BY_VERSION, Defaults
+from taskmq._config.defaults import Defaults, defaults_for
 from taskmq._config.sources import find
 from taskmq._protocol.codes import MAX_BATCH_BODY, MAX_MESSAGE, MAX_PAYLOAD
 from taskmq._utils.urls import address_of, is_loopback
@@ -72,7 +72,7 @@ class Settings:
     body_idle: float = 30.0
     write_stall: float = 30.0
     grace: float = 10.0
-    defaults: Defaults = field(default_factory=lambda: BY_VERSION[find("defaults")])
+    defaults: Defaults = field(default_factory=lambda: defaults_for(find("defaults")))
 
     def __post_init__(self) -> None:
         if (self.tls_cert is None) is not (self.tls_key is None):

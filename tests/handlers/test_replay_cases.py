@@ -28,6 +28,7 @@ from taskmq import (
     TaskState,
     current,
 )
+from taskmq._config.defaults import UNSET
 from taskmq._long_tasks import concurrency
 from taskmq._long_tasks.order import mark_between
 from taskmq.outcome import Defer as Deferred
@@ -132,7 +133,7 @@ def test_endless_deferrals_after_a_final_failure_end(app):
     assert (task.state, task.epoch, "try_again('bob')" in task.error) == (TaskState.FAILED, 101, True)
 
 
-@pytest.mark.parametrize("defaults", ["1.1", "1.2"])
+@pytest.mark.parametrize("defaults", [UNSET, "1.2"])
 def test_only_an_operator_renews_the_policy_of_a_step(defaults):
     calls, app = [], App("memory://", defaults=defaults)
     transfer = failing([OSError()], calls)

@@ -87,7 +87,7 @@ def create_app(run: Run, release: int, *, is_worker: bool) -> App:
     """Return the app of one process. From release 2, handlers have another parameter, and there is a new handler."""
     history = run.history
     keys = ["k" * 43 + "="]
-    settings = {"lease": history.lease, "grace": history.grace, "defaults": "1.2" if run.generated else "1.1"}
+    settings = {"lease": history.lease, "grace": history.grace} | ({"defaults": "1.2"} if run.generated else {})
     app = App("memory://", queues=QUEUES, encryption_keys=keys, task_log=True, **settings)
     _add_work_handlers(app, run, release if is_worker else 2)
     _add_wrappers(app, run)

@@ -68,8 +68,8 @@ async def send_message(call: Call) -> Reply:
     sent = await call.on_thread(_on_store, call, lambda store: store.send_message(info.id, body.key, body.data))
     call.node.claims.wake(call.identity.environment_id, info.queue)
     if sent.existing is not None and not call.access.allows(READ, info.queue):
-        existing = parse_entry(sent.existing)
-        if not existing.timed_out and not same_value(existing.value, parse_entry(body.data).value):
+        existing, defaults = parse_entry(sent.existing), call.node.settings.defaults
+        if not existing.timed_out and not same_value(existing.value, parse_entry(body.data).value, defaults):
             sent = Sent("conflict")
     return data_reply(sent)
 

@@ -72,4 +72,5 @@ def _with_limit(task: Task[..., Any], delivery: Delivery) -> WithLimit | None:
         return None
     stored = envelope.decode(delivery.body)
     limit = compute_limit(task, stored)
-    return None if limit is None else WithLimit(limit, envelope.encode(replace(stored, computed_limit=True)))
+    stored = replace(stored, computed_limit=True, limit_code=task._handler_functions["limit"].code_digest)
+    return None if limit is None else WithLimit(limit, envelope.encode(stored))

@@ -7,6 +7,7 @@ store with ``Endings`` records a *pending death* (``transport/endings.py``), so 
 from __future__ import annotations
 
 import contextvars
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import compress
@@ -27,7 +28,9 @@ from taskmq.transport.endings import Endings, PendingEnding, records_endings
 from taskmq.transport.markers import supports
 
 if TYPE_CHECKING:
-    from taskmq._handlers.hooks import Hooks, RemainingHooks
+    from taskmq._handlers.hooks import Hook, Hooks, RemainingHooks
+
+log = logging.getLogger("taskmq.worker")
 
 
 class Death(NamedTuple):
@@ -69,11 +72,12 @@ class Death(NamedTuple):
 class DeathContexts:
     """The contexts of the attempts whose outcome is ``Dead``, until the store has decided. Safe from any thread."""
 
-    def __init__(self, hooks: Hooks, host: Host | None) -> None:
+    def __init__(self, hooks: Hooks, host: Host | None, *, logs_changes: bool) -> None:
+        self._may_warn = logs_changes
         self._hooks = hooks
         self._host = host
-        self.contexts: dict[tuple[str, int], tuple[contextvars.Context, Context]] = {}
-        """The context variables and the task's context, by task id and epoch."""
+        self.contexts: dict[tuple[str, int], tuple[contextvars.Context, Context] | None] = {}
+        """The context variables and the task's context, by task id and epoch. None if the hooks have been called."""
 
     @property
     def has_hooks(self) -> bool:
@@ -84,15 +88,30 @@ class DeathContexts:
         """Keep a copy of the current context variables for the delivery's ``dead`` hooks."""
         if self._hooks.dead:
             self.contexts[delivery.id, delivery.epoch] = contextvars.copy_context(), context
+        if self._may_warn and _has_app_hook(self._hooks.dead) and _has_app_hook(self._hooks.after_run):
+            self._may_warn = False
+            log.warning(
+                "the hook dead is called after after_run, and version 1.1 called it before. If it uses a session that "
+                'after_run commits or closes, give it its own, or set App(defaults="1.1"). Any value of defaults '
+                "turns this warning off"
+            )
+
+    def remember_reported(self, delivery: Delivery) -> None:
+        """Record that the attempt itself has called the delivery's ``dead`` hooks."""
+        if self._hooks.dead:
+            self.contexts[delivery.id, delivery.epoch] = None
 
     def forget(self, task_id: str, epoch: int) -> None:
         """Drop the context of an attempt that has not made its task FAILED."""
         self.contexts.pop((task_id, epoch), None)
 
-    def take(self, delivery: Delivery) -> tuple[contextvars.Context, Context]:
-        """Return the contexts for a delivery's hooks. They are new if its handler has not finished in this process."""
-        if (contexts := self.contexts.pop((delivery.id, delivery.epoch), None)) is not None:
-            return contexts
+    def take(self, delivery: Delivery) -> tuple[contextvars.Context, Context] | None:
+        """Return the contexts for a delivery's hooks, or None if the hooks have been called.
+
+        The contexts are new if the delivery's handler has not finished in this process.
+        """
+        with suppress(KeyError):
+            return self.contexts.pop((delivery.id, delivery.epoch))
         body = envelope.Envelope()
         with suppress(InvalidArgument):
             body = envelope.decode(delivery.body)
@@ -102,8 +121,14 @@ class DeathContexts:
 
     def call_hooks(self, death: Death, run: Callable[[RemainingHooks], object] | None) -> None:
         """Call the ``dead`` hooks in this thread. ``run`` runs async hooks."""
-        variables, context = self.take(death.delivery)
-        variables.run(self._hooks.fire, "dead", context, death.outcome, run=run)
+        if (contexts := self.take(death.delivery)) is not None:
+            variables, context = contexts
+            variables.run(self._hooks.fire, "dead", context, death.outcome, run=run)
+
+
+def _has_app_hook(hooks: Sequence[Hook]) -> bool:
+    """Return whether one of the hooks does not belong to an integration of taskmq."""
+    return any(not str(getattr(hook, "__module__", "")).startswith("taskmq.") for hook in hooks)
 
 
 def confirm_deaths(store: Store, deaths: Sequence[Death]) -> list[bool]:

@@ -127,7 +127,7 @@ class Executor:
         self.classifier: Classifier = Classifier(
             app.config, app.hooks, self.runtime, rng or Random(), host.worker if host else ""
         )
-        self.deaths = DeathContexts(app.hooks, host)
+        self.deaths = DeathContexts(app.hooks, host, logs_changes=app.config._defaults.logs_changes)
         self.runtime.cancel = self.cancel
         self.runtime.keyring = app.config._keyring
         self.runtime.defaults = app.config._defaults
@@ -440,7 +440,7 @@ class Executor:
                 ended, error, advice = yield from long_tasks.end_attempt(attempt, journal, result, error)
             self._running.pop(id(attempt.delivery), None)
             if ended is None and journal is not None:
-                if journal.has_renewed and attempt.delivery.attempt > 1 and not attempt.context._saw_last_attempt:
+                if journal.has_renewed and attempt.delivery.attempt > 1 and not journal.is_last_attempt:
                     attempt.delivery = msgspec.structs.replace(attempt.delivery, attempt=1)
                 if journal.fatal is not None:
                     ended = self.classifier.of_fatal_error(attempt, journal.fatal)
@@ -502,7 +502,12 @@ class Executor:
                 yield from self._call_hooks("failed", item.context, item.failure)
                 item.failure = None  # break the reference cycle through the traceback
             if type(ended) is outcome.Dead:
-                self.deaths.remember(item.delivery, item.context)
+                is_early = self.runtime.defaults.calls_dead_before_after_run and not attempt.stop_requested
+                if is_early and self._hooks.after_run:
+                    yield from self._call_hooks("dead", item.context, ended)
+                    self.deaths.remember_reported(item.delivery)
+                else:
+                    self.deaths.remember(item.delivery, item.context)
         if self._hooks.after_run:
             yield from self._call_hooks("after_run", attempt.context, reported)
         return reported

@@ -1,0 +1,58 @@
+"""Identify the code of a function, so that a worker can tell whether a producer has run another version of it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from types import CodeType, FunctionType, MethodType
+from zlib import crc32
+
+from taskmq.queue import Limit, Rate
+
+_CONSTANT_TYPES = (str, bytes, int, float, type(None), Limit, Rate)
+_MAX_DEPTH = 20
+
+
+def code_digest(function: Callable[..., object]) -> str:
+    """Return eight hexadecimal digits that depend on a function, and on the constants and helpers that it names now."""
+    return f"{crc32(_describe(function, set(), 0).encode()):08x}"
+
+
+def _describe(value: object, visited_ids: set[int], depth: int) -> str:
+    """Return a text that is the same in every process, and has no file names or line numbers."""
+    if issubclass(type(value), _CONSTANT_TYPES):  # isinstance would evaluate a lazy object, such as Django's settings
+        return repr(value)
+    if id(value) in visited_ids or depth > _MAX_DEPTH:
+        return ""
+    if type(value) in (list, dict, FunctionType):
+        visited_ids.add(id(value))
+    parts = [_describe(part, visited_ids, depth + 1) for part in _parts_of(value)]
+    return f"({','.join(sorted(parts) if type(value) in (set, frozenset, dict) else parts)})"
+
+
+def _parts_of(value: object) -> Iterator[object]:
+    if type(value) is FunctionType:
+        yield from (value.__code__, value.__defaults__, value.__kwdefaults__)
+        for cell in value.__closure__ or ():
+            with suppress(ValueError):  # the variable has no value yet
+                yield cell.cell_contents
+        for named_value in map(value.__globals__.get, value.__code__.co_names):
+            if type(named_value) is not FunctionType or _package_of(named_value) == _package_of(value):
+                yield named_value
+    elif type(value) is CodeType:
+        yield from (value.co_code, value.co_names, value.co_consts)
+    elif type(value) is MethodType:
+        yield value.__func__
+    elif type(value) is partial:
+        yield from (value.func, value.args, value.keywords)
+    elif type(value) is dict:
+        yield from value.copy().items()
+    elif type(value) is list or type(value) is tuple or type(value) is set or type(value) is frozenset:
+        yield from tuple(value)
+    elif type(method := vars(type(value)).get("__call__")) is FunctionType:
+        yield method
+
+
+def _package_of(function: FunctionType) -> str:
+    return (function.__module__ or "").partition(".")[0]
