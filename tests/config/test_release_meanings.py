@@ -93,7 +93,7 @@ def test_number_of_renewals(app, defaults):
 
 
 @pytest.mark.simulated
-def test_suspension_beside_a_busy_branch(defaults):
+def test_suspension_despite_a_busy_branch(defaults):
     app, began_at = App("memory://"), time.monotonic()
 
     @app.task(name="agent")

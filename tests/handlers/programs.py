@@ -72,6 +72,7 @@ class Program:
     is_async: bool
     catches: bool
     must_succeed: bool = False
+    timeout: float | None = None
 
 
 @cache
@@ -171,10 +172,11 @@ def generate_uncaught(seed):
     def step(failure_rate=0):
         return node("step", int(random.random() < failure_rate), random.choice([0.1, 0.3]), 0)
 
-    throttled = node("throttled", [step(0.2) for _ in range(5)], random.choice([1, 2, 3]))
-    timed = node("gather", [node("in_time", [step(), step()])], [node("step", 0, 3, 0)])
-    body = [*random.sample([throttled, timed, node("listen")], 3), ["sleep", "end", 2], step()]
-    return Program(body, is_async=True, catches=False, must_succeed=True)
+    payouts = node("throttle", [step(), step(0.7), step(), step(), step()], random.choice([1, 2, 3]))
+    timed_steps = node("gather", [node("in_time", [step(), step()])], [node("step", 0, 3, 0)])
+    body = [*random.sample([payouts, timed_steps, node("listen")], 3), ["sleep", "end", 2], step()]
+    body = [node("hang"), *body] if seed % 2 else body
+    return Program(body, is_async=True, catches=False, must_succeed=True, timeout=60)
 
 
 def _is_block(part):
@@ -485,7 +487,7 @@ class Run:
         except BaseExceptionGroup as errors:
             raise errors.exceptions[0] from None
 
-    async def throttled(self, scope, name, steps, size):
+    async def throttle(self, scope, name, steps, size):
         """Run steps behind a semaphore. Each run starts them in another order, so they have no common history."""
         semaphore, began_at = asyncio.Semaphore(size), time.monotonic()
 
@@ -503,6 +505,14 @@ class Run:
         except TimeoutError:
             if not self.observer.has_new_code:
                 self.observer.fault("early", name)
+
+    async def hang(self, scope, name):
+        """Exceed the task's timeout once, and clean up after a cancellation."""
+        try:
+            await self.step(scope, name, seconds=0 if self.observer.calls[name] else 100)
+        except asyncio.CancelledError:
+            await self.step(scope, f"undo {name}")
+            raise
 
     async def listen(self, scope, name):
         self.branch(self.call("receive", name))

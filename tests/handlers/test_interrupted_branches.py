@@ -11,14 +11,13 @@ import pytest
 from taskmq import App, Retry, current
 from taskmq.outcome import Ack, Defer
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.worker.execution import long_tasks
 from taskmq.worker.execution.executor import Executor
 from tests.handlers.test_replay_rule import Harness
 from tests.simulation.patches import simulate
 
 
 @pytest.fixture
-def run_attempts(tmp_path):
+def run_attempts(tmp_path, slow_handler_thread):
     """Return a function that runs a task to its end in simulated time, and returns the outcomes of its attempts."""
 
     def run(handler, **options):
@@ -33,13 +32,6 @@ def run_attempts(tmp_path):
             return outcomes
 
     return run
-
-
-@pytest.fixture(autouse=True)
-def _slow_handler_thread(monkeypatch):
-    """Let the event loop run between the end of a coroutine and the end of its attempt, as on a busy worker."""
-    end_attempt = long_tasks.end_attempt
-    monkeypatch.setattr(long_tasks, "end_attempt", lambda *args: time.sleep(0.5) or end_attempt(*args))
 
 
 @pytest.mark.parametrize("listener", ["branch", "coroutine step", "plain step"])
@@ -150,8 +142,8 @@ def test_replay_in_another_order_waits_at_most_once(run_attempts, pool, directio
 
 @pytest.mark.parametrize("join", ["gather", "group"])
 @pytest.mark.parametrize("size", [1, 3])
-@pytest.mark.parametrize("place", ["handler", "step", "wait_for"])
-def test_sibling_behind_a_semaphore_is_no_compensation(run_attempts, join, size, place):
+@pytest.mark.parametrize("wrapper", ["handler", "step", "wait_for"])
+def test_sibling_behind_a_semaphore_is_no_compensation(run_attempts, join, size, wrapper):
     payments, errors = [], [ConnectionError()]
 
     async def transfer(seller):
@@ -163,7 +155,7 @@ def test_sibling_behind_a_semaphore_is_no_compensation(run_attempts, join, size,
     async def pay_seller(semaphore, seller):
         async with semaphore:
             call = current().acheckpoint(f"pay-{seller}", transfer, seller)
-            await (asyncio.wait_for(call, 10) if place == "wait_for" else call)
+            await (asyncio.wait_for(call, 10) if wrapper == "wait_for" else call)
 
     async def pay_all():
         semaphore = asyncio.Semaphore(size)
@@ -175,7 +167,7 @@ def test_sibling_behind_a_semaphore_is_no_compensation(run_attempts, join, size,
                 group.create_task(pay_seller(semaphore, seller))
 
     async def handler():
-        await (current().acheckpoint("all", pay_all) if place == "step" else pay_all())
+        await (current().acheckpoint("all", pay_all) if wrapper == "step" else pay_all())
 
     assert (run_attempts(handler)[1:], sorted(payments)) == ([Ack()], list(range(12)))
 

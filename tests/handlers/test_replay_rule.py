@@ -125,7 +125,7 @@ class Execution(Observer):
 
     def execute(self):
         harness, store, may_retry = self.harness, self.harness.store, self.interruption == "operator"
-        handle = self.handle = harness.handlers[self.program.is_async].enqueue()
+        handle = self.handle = harness.handlers[self.program.is_async].using(timeout=self.program.timeout).enqueue()
         for _ in range(MAX_CLAIMS):
             self.send_mail()
             claim = store.reserve(Reserve(queues=["default"], limit=1, worker="w", lease=LEASE * 10**6))
@@ -303,6 +303,7 @@ def test_handler_with_concurrent_timers_follows_the_rule(tmp_path):
 
 
 @extended
+@pytest.mark.usefixtures("slow_handler_thread")
 def test_handler_that_catches_nothing_succeeds_without_delay(tmp_path):
     assert find_faults("memory", tmp_path, range(size(6, 40)), 1, generate_uncaught) is None
 
