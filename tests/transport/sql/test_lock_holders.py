@@ -9,6 +9,7 @@ import pytest
 
 from taskmq import App, TaskMQError
 from taskmq.transport.base import Maintain
+from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.postgresql import diagnostics as postgresql_diagnostics
 from taskmq.transport.sql.postgresql import lock_holders
 from tests.sizes import extended
@@ -67,14 +68,14 @@ def lost_during(side, location, call, *, in_request, mark=MARK):
                 thread.join()
 
 
-def enqueue_large_batch(app):
-    app.enqueue_many([app.ref("h", queue="q", ordered_by=n).message(MARK * 200) for n in range(10)])
+def enqueue_large_batch(app, size=200):
+    app.enqueue_many([app.ref("h", queue="q", ordered_by=n).message(MARK * size) for n in range(10)])
 
 
 @pytest.mark.parametrize("in_request", [True, False], ids=["request", "response"])
 def test_process_that_stops_within_a_packet_loses_the_queue_lock(side, location, in_request):
     with App(side.url(location, timeout="5")) as app:
-        enqueue_large_batch(app)
+        enqueue_large_batch(app, size=25)  # a claim receives larger bodies without its locks
         call = enqueue_large_batch if in_request else lambda lost_app: claim(lost_app.store)
         with lost_during(side, location, call, in_request=in_request):
             app.ref("h", queue="q", ordered_by="other").enqueue()
@@ -171,3 +172,10 @@ def test_doctor_only_warns_of_a_statistics_view_that_it_may_not_read(side, locat
         finally:
             side.execute(f"GRANT SELECT ON {view} TO PUBLIC")
     assert {(finding.level, view in finding.text) for finding in findings} == {("warning", True)}
+
+
+def test_claim_receives_large_bodies_after_its_commit(side, location):
+    with App(side.url(location)) as app:
+        enqueue_large_batch(app)
+        with lost_during(side, location, lambda lost_app: claim(lost_app.store), in_request=False):
+            assert side.execute(f"SELECT count(*) FROM taskmq_tasks WHERE state={RUNNING}", location) == [(10,)]

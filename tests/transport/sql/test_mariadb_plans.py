@@ -116,7 +116,7 @@ STATEMENTS: dict[str, tuple[str, Any, str]] = {
     "flows by their codes": (statements.PARTITIONS_BY_CODE, ("parts", ["!1", "!2"]), "uq_taskmq_flows_code"),
     "blocked flows that are due": (statements.PARTITIONS_DUE, ("parts", 5, 10), "ix_taskmq_flows_due"),
     "the claim": (statements.CLAIM.format(KEYS[0]), (*KEYS[1], 1, "w", 2), "PRIMARY"),
-    "what was claimed": (statements.CLAIMED.format("(1001, 1002)"), (), "PRIMARY"),
+    "what was claimed": (statements.CLAIMED.format(2, "(1001, 1002)"), (), "PRIMARY"),
     "what is due": (statements.DUE_TASKS, ("plain", FAR + READY + 5000, 10), "ix_taskmq_tasks_due"),
     "promotion": (
         statements.MAKE_READY.format(records(("seq", "lane", "state"), [(1001, -1, 1)])[0]),

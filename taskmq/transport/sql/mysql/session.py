@@ -35,6 +35,7 @@ from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, recor
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
 from taskmq.transport.sql.mysql.errors import LOCKED, number
 from taskmq.transport.sql.mysql.packet import Sent, check_size
+from taskmq.transport.sql.networked.large_bodies import Rows, add_large_bodies
 from taskmq.transport.sql.networked.session import NetworkedSession, Statements
 from taskmq.transport.sql.operations.checkpoint_values import read_values
 from taskmq.transport.sql.operations.publish import publish_plain
@@ -78,6 +79,8 @@ class MysqlSession(NetworkedSession):
     """The statements that are sent with COMMIT."""
     max_packet: int | None = None
     """The server's ``max_allowed_packet``, if it is known."""
+    _claims: tuple[Sent, ...] = ()
+    """The statements that return ``claimed_columns``."""
 
     def __init__(
         self, cursor: MysqlCursor, namespace: str, begin: Sequence[str], fixed_time: int | None = None
@@ -133,6 +136,14 @@ class MysqlSession(NetworkedSession):
         self.committing = True
         self.send()
         self.committing = False
+        for claim in self._claims:
+            claim.rows = add_large_bodies(claim.rows, self._read_bodies)
+
+    def _read_bodies(self, seqs: Sequence[int]) -> Rows:
+        self._defer(statements.EXTEND_WRITE_TIMEOUT)
+        bodies = self._defer(statements.READ_BODIES.format(numbers(seqs)))
+        self._send_now(statements.RESTORE_WRITE_TIMEOUT)
+        return bodies.rows
 
     def execute(self, statement: str, /, **parameters: Any) -> None:
         self._defer(*self._bind(statement, parameters))
@@ -351,7 +362,8 @@ class MysqlSession(NetworkedSession):
         positions = [(seq, position, int(run is not None)) for position, (seq, run) in enumerate(picks)]
         table, values = records(("seq", "position", "run"), positions)
         self._defer(statements.CLAIM.format(table), [*values, until, worker, batch])
-        claimed = self._defer(statements.CLAIMED.format(numbers(seq for seq, _ in picks)))
+        claimed = self._defer(statements.CLAIMED.format(len(picks), numbers(seq for seq, _ in picks)))
+        self._claims += (claimed,)
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
 
     def tasks_by_seq(self, seqs: Sequence[int], *, lock: bool = False) -> list[TaskRow]:

@@ -17,7 +17,9 @@ import msgspec
 
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
 from taskmq.transport.sql.mysql.dialect import COUNTS
-from taskmq.transport.sql.rows import RARELY_SET, ClaimedTask, DueTask, NewTask, PartitionValues, TaskUpdate
+from taskmq.transport.sql.networked.large_bodies import claimed_columns
+from taskmq.transport.sql.networked.timeouts import LONG_TIMEOUT_FACTOR
+from taskmq.transport.sql.rows import RARELY_SET, DueTask, NewTask, PartitionValues, TaskUpdate
 from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, TASK_ROW, count_expression, first
 
 
@@ -160,7 +162,11 @@ UPDATE {{}} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq
 SET t.state={RUNNING}, t.due_at=%s, t.epoch=t.epoch+1, t.worker=%s, t.batch=%s, t.position=r.position, t.started=0,
   t.run_lane=CASE WHEN r.run=1 THEN t.lane END, t.progress=NULL
 """
-CLAIMED = f"SELECT {_columns(*ClaimedTask.__struct_fields__)} FROM taskmq_tasks WHERE seq IN {{}}"
+CLAIMED = f"SELECT {claimed_columns('{}')} FROM taskmq_tasks t WHERE seq IN {{}}"
+READ_BODIES = "SELECT seq, body FROM taskmq_tasks WHERE seq IN {}"
+# The server sees progress only when a large part of its send buffer has been emptied.
+EXTEND_WRITE_TIMEOUT = f"SET SESSION net_write_timeout=@@net_read_timeout*{LONG_TIMEOUT_FACTOR}"
+RESTORE_WRITE_TIMEOUT = "SET SESSION net_write_timeout=@@net_read_timeout"
 BY_SEQ = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE seq IN {{}}
   AND (SELECT namespace FROM taskmq_queues q WHERE q.queue_id=t.queue_id)=%s

@@ -23,9 +23,9 @@ from taskmq.transport.sql.constants import (
     SUCCEEDED,
 )
 from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.networked.large_bodies import claimed_columns
 from taskmq.transport.sql.postgresql.bookmarks import READY_TASKS, first_entries
 from taskmq.transport.sql.postgresql.dialect import COUNTS, integers
-from taskmq.transport.sql.postgresql.large_values import claimed_columns
 from taskmq.transport.sql.postgresql.newest_rows import add_to_counts, is_locked_queue, namespace_of, of_named_queues
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.postgresql.plain_enqueue import plain_enqueue

@@ -36,7 +36,6 @@ import msgspec
 import psycopg
 
 from taskmq._utils.randomness import system_random
-from taskmq.errors import OutcomeUnknown
 from taskmq.policy.limits import MAX_PARKED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
@@ -44,12 +43,13 @@ from taskmq.transport.limit_encoding import part
 from taskmq.transport.reconnect import KeyInUse
 from taskmq.transport.sql.constants import DUE, READY
 from taskmq.transport.sql.fast_session import FastStatements, Notice, Promise, UnlockedPublisher, UnlockedStatements
+from taskmq.transport.sql.networked.large_bodies import Rows, add_large_bodies
 from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Statements
 from taskmq.transport.sql.postgresql import prefetch_statements, statements
 from taskmq.transport.sql.postgresql.deleted_partitions import DELETE_PARTITIONS, DELETE_RECORDS
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
-from taskmq.transport.sql.postgresql.large_values import BODIES_PER_STATEMENT, BODY, READ_BODIES, SEQ
+from taskmq.transport.sql.postgresql.large_values import BODIES_PER_STATEMENT, READ_BODIES
 from taskmq.transport.sql.postgresql.old_snapshots import SnapshotMonitor
 from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.prefetch import Prefetch, QueueHints
@@ -187,21 +187,13 @@ class PgSession(PlainStatements, NetworkedSession):
         if upkeep and self._snapshots is not None:
             self._snapshots.record(upkeep)
         for claim in self._claims:
-            if seqs := [row[SEQ] for row in claim.rows if row[BODY] is None and row[SEQ] is not None]:
-                self._read_large_bodies(claim, seqs)
+            claim.rows = add_large_bodies(claim.rows, self._read_bodies)
 
-    def _read_large_bodies(self, claim: Sent, seqs: Sequence[int]) -> None:
-        """Add the bodies that a committed claim has omitted. After an error, the worker hands the tasks back."""
+    def _read_bodies(self, seqs: Sequence[int]) -> Rows:
         starts = range(0, len(seqs), BODIES_PER_STATEMENT)
         reads = [self._defer(READ_BODIES, (integers(seqs[start : start + BODIES_PER_STATEMENT]),)) for start in starts]
-        try:
-            self.send()
-        except psycopg.Error as error:
-            raise OutcomeUnknown(f"tasks were claimed but could not be read ({error}); claim again") from error
-        bodies = {seq: body for sent in reads for seq, body in sent.rows}
-        if len(bodies) < len(seqs):
-            raise OutcomeUnknown("a claimed task was deleted before it could be read; claim again")
-        claim.rows = [(*row[:BODY], bodies.get(row[SEQ], row[BODY]), *row[BODY:][1:]) for row in claim.rows]
+        self.send()
+        return [row for sent in reads for row in sent.rows]
 
     def notify_after_commit(self, notice: Notice) -> None:
         self._notice = notice

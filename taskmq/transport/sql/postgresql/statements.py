@@ -27,10 +27,10 @@ from typing import Any
 import msgspec
 
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_RUNNING, READY, RUNNING, SUCCEEDED
+from taskmq.transport.sql.networked.large_bodies import claimed_columns
 from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS, TURNS, ListKind, first_entries
 from taskmq.transport.sql.postgresql.deleted_partitions import partition_by_code
 from taskmq.transport.sql.postgresql.dialect import COUNTS
-from taskmq.transport.sql.postgresql.large_values import claimed_columns
 from taskmq.transport.sql.postgresql.newest_rows import (
     add_to_counts,
     is_locked_queue,
