@@ -116,12 +116,15 @@ class TaskQuery(StoreUser):
 
         A step that has succeeded is kept while its workflow is unfinished or can be retried.
         """
+        return sum(delete_tasks(self._store, ids) for ids in self._ids(self._deletion_filter()))
+
+    def _deletion_filter(self) -> Callable[[TaskInfo], bool]:
         guard = purging.ResultGuard(self._store)
 
         def deletable(task: TaskInfo) -> bool:
             return task.state.terminal and (task.state is not TaskState.SUCCEEDED or guard.user_of(task) is None)
 
-        return sum(delete_tasks(self._store, ids) for ids in self._ids(deletable))
+        return deletable
 
     acancel_all = async_variant(cancel_all)
     aretry_all = async_variant(retry_all)
@@ -185,7 +188,10 @@ class QueueControl(StoreUser):
         """
         check_deletable(self._store, self.name)
         if not delete_queue(self._store, self.name):
-            raise InvalidArgument(f"queue {self.name!r} has unfinished tasks: purge it and wait for running tasks")
+            raise self._unfinished_error()
+
+    def _unfinished_error(self) -> InvalidArgument:
+        return InvalidArgument(f"queue {self.name!r} has unfinished tasks: purge it and wait for running tasks")
 
     apause = async_variant(pause)
     aresume = async_variant(resume)

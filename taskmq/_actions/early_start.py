@@ -8,7 +8,7 @@ from taskmq._diagnostics.state_names import is_deferred
 from taskmq._long_tasks.entries import BACKOFF
 from taskmq._utils.paging import pages_of
 from taskmq.policy.checkpoints import awaited_keys
-from taskmq.state import TaskState
+from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Line, Store
 from taskmq.transport.checkpoints import stored_values
 from taskmq.transport.delays import can_end_delays, end_delays
@@ -24,16 +24,20 @@ def run_now(store: Store, task_ids: Sequence[str]) -> list[bool]:
     """
     if traits_of(store).skips_suspended_tasks:  # a server applies this rule, so its token need not read tasks
         return end_delays(store, task_ids)
-    tasks = store.get(task_ids) if can_end_delays(store) else []
+    chosen = delayed_ids(store, store.get(task_ids) if can_end_delays(store) else [])
+    ended = {task_id for task_id, done in zip(chosen, end_delays(store, chosen), strict=True) if done}
+    return [task_id in ended for task_id in task_ids]
+
+
+def delayed_ids(store: Store, tasks: Sequence[TaskInfo | None]) -> list[str]:
+    """Return the ids of the tasks that ``run_now`` makes due."""
     delayed = [task for task in tasks if task is not None and task.state in (TaskState.SCHEDULED, TaskState.RETRYING)]
     values = stored_values(store, [task.id for task in delayed])
-    chosen = [
+    return [
         task.id
         for task, task_values in zip(delayed, values, strict=True)
         if all(key.startswith(BACKOFF) for key in awaited_keys(task_values, task.epoch))
     ]
-    ended = {task_id for task_id, done in zip(chosen, end_delays(store, chosen), strict=True) if done}
-    return [task_id in ended for task_id in task_ids]
 
 
 def run_deferred(store: Store, limit_key: str, until: int) -> None:

@@ -41,17 +41,35 @@ def replay(
     try_again: Sequence[str] = (),
 ) -> list[bool]:
     """Replay dead letters as ``Store.replay`` does, after discarding the values that the options name."""
+    _check_options(start_over, from_checkpoint, try_again)
+    if from_checkpoint is not None or try_again or (start_over and has_checkpoints(store)):
+        discard(store, task_ids, from_checkpoint, try_again)
+    return retry_tasks(store, task_ids, queue)
+
+
+def check_replay(
+    store: Store,
+    task_ids: Sequence[str],
+    *,
+    start_over: bool = False,
+    from_checkpoint: str | None = None,
+    try_again: Sequence[str] = (),
+) -> None:
+    """Raise the InvalidArgument that ``replay`` would raise, without changing the store."""
+    _check_options(start_over, from_checkpoint, try_again)
+    if from_checkpoint is not None or try_again or start_over:
+        _values_to_keep(store, task_ids, from_checkpoint, try_again)
+
+
+def _check_options(start_over: bool, from_checkpoint: str | None, try_again: Sequence[str]) -> None:
     if isinstance(try_again, str) or not isinstance(try_again, Sequence) or len(try_again) > MAX_NAMES:
         raise InvalidArgument(f'try_again {short(try_again)} is not a list of up to {MAX_NAMES:,} names, e.g. ["ship"]')
     if start_over + (from_checkpoint is not None) + bool(try_again) > 1:
         raise InvalidArgument("start_over, from_checkpoint and try_again are mutually exclusive: pass only one of them")
     if from_checkpoint is not None:
-        discard(store, task_ids, check_text("from_checkpoint", from_checkpoint, MAX_NAME_BYTES))
-    elif try_again:
-        discard(store, task_ids, None, [check_text("a name in try_again", name, MAX_NAME_BYTES) for name in try_again])
-    elif start_over and has_checkpoints(store):
-        discard(store, task_ids, None)
-    return retry_tasks(store, task_ids, queue)
+        check_text("from_checkpoint", from_checkpoint, MAX_NAME_BYTES)
+    for name in try_again:
+        check_text("a name in try_again", name, MAX_NAME_BYTES)
 
 
 def replay_pages(store: Store, pages: Sequence[Sequence[str]], queue: str | None, *, start_over: bool) -> int:
@@ -82,11 +100,17 @@ def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None, 
     checkpoints = checkpoints_of(store, "try_again" if try_again else "from_checkpoint")
     if is_remote(store):
         cast(Any, store).clear_checkpoints(task_ids, from_checkpoint, try_again)
-        return
+    else:
+        checkpoints.replace_checkpoints("", _values_to_keep(store, task_ids, from_checkpoint, try_again))
+
+
+def _values_to_keep(
+    store: Store, task_ids: Sequence[str], from_checkpoint: str | None, try_again: Sequence[str]
+) -> _Values:
     kept_by_task: _Values = {}
     for task in store.get(task_ids):
         if failed_ids := [] if task is None else list(_failed_ids(store, task)):
-            values_by_task = dict(zip(failed_ids, checkpoints.load_checkpoints(failed_ids), strict=True))
+            values_by_task = dict(zip(failed_ids, stored_values(store, failed_ids), strict=True))
             if from_checkpoint is not None and not try_again:
                 kept_values = _rewind(values_by_task, from_checkpoint)
             else:
@@ -96,7 +120,7 @@ def discard(store: Store, task_ids: Sequence[str], from_checkpoint: str | None, 
             for task_id, kept_keys in kept_values.items():
                 _reject_unfinished_children(store, task_id, values_by_task[task_id], kept_keys)
             kept_by_task |= kept_values
-    checkpoints.replace_checkpoints("", kept_by_task)
+    return kept_by_task
 
 
 def discarded_names(store: Store, task_id: str, from_checkpoint: str) -> list[str]:

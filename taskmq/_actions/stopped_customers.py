@@ -31,8 +31,11 @@ def stopped_customer_info(store: Store, queue: str, code: str) -> PartitionInfo 
 
 def change_stopped_customer(store: Store, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
     """Configure a partition that is not live. Return False unless it is the customer of a stopped order."""
-    if not _has_stopped_order(store, queue, code):
-        return False
+    return _has_stopped_order(store, queue, code) and change_any_partition(store, queue, code, weight, max_running)
+
+
+def change_any_partition(store: Store, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+    """Configure a partition, and create it if it is not live."""
     declared = _declared_settings(store, queue, code)
     return supports(store, ResetsPartitions) and store.change_partition(queue, code, weight, max_running, declared)
 

@@ -27,9 +27,6 @@ from taskmq.django import controls
 from taskmq.django.attempts import handler_of, watch
 from taskmq.django.database import IN_MEMORY, store_url
 from taskmq.django.deferred import (
-    DeferredHandle,
-    DjangoHandle,
-    Freed,
     after_commit,
     find_deferred,
     frees_any_key,
@@ -41,11 +38,13 @@ from taskmq.django.deferred import (
 )
 from taskmq.django.duplicates import find_duplicates
 from taskmq.django.framework import Task
+from taskmq.django.handles import DeferredHandle, DjangoHandle
 from taskmq.django.joined import join, withdraw_uncommitted
 from taskmq.django.mapping import NORMAL, describe_priority, to_priority
 from taskmq.django.registry import tasks_for
 from taskmq.django.sharing import has_same_vendor, is_same_file, reason_not_to_join
 from taskmq.django.task import options_of
+from taskmq.django.task_changes import TaskChanges
 from taskmq.django.testing import running_tests
 from taskmq.django.transactions import AtomicTransaction
 from taskmq.django.zones import project_zone, zone_for
@@ -219,9 +218,14 @@ class DjangoApp(App):
             return False
         return self._imitates_shared_store() or (connection.vendor != "sqlite" and self._shared_store() is not None)
 
-    def _after_commit(self, action: Callable[[], object], freed: Iterable[Freed] = ()) -> None:
+    def _task_changes(self) -> TaskChanges | None:
+        if not self._defers_changes():
+            return None
+        return TaskChanges(self.store, connections[self._database], self._driver_connection())
+
+    def _after_commit(self, action: Callable[[], object]) -> None:
         if self._defers_changes():
-            after_commit(connections[self._database], action).freed = set(freed)
+            after_commit(connections[self._database], action)
         else:
             action()
 

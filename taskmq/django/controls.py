@@ -1,24 +1,26 @@
 """Cancel, retry, pause and purge inside ``atomic()``: the change is made only if the block commits.
 
 These changes need a queue's lock, for which workers must never wait on a caller. On a database server they are
-therefore made right after the commit. Each method checks its arguments and selects its tasks at the call, and returns
-the result that the current state implies. A later enqueue that needs the freed key or room follows the change.
+therefore made right after the commit. Each method checks its arguments and selects its tasks at the call
+(task_changes.py). A later enqueue that needs the freed key or room follows the change.
 On SQLite, the store's view joins the transaction instead (joined.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
-from dataclasses import fields
+from collections.abc import Callable, Iterator
+from dataclasses import fields, replace
 from functools import partial
+from itertools import chain
 from types import EllipsisType
 from typing import Any, Protocol
 
 from taskmq._actions.limit_definitions import list_settings
 from taskmq._actions.purges import WAITING, held_partitions
+from taskmq._actions.retries import failed_ids_in_retry_order
+from taskmq._actions.stopped_customers import change_any_partition
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_id
-from taskmq._workflows import purge as purging
 from taskmq.control import (
     DeadLetters,
     LimitControl,
@@ -26,13 +28,16 @@ from taskmq.control import (
     QueueControl,
     TaskQuery,
     _target,
+    check_deletable,
     task_query,
 )
-from taskmq.django.deferred import Freed
+from taskmq.django.deferred import after_commit, pending_callbacks
+from taskmq.django.task_changes import TaskChanges
 from taskmq.options import refuse_unknown
+from taskmq.policy.partition_settings import NO_MAXIMUM
 from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Store
+from taskmq.transport.base import Line, Store
 from taskmq.transport.queue_config import StoredConfig, change
 
 
@@ -45,7 +50,11 @@ class TransactionalApp(Protocol):
         """Return whether a change must now wait for the commit of the current transaction."""
         ...
 
-    def _after_commit(self, action: Callable[[], object], freed: Iterable[Freed] = ()) -> None:
+    def _task_changes(self) -> TaskChanges | None:
+        """Return the changes of the current transaction, or None if changes need not wait for its commit."""
+        ...
+
+    def _after_commit(self, action: Callable[[], object]) -> None:
         """Run the action after the commit of the current transaction, or now if changes need not wait."""
         ...
 
@@ -62,53 +71,32 @@ class DjangoTaskQuery(TaskQuery):
         self._app = app
 
     def cancel_all(self) -> int:
-        if not self._app._defers_changes():
+        if (changes := self._app._task_changes()) is None:
             return super().cancel_all()
-        return self._select_now(lambda task: not task.state.terminal, TaskQuery.cancel_all, frees_tasks=True)
+        return len(changes.cancel(_changed_pages(changes, self)))
 
     def retry_all(self, queue: str | None = None, *, start_over: bool = False) -> int:
-        if not self._app._defers_changes():
+        if (changes := self._app._task_changes()) is None:
             return super().retry_all(queue, start_over=start_over)
-        retry = partial(TaskQuery.retry_all, queue=_target(queue), start_over=start_over)
-        return self._select_now(lambda task: task.state is TaskState.FAILED, retry)
+        failed_ids = failed_ids_in_retry_order(chain.from_iterable(_changed_pages(changes, self)))
+        return len(changes.retry(failed_ids, _target(queue), start_over=start_over))
 
     def purge_all(self) -> int:
-        if not self._app._defers_changes():
+        if (changes := self._app._task_changes()) is None:
             return super().purge_all()
-        guard = purging.ResultGuard(self._store)
-
-        def is_deletable(task: TaskInfo) -> bool:
-            return task.state.terminal and (task.state is not TaskState.SUCCEEDED or guard.user_of(task) is None)
-
-        # After the commit, this also deletes the tasks that an earlier call in the transaction has cancelled.
-        task_ids, freed, deletable_count = set(), set(), 0
-        for task in self:
-            task_ids.add(task.id)
-            if task.key is not None:
-                freed.add((task.queue, task.key))
-            deletable_count += is_deletable(task)
-        self._app._after_commit(self._restricted_to(task_ids).purge_all, freed)
-        return deletable_count
-
-    def _select_now(
-        self, selects: Callable[[TaskInfo], bool], action: Callable[[TaskQuery], object], *, frees_tasks: bool = False
-    ) -> int:
-        """Apply the action after the commit, but not to tasks that match only by then. Return the number of tasks."""
-        task_ids, freed = set(), set()
-        for task in filter(selects, self):
-            task_ids.add(task.id)
-            freed.add((task.queue, task.key))
-        self._app._after_commit(partial(action, self._restricted_to(task_ids)), freed if frees_tasks else ())
-        return len(task_ids)
-
-    def _restricted_to(self, task_ids: Collection[str]) -> TaskQuery:
-        return TaskQuery(self._source, self._find, lambda task: task.id in task_ids and self._selects(task))
+        return changes.delete(filter(self._deletion_filter(), chain.from_iterable(_changed_pages(changes, self))))
 
 
-def _purge_after_commit(app: TransactionalApp, queue: str, partition: str | None) -> int:
-    return DjangoTaskQuery(
-        app, task_query(app._open_store, queue=queue, partition=partition, state=WAITING)
-    ).cancel_all()
+def _changed_pages(changes: TaskChanges, query: TaskQuery) -> Iterator[list[TaskInfo]]:
+    """Yield the query's tasks that still match after the transaction's earlier calls."""
+    states = query._find.states or tuple(TaskState)
+    for page in query.pages():
+        yield [task for task in changes.applied_to(page) if task.state in states]
+
+
+def _purge_after_commit(changes: TaskChanges, queue: str, partition: str | None) -> int:
+    query = task_query(changes.store, queue=queue, partition=partition, state=WAITING)
+    return len(changes.cancel(_changed_pages(changes, query), only_waiting=True))
 
 
 class DjangoQueueControl(QueueControl):
@@ -125,19 +113,30 @@ class DjangoQueueControl(QueueControl):
         self._app._after_commit(super().resume)
 
     def configure(self, /, **changes: Any) -> QueueConfig:
-        if not self._app._defers_changes():
+        if (task_changes := self._app._task_changes()) is None:
             return super().configure(**changes)
         refuse_unknown("queue setting", changes, (field.name for field in fields(QueueConfig)))
-        config = change(StoredConfig(self.stats().config), changes).config
-        freed = [(self.name, None)] if "max_queued" in changes else []
-        self._app._after_commit(partial(super().configure, **changes), freed)
+        stored_config = StoredConfig(self.stats().config)
+        for earlier_call in pending_callbacks(task_changes.connection):
+            if self.name in earlier_call.queue_changes:
+                stored_config = change(stored_config, earlier_call.queue_changes[self.name])
+        config = change(stored_config, changes).config
+        deferred = after_commit(task_changes.connection, partial(super().configure, **changes))
+        deferred.queue_changes = {self.name: changes}
+        deferred.freed = {(self.name, None)} if "max_queued" in changes else set()
         return config
 
     def purge(self) -> int:
-        count = _purge_after_commit(self._app, self.name, None) if self._app._defers_changes() else super().purge()
+        changes = self._app._task_changes()
+        count = super().purge() if changes is None else _purge_after_commit(changes, self.name, None)
         return count + self._app._purge_uncommitted(self.name, None)
 
     def delete(self) -> None:
+        if (changes := self._app._task_changes()) is not None:
+            check_deletable(changes.store, self.name)
+            unfinished = task_query(changes.store, queue=self.name, state=(*WAITING, TaskState.RUNNING))
+            if any(_changed_pages(changes, unfinished)):
+                raise self._unfinished_error()
         self._app._after_commit(super().delete)
 
 
@@ -159,8 +158,12 @@ class DjangoPartitionControl(PartitionControl):
         if not self._app._defers_changes():
             return configure()
         Partition(self.code, weight, None if max_running is ... else max_running)  # validates the settings
-        self._app._after_commit(configure)
-        return self.info() is not None
+        if is_live := self.info() is not None:  # the partition may be empty by the commit
+            maximum = None if max_running is ... else max_running or NO_MAXIMUM
+            self._app._after_commit(lambda: change_any_partition(self._store, self.queue, self.code, weight, maximum))
+        else:
+            self._app._after_commit(configure)  # the transaction's own tasks may create the partition
+        return is_live
 
     def reset(self) -> bool:
         """Remove the settings of ``configure``. If that follows the commit, return whether the partition exists."""
@@ -170,40 +173,59 @@ class DjangoPartitionControl(PartitionControl):
         return self.info() is not None
 
     def release(self) -> bool:
-        if not self._app._defers_changes():
+        if (changes := self._app._task_changes()) is None:
             return super().release()
-        return self._if_held(super().release)
+        return self._end_hold(changes, super().release, TaskState.QUEUED)
 
     def skip_head(self) -> bool:
-        if not self._app._defers_changes():
+        if (changes := self._app._task_changes()) is None:
             return super().skip_head()
+        if self._end_hold(changes, super().skip_head, TaskState.FAILED):
+            return True
         info = self.info()
-        if can_skip := info is not None and not info.running and (info.held_by is not None or self._has_waiting()):
-            self._app._after_commit(super().skip_head)
-        return can_skip
+        head = None if info is None or info.running else self._first_waiting(changes)
+        if head is None or not changes.keep_from_starting([head]):
+            return False
+        changes.defer(partial(self._run_if_head, head.id, super().skip_head), {head.id: TaskState.FAILED})
+        return True
 
     def purge(self) -> int:
-        if not self._app._defers_changes():
+        if (changes := self._app._task_changes()) is None:
             return super().purge() + self._app._purge_uncommitted(self.queue, self.code)
-        count = _purge_after_commit(self._app, self.queue, self.code)
+        count = _purge_after_commit(changes, self.queue, self.code)
         for code in held_partitions(self._store, self.queue, self.code):
             order = PartitionControl(self._source, self.queue, code)
-            DjangoPartitionControl(self._app, order)._if_held(order.skip_head)
+            DjangoPartitionControl(self._app, order)._end_hold(changes, order.skip_head, TaskState.FAILED)
         return count + self._app._purge_uncommitted(self.queue, self.code)
 
-    def _has_waiting(self) -> bool:
-        return any(task_query(self._source, queue=self.queue, partition=self.code, state=WAITING))
+    def _first_waiting(self, changes: TaskChanges) -> TaskInfo | None:
+        """Return the partition's first task that the transaction's earlier calls have not ended."""
+        line = Line(queue=self.queue, partition=self.code, state=TaskState.QUEUED)
+        info = self.info()
+        tasks = changes.get([info.head] if info is not None and info.head is not None else [])
+        while True:
+            page = changes.store.line(line)
+            tasks = [task for task in (*tasks, *changes.applied_to(page.tasks)) if task.state in WAITING]
+            if tasks or page.cursor is None:
+                return next(iter(tasks), None)
+            line = replace(line, after=page.cursor)
 
-    def _if_held(self, action: Callable[[], object]) -> bool:
+    def _end_hold(self, changes: TaskChanges, action: Callable[[], object], new_state: TaskState) -> bool:
         """Return whether a failed task holds the partition. If so, run the action after the commit."""
-
-        def is_held() -> bool:
-            return (info := self.info()) is not None and info.held_by is not None
-
-        if not is_held():
+        info = self.info()
+        if info is None or info.held_by is None or changes.new_states([info.held_by]):
             return False
-        self._app._after_commit(lambda: is_held() and action())
+
+        def end_hold() -> None:
+            if (current_info := self.info()) is not None and current_info.held_by == info.held_by:
+                action()
+
+        changes.defer(end_hold, {info.held_by: new_state})
         return True
+
+    def _run_if_head(self, task_id: str, action: Callable[[], object]) -> None:
+        if (info := self.info()) is not None and info.head == task_id:
+            action()
 
 
 class DjangoDeadLetters(DeadLetters):
@@ -215,11 +237,12 @@ class DjangoDeadLetters(DeadLetters):
         self._all = DjangoTaskQuery(app, self._all)
 
     def replay(self, *task_ids: str, queue: str | None = None, start_over: bool = False) -> list[bool]:
-        if not self._app._defers_changes():
+        if (changes := self._app._task_changes()) is None:
             return super().replay(*task_ids, queue=queue, start_over=start_over)
-        tasks = self._store.get([check_id(task_id) for task_id in task_ids])
-        self._app._after_commit(partial(super().replay, *task_ids, queue=_target(queue), start_over=start_over))
-        return [task is not None and task.state is TaskState.FAILED for task in tasks]
+        checked_ids = [check_id(task_id) for task_id in task_ids]
+        failed_ids = [task.id for task in changes.get(checked_ids) if task.state is TaskState.FAILED]
+        retried_ids = changes.retry(failed_ids, _target(queue), start_over=start_over)
+        return [task_id in retried_ids for task_id in checked_ids]
 
 
 class DjangoLimitControl(LimitControl):

@@ -11,6 +11,7 @@ A store keeps one map from keys to strings for each task. It interprets only the
   ``OUTCOMES``, which has its own limits.
 * ``renewed:budget``: saving this key sets the task's counts of attempts and expired leases to zero.
 * ``completed``: the result that ``complete()`` committed in the handler's transaction, on SQL stores.
+* ``cancel-intent:<replays>``: a caller's transaction has cancelled the task, on SQL stores.
 
 The Redis scripts ``save.lua``, ``send.lua`` and ``settle.lua`` have a port of these rules.
 

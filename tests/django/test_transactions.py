@@ -1,12 +1,13 @@
 """Every write of taskmq follows ``atomic()`` if the store is Django's database, and the sandbox behaves alike."""
 
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from types import SimpleNamespace
 
 import pytest
 
-from taskmq import IdempotencyConflict, QueueFull, ScheduleNotFound, TaskState
+from taskmq import IdempotencyConflict, InvalidArgument, QueueFull, ScheduleNotFound, TaskState
 from taskmq.outcome import Dead
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Settle, Settlement
@@ -285,3 +286,95 @@ def test_task_can_be_cancelled_and_replaced_in_one_block(shop, remove, obstacle)
     with shop.atomic():
         new = replace_task()
     assert (old.state(), new.state(), new.duplicate) == (TaskState.CANCELLED, TaskState.QUEUED, False)
+
+
+def run_ready_tasks(app):
+    """Run the ready tasks as a worker does, outside the test's transaction."""
+
+    def run():
+        with app.worker(queues=["q"], concurrency=1) as worker:
+            worker.drain()
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(run).result()
+
+
+@pytest.mark.parametrize("shop", [postgresql, mariadb], indirect=True)
+@pytest.mark.parametrize("end", ["commit", "crash after the commit", "rollback"])
+def test_cancelled_tasks_run_only_after_a_rollback(shop, end):
+    app, shipped = shop.app, []
+
+    @app.task(name="ship", queue="q")
+    def ship(name: str) -> None:
+        shipped.append(name)
+
+    @app.batch(name="ship_many", queue="q", size=2)
+    def ship_many(names: list[str]) -> None:
+        shipped.extend(names)
+
+    handles = [ship.enqueue("single"), ship_many.enqueue("batched"), app.start(ship.step("step"))]
+    ship.using(tags=["t"]).enqueue("tagged")
+    ship.using(partition="customer", ordered_by="first").enqueue("purged")
+    for name in ("skipped", "follower"):
+        ship.using(ordered_by="second").enqueue(name)
+    ship_many.enqueue("other")
+    with shop.rolled_back() if end == "rollback" else shop.atomic():
+        assert [handle.cancel() for handle in handles] == ["CANCELLED"] * 3
+        assert app.tasks(tag="t").cancel_all() == app.partition("q", "customer").purge() == 1
+        assert app.partition("q", "!second").skip_head()
+        run_ready_tasks(app)
+        assert shipped == ["other"]
+        if end == "crash after the commit":
+            shop.connection.run_on_commit.clear()
+    app.store.end_delays([task.id for task in app.tasks()])
+    run_ready_tasks(app)
+    restored = ["single", "batched", "step", "tagged", "purged", "skipped"] if end == "rollback" else []
+    assert sorted(shipped) == sorted(["other", "follower", *restored])
+    assert all(task.state.terminal for task in app.tasks())
+    if end == "commit":
+        assert app.dead_letters("q").replay_all() == 1
+        run_ready_tasks(app)
+        assert shipped[-1] == "skipped"
+
+
+@pytest.mark.parametrize("shop", [postgresql, mariadb], indirect=True)
+def test_cancel_reports_a_claim_that_overtakes_it(shop, monkeypatch):
+    store, handle = shop.app.store, shop.send.enqueue()
+    add_intents = store.add_cancel_intents
+    monkeypatch.setattr(store, "add_cancel_intents", lambda *args: (claim(store), add_intents(*args))[1])
+    with shop.atomic():
+        assert handle.cancel() == "RUNNING"
+    assert handle.info().cancel_requested
+    assert store.load_checkpoints([handle.id]) == [{}]
+
+
+def test_results_include_the_earlier_calls_of_the_block(shop):
+    app = shop.app
+    failed = shop.send.using(queue="q").enqueue()
+    app.store.settle(Settle(items=[Settlement(delivery, Dead("no")) for delivery in claim(app.store)]))
+    send = shop.send.using(queue="other")
+    waiting, delayed = send.enqueue(), send.using(delay=600).enqueue()
+    for _ in range(2):
+        send.using(ordered_by="order").enqueue()
+    with shop.atomic():
+        with pytest.raises(InvalidArgument, match="no checkpoint"):
+            failed.retry(from_checkpoint="missing")
+        with pytest.raises(InvalidArgument, match="unfinished"):
+            app.queue("other").delete()
+        assert [failed.retry(), failed.retry(), app.dead_letters("q").purge()] == [True, False, 0]
+        assert [delayed.run_now(), delayed.run_now()] == [True, False]
+        assert [app.partition("other", "!order").skip_head() for _ in range(3)] == [True, True, False]
+        assert [waiting.cancel(), app.queue("other").purge(), app.queue("other").purge()] == ["CANCELLED", 1, 0]
+        assert app.tasks(queue="other").purge_all() == 4
+        app.queue("q").configure(max_running=3)
+        assert app.queue("q").configure(weight=2).max_running == 3
+    assert [(task.id, task.state) for task in app.tasks()] == [(failed.id, "QUEUED")]
+
+
+@pytest.mark.parametrize("shop", [postgresql, mariadb], indirect=True)
+def test_partition_is_configured_although_it_empties_before_the_commit(shop):
+    shop.send.using(partition="p").enqueue()
+    with shop.atomic():
+        assert shop.app.partition("q", "p").configure(weight=5)
+        work_off(shop.app.store)
+    assert shop.app.partition("q", "p").info().weight == 5

@@ -137,10 +137,10 @@ class BaseSession:
         """Return None. By default, no rows are cached."""
         return None
 
-    def announce_completion(self, task_id: str) -> None:
-        """Do nothing. By default, the completion's row is enough."""
+    def announce_insert(self, lock_name: str) -> None:
+        """Do nothing. By default, the inserted row is enough."""
 
-    def is_completing(self, task_id: str) -> bool:
+    def has_open_insert(self, lock_name: str, task_id: str, key: str) -> bool:
         """Return False. By default no other transaction is open during this one."""
         return False
 

@@ -380,12 +380,15 @@ class Session(Protocol):
 
     # ── completing a task in the caller's transaction (operations/completion.py) ──
 
-    def announce_completion(self, task_id: str) -> None:
-        """Make ``is_completing`` true in other transactions once this one has inserted the task's completion."""
+    def announce_insert(self, lock_name: str) -> None:
+        """Make ``has_open_insert`` true in other transactions once this one has inserted a task's value."""
         ...
 
-    def is_completing(self, task_id: str) -> bool:
-        """Return True if an open transaction has added the task's completion. It may also be True after the commit."""
+    def has_open_insert(self, lock_name: str, task_id: str, key: str) -> bool:
+        """Return True if an open transaction has inserted this value.
+
+        It may also be True after the commit, or for another insert that was announced with the same ``lock_name``.
+        """
         ...
 
     # ── operators ──

@@ -46,6 +46,7 @@ from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.fast_session import Notice, Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
 from taskmq.transport.sql.operations import leases, queue_admin
+from taskmq.transport.sql.operations.cancel_intents import SqlCancelIntents
 from taskmq.transport.sql.operations.due import read_due_work
 from taskmq.transport.sql.operations.fast_path import FastPath
 from taskmq.transport.sql.operations.many_queues import ExtraQueues, select_queues_to_lock
@@ -77,7 +78,7 @@ def _empty_claim() -> Reserved:
     return Reserved(deliveries=[])
 
 
-class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlInspect):
+class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlCancelIntents, SqlInspect):
     """A store in a SQL database."""
 
     limitations: Mapping[str, str] = {}

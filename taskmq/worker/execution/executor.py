@@ -36,7 +36,7 @@ from taskmq._handlers import control_flow
 from taskmq._handlers.context import Context, Host, Report, enter, killed_after
 from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.clock import SECOND, monotonic
-from taskmq._utils.envelope import Envelope
+from taskmq._utils.envelope import Envelope, has_cancel_intent
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._workflows.builder import has_steps
 from taskmq._workflows.runtime import ROOT
@@ -50,6 +50,7 @@ from taskmq.worker.core.attempt import AttemptSteps, AwaitResult, Execution, Pau
 from taskmq.worker.core.failure import describe, trace, write_trace
 from taskmq.worker.execution import batch_calls, long_tasks, soft_timeout, workflows
 from taskmq.worker.execution.abandoned_threads import stop_threads_inside
+from taskmq.worker.execution.cancel_intents import follow_cancel_intent
 from taskmq.worker.execution.classifier import INTERNAL_ERROR_DELAY, Classifier, has_stopped_early, invalid_result
 from taskmq.worker.execution.deaths import DeathContexts
 from taskmq.worker.execution.retries import retry_or_dead
@@ -355,7 +356,13 @@ class Executor:
     def _prepare_with_results(self, delivery: Delivery) -> Steps[Execution | Outcome]:
         """Prepare a delivery. For a task of a workflow, read the other steps, which may decide its outcome."""
         attempt = self._prepare(delivery)
-        if not isinstance(attempt, Execution) or not attempt.envelope.needs_store or type(delivery) is BatchDelivery:
+        if not isinstance(attempt, Execution):
+            return attempt
+        if type(delivery) is BatchDelivery:
+            return (yield from self._check_cancel_intents(delivery.items)) or attempt
+        if attempt.envelope.has_cancel_intent and (deferral := (yield from self._check_cancel_intents([delivery]))):
+            return deferral
+        if not attempt.envelope.needs_store:
             return attempt
         resolved, error = yield Pause(
             workflows.in_thread(workflows.resolve_step, self._app, delivery, attempt.envelope)
@@ -376,6 +383,16 @@ class Executor:
         except InvalidArgument as misfit:
             return self.classifier.of_misfit(attempt.task, delivery, attempt.envelope, misfit)
         return attempt
+
+    def _check_cancel_intents(self, items: Sequence[Delivery]) -> Steps[Outcome | None]:
+        """Return the outcome of a task that a transaction cancels. A batch is split until that task is alone."""
+        for item in items:
+            if has_cancel_intent(item.body):
+                deferral = yield from long_tasks.call_store(partial(follow_cancel_intent, self.runtime, item))
+                if deferral is not None:
+                    item.reported_cost = 0  # the handler is not called
+                    return deferral
+        return None
 
     def _call_handler(self, attempt: Execution) -> AwaitResult:
         """Call the handler. For a coroutine function, return the Pause that calls it on the event loop."""

@@ -22,7 +22,6 @@ from msgspec.structs import astuple
 
 from taskmq._utils.randomness import system_random
 from taskmq.message import Message
-from taskmq.policy.checkpoints import COMPLETED
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
@@ -449,12 +448,12 @@ class MysqlSession(NetworkedSession):
 
     # ── completions ──
 
-    def is_completing(self, task_id: str) -> bool:
+    def has_open_insert(self, lock_name: str, task_id: str, key: str) -> bool:
         """Look for the row with a dirty read on another connection. A locking read would wait for the transaction."""
 
         def read(session: Session) -> bool:
             cast(MysqlSession, session)._defer(statements.UNCOMMITTED)
-            return bool(read_values(session, task_id, [COMPLETED]))
+            return bool(read_values(session, task_id, [key]))
 
         return self.own_transactions.read_committed(read)
 

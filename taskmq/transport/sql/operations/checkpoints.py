@@ -41,7 +41,13 @@ from taskmq.transport.checkpoints import Saved, Sent
 from taskmq.transport.endings import Post
 from taskmq.transport.sql.constants import DUE, FAILED, RUNNING
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.operations.checkpoint_values import add_value, read_values, save_values, write_values
+from taskmq.transport.sql.operations.checkpoint_values import (
+    DELETE_VALUE,
+    add_value,
+    read_values,
+    save_values,
+    write_values,
+)
 from taskmq.transport.sql.operations.completion import OTHER_DATABASE, complete
 from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
@@ -87,7 +93,6 @@ RENEW_BUDGET = (
     "UPDATE taskmq_tasks SET attempts=0, blamed=0, expiries=0 "
     f"WHERE seq=:seq AND id=:id AND epoch=:epoch AND state+0={RUNNING}"
 )
-DELETE_VALUE = "DELETE FROM taskmq_checkpoints WHERE task_id=:id AND name=:name AND namespace=:namespace"
 
 
 class SqlCheckpoints:

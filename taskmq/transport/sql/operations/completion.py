@@ -37,7 +37,7 @@ class Undecided(Enum):
 
 def complete(session: Session, delivery: Delivery, result: str) -> None:
     """Add a completion in the caller's transaction. Raise LeaseLost, so that it is undone, if it must not count."""
-    session.announce_completion(delivery.id)
+    session.announce_insert(delivery.id)
     added = add_value(session, delivery.id, COMPLETED, result)
 
     def mark(own_session: Session) -> bool:
@@ -46,7 +46,7 @@ def complete(session: Session, delivery: Delivery, result: str) -> None:
         if [(task.state, task.epoch, task.id) for task in tasks] != [(RUNNING, delivery.epoch, delivery.id)]:
             return False
         # Another database can have taskmq's tables too.
-        if own_session.shared and not own_session.is_completing(delivery.id):
+        if own_session.shared and not _is_completing(own_session, delivery.id):
             raise InvalidArgument(OTHER_DATABASE)
         own_session.execute(MARK_COMPLETING, seq=tasks[0].seq, now=own_session.now())
         return True
@@ -58,8 +58,12 @@ def complete(session: Session, delivery: Delivery, result: str) -> None:
 
 def completion_of(session: Session, task: TaskRow) -> Ack | Undecided | None:
     """Return the success that a marked and locked task has committed, or None if its transaction was rolled back."""
-    is_open = session.is_completing(task.id)  # read this first, so that a commit between the two reads is not missed
+    is_open = _is_completing(session, task.id)  # read this first, so that a commit between the two reads is not missed
     result = read_values(session, task.id, [COMPLETED]).get(COMPLETED)
     if result is None:
         return Undecided.OPEN if is_open else None
     return Ack(None if result == "null" else result.encode())
+
+
+def _is_completing(session: Session, task_id: str) -> bool:
+    return session.has_open_insert(lock_name=task_id, task_id=task_id, key=COMPLETED)

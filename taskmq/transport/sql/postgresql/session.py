@@ -90,8 +90,8 @@ def _json(rows: Sequence[msgspec.Struct | dict[str, Any]]) -> str:
     return msgspec.json.encode(rows).decode()
 
 
-def _completion_lock(task_id: str) -> int:
-    return int.from_bytes(hashlib.blake2b(task_id.encode(), digest_size=8, person=b"taskmq").digest(), signed=True)
+def _insert_lock(lock_name: str) -> int:
+    return int.from_bytes(hashlib.blake2b(lock_name.encode(), digest_size=8, person=b"taskmq").digest(), signed=True)
 
 
 def key_columns(rows: Sequence[KeyRow]) -> Parameters:
@@ -591,12 +591,12 @@ class PgSession(PlainStatements, NetworkedSession):
 
     # ── completions ──
 
-    def announce_completion(self, task_id: str) -> None:
-        """Take an advisory lock for the task, because other transactions cannot see an uncommitted row."""
-        self.execute(statements.LOCK_COMPLETION, key=_completion_lock(task_id))
+    def announce_insert(self, lock_name: str) -> None:
+        """Take an advisory lock, because other transactions cannot see an uncommitted row."""
+        self.execute(statements.LOCK_INSERT, key=_insert_lock(lock_name))
 
-    def is_completing(self, task_id: str) -> bool:
-        return bool(self.query(statements.IS_COMPLETION_LOCKED, key=_completion_lock(task_id)))
+    def has_open_insert(self, lock_name: str, task_id: str, key: str) -> bool:
+        return bool(self.query(statements.IS_INSERT_LOCKED, key=_insert_lock(lock_name)))
 
     # ── idempotency keys ──
 

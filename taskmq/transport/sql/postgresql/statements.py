@@ -413,9 +413,9 @@ SELECT set_config('taskmq.lock_timeout', current_setting('lock_timeout'), true),
   set_config('lock_timeout', '25ms', true)
 """
 RESTORE_LOCK_TIMEOUT = "SELECT set_config('lock_timeout', current_setting('taskmq.lock_timeout'), true)"
-# A transaction that completes a task holds a shared advisory lock, which others detect by failing to take it.
-LOCK_COMPLETION = "SELECT pg_advisory_xact_lock_shared(:key::bigint)"
-IS_COMPLETION_LOCKED = "SELECT 1 WHERE NOT pg_try_advisory_xact_lock(:key::bigint)"
+# A transaction that announces an insert holds a shared advisory lock, which others detect by failing to take it.
+LOCK_INSERT = "SELECT pg_advisory_xact_lock_shared(:key::bigint)"
+IS_INSERT_LOCKED = "SELECT 1 WHERE NOT pg_try_advisory_xact_lock(:key::bigint)"
 # Delete by ctid only. Without statistics, a self-join scans all keys for each key, and a second condition makes each
 # batch scan all expired keys. The rows are therefore locked instead of rechecked, and a key that is being taken again
 # is skipped.

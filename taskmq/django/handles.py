@@ -1,0 +1,128 @@
+"""Handles that follow Django's transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from taskmq._actions import early_start
+from taskmq._actions.retries import failed_ids_in_retry_order
+from taskmq._long_tasks.messages import Outgoing, check_sendable
+from taskmq._long_tasks.transactions import Transaction
+from taskmq._utils.durations import Duration
+from taskmq._workflows.runtime import ROOT
+from taskmq.django.deferred import Deferred, uncommitted_error
+from taskmq.django.mapping import info_of_message
+from taskmq.django.task_changes import TaskChanges
+from taskmq.errors import TaskNotFound, TransportError
+from taskmq.handle import Handle
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.checkpoints import joining_of
+
+R = TypeVar("R")
+
+
+class FollowedApp(Protocol):
+    """The members of ``DjangoApp`` that its handles use."""
+
+    def _transaction(self) -> Transaction | None: ...
+
+    def _task_changes(self) -> TaskChanges | None: ...
+
+
+class DjangoHandle(Handle[R]):
+    """A handle whose messages and changes exist only if Django's current transaction commits (see controls.py)."""
+
+    __slots__ = ("_app",)
+    _app: FollowedApp
+
+    def cancel(self) -> TaskState:
+        """Cancel the task, after the commit if a change has to wait for it."""
+        if (changes := self._app._task_changes()) is None:
+            return super().cancel()
+        task = self._changed_task(changes)
+        if changes.store.get([self.id]) == [None]:
+            raise uncommitted_error(self.id, "cancel")
+        if changes.cancel([[task]]).get(self.id) is TaskState.CANCELLED:
+            return TaskState.CANCELLED
+        state = self._changed_task(changes).state  # the task may have finished since the first read
+        return state if state.terminal else TaskState.RUNNING
+
+    def run_now(self) -> bool:
+        """Make the task due, after the commit if a change has to wait for it."""
+        if (changes := self._app._task_changes()) is None:
+            return super().run_now()
+        if task_ids := early_start.delayed_ids(changes.store, [self._changed_task(changes)]):
+            changes.defer(partial(early_start.run_now, changes.store, task_ids), {self.id: TaskState.QUEUED})
+        return bool(task_ids)
+
+    def retry(
+        self, *, start_over: bool = False, from_checkpoint: str | None = None, try_again: Sequence[str] = ()
+    ) -> bool:
+        """Enqueue a FAILED task again, after the commit if a change has to wait for it."""
+        options: dict[str, Any] = {"start_over": start_over, "from_checkpoint": from_checkpoint, "try_again": try_again}
+        if (changes := self._app._task_changes()) is None:
+            return super().retry(**options)
+        return bool(changes.retry(failed_ids_in_retry_order(changes.get([self.id])), None, **options))
+
+    def _changed_task(self, changes: TaskChanges) -> TaskInfo:
+        """Return the task as the transaction's earlier calls leave it."""
+        if not (tasks := changes.applied_to([self.info()])):
+            raise TaskNotFound(f"task {self.id} does not exist: the current transaction has deleted it")
+        return tasks[0]
+
+    def _send(self, outgoing: Outgoing, connection: Any) -> None:
+        transaction = self._app._transaction() if connection is None else None
+        if transaction is None:
+            super()._send(outgoing, connection)
+        elif transaction.connection is not None:
+            super()._send(outgoing, transaction.connection)
+            transaction.follow(self._deliver_outbox, bool)
+        else:
+            check_sendable(self._store, self.info(), outgoing, self._defaults)
+            transaction.follow(partial(super()._send, outgoing, None), bool)
+
+    def _deliver_outbox(self) -> None:
+        with suppress(TransportError):  # the message is committed, so maintenance delivers it
+            joining_of(self._store, "send()").deliver_outbox()
+
+
+class DeferredHandle(DjangoHandle[R]):
+    """The handle of a task that is enqueued when a transaction commits."""
+
+    __slots__ = ("deferred",)
+    deferred: Deferred
+
+    def info(self) -> TaskInfo:
+        """Return the task's current state, which is QUEUED until the commit. Raises TaskNotFound after a rollback."""
+        return info_of_message(self.deferred.messages[self.id]) if self.deferred.pending else super().info()
+
+    def steps(self) -> Iterator[TaskInfo]:
+        """Return the steps of a workflow in order. Until the commit, they are all QUEUED."""
+        if not self.deferred.pending:
+            return super().steps()
+        root, *steps = self.deferred.messages.values()
+        return map(info_of_message, steps if root.id == self.id and root.handler == ROOT else ())
+
+    def cancel(self) -> TaskState:
+        """Cancel the task. Raises TaskMQError before the commit."""
+        self._require_commit("cancel")
+        return super().cancel()
+
+    def result(self, timeout: Duration | None = None) -> R:
+        """Wait for the result. Raises TaskMQError before the commit."""
+        self._require_commit("wait for")
+        return super().result(timeout)
+
+    async def aresult(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # same signature as result()
+        """Wait for the result in a coroutine. Raises TaskMQError before the commit."""
+        self._require_commit("wait for")
+        return await super().aresult(timeout)
+
+    def _require_commit(self, action: str) -> None:
+        if self.deferred.pending:
+            raise uncommitted_error(self.id, action)
+        if not self.deferred.done:
+            raise TaskNotFound(f"task {self.id} does not exist: the transaction that enqueued it did not commit")

@@ -1,0 +1,30 @@
+"""Keep a task from running if a caller's transaction has cancelled it, or may still do so."""
+
+from __future__ import annotations
+
+import logging
+
+from taskmq._actions.endings import cancel_own_task
+from taskmq._long_tasks.runtime import Runtime
+from taskmq._utils.clock import SECOND
+from taskmq.errors import TransportError
+from taskmq.message import Delivery
+from taskmq.outcome import Defer
+from taskmq.transport.cancel_intents import CancelIntents
+
+log = logging.getLogger("taskmq.worker")
+
+
+def follow_cancel_intent(runtime: Runtime, delivery: Delivery) -> Defer | None:
+    """Return the outcome that cancels or defers a marked task, or None if the cancellation was rolled back."""
+    try:
+        store = runtime.store()
+        if not isinstance(store, CancelIntents):  # the task was moved from a SQL store
+            return None
+        state = store.read_cancel_intent(delivery.id)
+        if state == "committed":
+            return cancel_own_task(store, delivery.id)
+    except TransportError as error:
+        log.warning("task %s is deferred for 1 s: its cancellation cannot be checked: %s", delivery.id, error)
+        return Defer(SECOND)
+    return Defer(SECOND) if state == "open" else None
