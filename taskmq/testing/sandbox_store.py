@@ -55,6 +55,8 @@ class SandboxStore(MemoryTransport):
     def __init__(self, clock: Clock) -> None:
         super().__init__(clock)
         self.published: list[Message] = []
+        self._real_worker_ids: set[str] = set()
+        """The workers that are running. Their records expire whenever the test advances the clock."""
         self._schedule_history: dict[str, list[WriteSchedule]] = {}
 
     def imitate(self, url: str) -> None:
@@ -110,20 +112,23 @@ class SandboxStore(MemoryTransport):
         if worker.pool == "processes":
             raise ConfigError("child processes would import the app with its real store: test with another pool")
         super().heartbeat(worker, ttl)
+        if worker.id != INLINE:
+            self._real_worker_ids.add(worker.id)
+
+    def forget(self, worker_id: str) -> None:
+        super().forget(worker_id)
+        self._real_worker_ids.discard(worker_id)
 
     def watch(self, task_id: str, timeout: float) -> bool:
         __tracebackhide__ = True
-        if self._has_worker():
+        if self._real_worker_ids:
             return super().watch(task_id, timeout)
         return self.inline.finish(task_id) or super().watch(task_id, min(timeout, POLL_INTERVAL))
 
     async def awatch(self, task_id: str, timeout: float) -> None:  # noqa: ASYNC109  # async watch
         __tracebackhide__ = True
-        if self._has_worker() or not await self.inline.afinish(task_id):
+        if self._real_worker_ids or not await self.inline.afinish(task_id):
             await asyncio.sleep(min(timeout, POLL_INTERVAL))
-
-    def _has_worker(self) -> bool:
-        return any(worker.id != INLINE for worker in self.workers())
 
     def close(self) -> None:
         """Do nothing, so that the test can inspect the store after the program has closed its app."""

@@ -481,3 +481,21 @@ def test_running_provides_task_context(app: App) -> None:
         assert not task.cancelled
     with pytest.raises(TaskMQError):
         send()
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("is_async", [False, True])
+def test_result_waits_for_a_real_worker_after_the_clock_has_advanced(is_async):
+    app = App("memory://")
+
+    @app.task
+    def remind() -> str:
+        time.sleep(1)
+        return "sent"
+
+    with Sandbox(app) as tasks, app.worker() as worker:
+        handle = remind.using(delay="1h").enqueue()
+        worker.drain()
+        tasks.advance("1h")
+        time.sleep(0.01)
+        assert (asyncio.run(handle.aresult(30)) if is_async else handle.result(30)) == "sent"
