@@ -19,6 +19,7 @@ import hashlib
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
+from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
@@ -33,11 +34,13 @@ from taskmq._handlers.secret_parts import (
     is_annotated_at,
 )
 from taskmq._handlers.secret_use import record_secret_use
-from taskmq._utils.envelope import CIPHERTEXT, FERNET_PREFIX, decode_value
+from taskmq._utils.envelope import CIPHERTEXT, FERNET_PREFIX, MIN_TOKEN_LENGTH, decode_value
 from taskmq._utils.field_types import has_encrypted_part, is_encrypted, requires_encrypted_part
-from taskmq.errors import EncryptionError, InvalidArgument
+from taskmq.errors import EncryptionError, InvalidArgument, PayloadTooLarge
 
 HIDDEN_DETAILS = "the details are hidden, because the value is encrypted"
+MAX_PARTS = 10_000
+"""The maximum number of encrypted parts in a value. This many tokens exceed the highest size limit, 900 KiB."""
 _KEY = re.compile(r"[A-Za-z0-9_+/-]{43}=")
 _KEY_SETTINGS = "TASKMQ_ENCRYPTION_KEYS or App(encryption_keys=[…])"
 _FERNET_START = f'"{FERNET_PREFIX}'.encode()
@@ -102,9 +105,17 @@ class Keyring:
         # The list gives the whole value a container, so that it can be replaced like any of its parts.
         document = [decode_value(data)]
         try:
-            slots = list(encrypted_slots(Slot(document, 0, ()), value, (annotation,), typed_dicts))
+            all_slots = encrypted_slots(Slot(document, 0, ()), value, (annotation,), typed_dicts)
+            slots = list(islice(all_slots, MAX_PARTS + 1))
         except RecursionError:
             raise InvalidArgument("a value is nested too deeply to find its encrypted fields: flatten it") from None
+        if len(slots) > MAX_PARTS:
+            raise PayloadTooLarge(
+                f"the {location.kind} has more than {MAX_PARTS:,} encrypted parts, which no store can hold: "
+                "annotate the whole collection as Encrypted, or store the data elsewhere and pass a reference to it",
+                size=len(data) + len(slots) * MIN_TOKEN_LENGTH,
+                limit=MAX_PARTS * MIN_TOKEN_LENGTH,
+            )
         self._encrypt_slots(slots, location)
         if may_have_fernet_token:
             copies = [slot for slot, token in find_tokens(document) if self._decrypt_fernet(token) is not None]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import marshal
 import sys
 import typing
@@ -25,6 +26,8 @@ from taskmq._utils.field_types import (
     root_annotations,
 )
 from taskmq.errors import InvalidArgument
+
+log = logging.getLogger("taskmq")
 
 SCALARS = frozenset({str, int, float, bool, type(None)})
 _COLLECTIONS = (list, tuple, set, frozenset)
@@ -50,7 +53,7 @@ def has_encrypted_class(value: Any) -> bool:
         level = [
             part
             for item in level
-            for part in _parts_of(item)
+            for part in parts_of(item)
             if type(part) not in SCALARS and id(part) not in visited_ids
         ]
     return False
@@ -61,7 +64,8 @@ def _has_encrypted_field(kind: type) -> bool:
     return has_encrypted_part(kind)
 
 
-def _parts_of(value: Any) -> Iterable[Any]:
+def parts_of(value: Any) -> Iterable[Any]:
+    """Return the items of a collection, or the values of an object's fields."""
     if isinstance(value, _COLLECTIONS):
         return value
     if isinstance(value, Mapping):
@@ -84,7 +88,7 @@ def has_encrypted_dict(value: Any) -> bool:
     """Return whether lists, tuples and dicts contain a dict with the keys of a TypedDict that has encrypted parts."""
     if type(value) is dict and any(_has_keys_of(value, kind) for kind in encrypted_typed_dicts() if value):
         return True
-    return type(value) in (dict, list, tuple) and any(map(has_encrypted_dict, _parts_of(value)))
+    return type(value) in (dict, list, tuple) and any(map(has_encrypted_dict, parts_of(value)))
 
 
 @lru_cache(256)
@@ -119,18 +123,31 @@ def encrypted_slots(
             yield from encrypted_slots(Slot(data, tag, (*slot.path, tag)), value, annotations, typed_dicts)
             return
     is_collection = isinstance(value, (Mapping, *_COLLECTIONS))
-    items = iter(_parts_of(value) if is_collection else ())
+    items = iter(parts_of(value) if is_collection else ())
     if isinstance(data, dict) and has_encrypted_keys(annotations):
         yield slot
         return
     if kind is dict and typed_dicts:
-        annotations += tuple(candidate for candidate in typed_dicts if _has_keys_of(data, candidate))
+        for candidate in typed_dicts:
+            if candidate not in annotations and _has_keys_of(data, candidate):
+                _log_match_once(candidate)
+                annotations += (candidate,)
     annotations = annotations if kind in (dict, list) else (*annotations, kind)
     for key in data if isinstance(data, dict) else range(len(data)):
         names, part_annotations = part_of(annotations, key) if annotations else ((), ())
         item = next(items, None) if is_collection or not names else getattr(value, names[0], None)
         if part_annotations or type(item) not in SCALARS:
             yield from encrypted_slots(Slot(data, key, (*slot.path, key)), item, part_annotations, typed_dicts)
+
+
+@lru_cache(256)
+def _log_match_once(typed_dict: Any) -> None:
+    log.warning(
+        "a dict in a message, event or cursor has the keys of the TypedDict %s.%s, and is encrypted as that class "
+        "declares; if the value is public, give it other keys or use a dataclass",
+        typed_dict.__module__,
+        typed_dict.__qualname__,
+    )
 
 
 def _has_keys_of(data: dict[str, Any], typed_dict: Any) -> bool:

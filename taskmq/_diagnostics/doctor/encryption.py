@@ -10,9 +10,14 @@ import msgspec
 from taskmq._handlers.ciphertext import header_of
 from taskmq._handlers.encryption import Keyring
 from taskmq._utils.envelope import CIPHERTEXT
+from taskmq._utils.paging import pages_of
 from taskmq._utils.text import counted
 from taskmq.schedules import ScheduleInfo
 from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, Find, Finding, Store
+from taskmq.transport.checkpoints import stored_values
+
+VALUES_PAGE_SIZE = 50
+"""The number of tasks whose checkpoints and messages are read together. Each task may have several megabytes."""
 
 
 def examine_keys(store: Store, schedules: Sequence[ScheduleInfo], keyring: Keyring) -> list[Finding]:
@@ -38,13 +43,15 @@ def examine_keys(store: Store, schedules: Sequence[ScheduleInfo], keyring: Keyri
 
 
 def _count_tasks(store: Store, keyring: Keyring) -> tuple[Counter[str], bool]:
-    """Count the newest tasks by the keys of their arguments and results. Also return whether all were counted."""
+    """Count the newest tasks by the keys of all their stored values. Also return whether all were counted."""
     counts: Counter[str] = Counter()
     cursor = None
     for _ in range(MAX_COUNTED // MAX_PAGE_SIZE if store.capabilities.records else 0):
         page = store.find(Find(after=cursor, limit=MAX_PAGE_SIZE))
-        for task in page.tasks:
-            counts.update(_key_ids_in(msgspec.json.encode((task.args, task.kwargs, task.result)), keyring))
+        for tasks in pages_of(page.tasks, VALUES_PAGE_SIZE):
+            for task, values in zip(tasks, stored_values(store, [task.id for task in tasks]), strict=True):
+                data = msgspec.json.encode((task.args, task.kwargs, task.result)) + "".join(values.values()).encode()
+                counts.update(_key_ids_in(data, keyring))
         if (cursor := page.cursor) is None:
             break
     return counts, cursor is None
