@@ -18,6 +18,7 @@ from typing import Any
 from taskmq._handlers import task_log
 from taskmq._handlers.context import task_fields
 from taskmq._utils.escaping import escape_controls, sanitize
+from taskmq._utils.huge_text import cut_if_huge, format_exception
 from taskmq._utils.urls import mask_secrets
 
 _MAKE_RECORD = logging.Logger.makeRecord.__code__
@@ -74,10 +75,12 @@ def _sanitize_record(record: logging.LogRecord) -> bool:
         message = record.getMessage()
     except Exception:  # the handler reports a message that cannot be formatted
         return True
-    if (safe := _safe_message(message)) != message:  # otherwise keep the template, by which Sentry groups events
+    # An unchanged message keeps its template, by which Sentry groups events.
+    if (safe := _safe_message(cut_if_huge(message))) != message:
         record.msg, record.args = safe, ()
-    if record.exc_info and record.exc_info[0] is not None:
-        record.exc_text = safe_traceback(record.exc_text or logging.Formatter().formatException(record.exc_info))
+    if record.exc_info and record.exc_info[1] is not None:
+        text = record.exc_text or "".join(format_exception(record.exc_info[1], record.exc_info[2])).removesuffix("\n")
+        record.exc_text = safe_traceback(text)
     return True
 
 
@@ -124,7 +127,7 @@ class JsonFormatter(logging.Formatter):
         }
         if record.exc_info and record.exc_info[0] is not None:
             line["error.type"] = record.exc_info[0].__name__
-            line["error.message"] = _text(record.exc_info[1])
+            line["error.message"] = cut_if_huge(_text(record.exc_info[1]))
             line["error.stack"] = record.exc_text or self.formatException(record.exc_info)
         if record.stack_info:
             line["stack"] = record.stack_info

@@ -23,6 +23,7 @@ from taskmq._handlers.stored_log import AttemptLog
 from taskmq._long_tasks.entries import LOG, Entry
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.escaping import sanitize
+from taskmq._utils.huge_text import cut_if_huge
 from taskmq.errors import TaskMQError
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.transport.checkpoints import checkpoints_of
@@ -93,7 +94,7 @@ def _message(record: logging.LogRecord) -> str:
             text += f"\n{record.exc_info[0].__name__}: {record.exc_info[1]}"
     except Exception:  # the log handlers have reported the error
         text = "(this message could not be formatted)"
-    text = sanitize(text, multiline=True)
+    text = sanitize(cut_if_huge(text), multiline=True)
     return text if len(text) <= MAX_LINE_LENGTH else f"{text[: MAX_LINE_LENGTH - 1]}…"
 
 

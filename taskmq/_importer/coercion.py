@@ -20,10 +20,12 @@ from typing import Any
 import msgspec
 
 from taskmq._handlers.conversion import from_data, lower_first
+from taskmq._handlers.secret_parts import SCALARS, parts_of
 from taskmq._handlers.unwrap import may_fit
 from taskmq._importer.locale_formats import WIDE, Decimal, Order, dates, numbers, truths, with_full_year
 from taskmq._importer.reader import RowError
 from taskmq._utils.annotations import resolved_annotations, signature_of
+from taskmq._utils.validation import short
 from taskmq.errors import ConfigError
 
 _NEVER_TEXT = (int, float, bool)
@@ -39,6 +41,8 @@ _SHORT_YEAR_ERROR = (
     "the year has two digits, so its century is unknown. Pass --first-year with the earliest year in the file: "
     "--first-year 1950 reads 50 as 1950 and 49 as 2049"
 )
+_NOT_FINITE = re.compile("inf|nan", re.IGNORECASE)
+_NOT_FINITE_ERROR = "Expected a finite number"
 _DECIMAL = "--decimal point or --decimal comma"
 _ORDER = "--dates day-first or --dates month-first"
 _EXAMPLES = ("2026-03-04", "2026-03-04T09:30:00", "2026-03-04T09:30:00Z", "1234.50", "12", "true")
@@ -144,6 +148,8 @@ class Cells:
             if parsed_value is None:
                 raise
             return parsed_value
+        if _has_infinite_decimal(value):
+            raise msgspec.ValidationError(_NOT_FINITE_ERROR)
         if isinstance(value, datetime) and _DAY_NUMBER.fullmatch(cell):
             raise msgspec.ValidationError(_DAY_NUMBER_ERROR)
         if isinstance(value, datetime) and _BARE_DATE.fullmatch(cell):
@@ -173,6 +179,10 @@ class Cells:
 
         Raises RowError.
         """
+        for name, value in values.items() if _NOT_FINITE.search(str(values)) else ():
+            with suppress(msgspec.ValidationError, TypeError):  # later checks report these
+                if _has_infinite_decimal(msgspec.convert(value, self._types.get(name, Any), dec_hook=from_data)):
+                    raise RowError(line, f"{name} is {short(value)}: {_NOT_FINITE_ERROR.lower()}")
         cells = {
             name: str(value) for name, value in values.items() if _may_be_other(value) and not self._fits(name, value)
         }
@@ -198,6 +208,13 @@ class Cells:
             return msgspec.convert(None, annotation)
         except msgspec.ValidationError as error:
             raise RowError(line, f"{name} is empty, and {self._name} needs it") from error
+
+
+def _has_infinite_decimal(value: Any) -> bool:
+    """Return whether a value contains a Decimal that is infinite or not a number."""
+    if isinstance(value, decimal.Decimal):
+        return not value.is_finite()
+    return type(value) not in SCALARS and any(map(_has_infinite_decimal, parts_of(value)))
 
 
 def _may_be_other(value: Any) -> bool:

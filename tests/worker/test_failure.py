@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import logging
+import textwrap
+
 import pytest
 
+from taskmq.logs import JsonFormatter, sanitize_own_records
 from taskmq.worker.core.failure import MAX_TRACEBACK, trace
 
 PAGE = "<p>ü</p>\n" * 2000
@@ -44,3 +48,20 @@ def test_long_messages_are_shortened_and_frames_are_kept(function: object) -> No
     assert len(text.encode()) <= MAX_TRACEBACK
     for part in ("in fetch", f"in {function.__name__}", "RuntimeError: 502: <p>ü</p>", "(cut from"):
         assert part in text
+
+
+def test_huge_message_is_cut_before_its_lines_are_formatted(monkeypatch):
+    lengths, indent = [], textwrap.indent
+    monkeypatch.setattr(textwrap, "indent", lambda text, *args: lengths.append(len(text)) or indent(text, *args))
+    error = RuntimeError("outer")
+    error.__cause__ = ExceptionGroup("group", [ValueError("first\n" + "line\n" * 400_000 + "last")])
+    text = trace(error)
+    assert all(part in text for part in ("ValueError: first", "cut from 2,000,023 characters", "last", "outer"))
+    assert 0 < sum(lengths) < MAX_TRACEBACK
+
+
+def test_huge_message_is_cut_before_it_is_masked_for_the_log(caplog):
+    sanitize_own_records()
+    error = ValueError("word " * 400_000)
+    logging.getLogger("taskmq.app").error("failed: %s", error, exc_info=error)
+    assert len(JsonFormatter().format(caplog.records[0])) < MAX_TRACEBACK

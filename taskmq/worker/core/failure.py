@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-import traceback
 from collections.abc import Iterable
 from itertools import groupby
 from types import TracebackType
 
 from taskmq._handlers.secret_use import has_used_secrets
 from taskmq._utils import envelope
+from taskmq._utils.huge_text import format_exception
 from taskmq.errors import InvalidArgument
 from taskmq.logs import safe_traceback
 from taskmq.message import Delivery
@@ -104,7 +104,7 @@ def trace(error: BaseException, limit: int = MAX_TRACEBACK) -> str:
     """
     try:
         frames = from_handler(error.__traceback__)
-        data = _shorten_messages(traceback.format_exception(type(error), error, frames), limit)
+        data = _shorten_messages(format_exception(error, frames), limit)
     except BaseException as fault:
         return f"(the traceback cannot be made: {type(fault).__name__})"
     if len(data) <= limit:
