@@ -49,7 +49,8 @@ class WorkflowView:
         self._parents = parents_of(stages)
         self._unsatisfied: dict[tuple[When, int], Blocker | None] = {}
         self._started: bool | None = None
-        self._origins: dict[int, Blocker | None] = {}
+        self.origins: dict[int, Blocker | None] = {}
+        """The results of ``origin``, by the first step of each stage that it has passed."""
 
     @property
     def live_count(self) -> int:
@@ -175,8 +176,8 @@ class WorkflowView:
         cause: Stage | Blocker | None = self.stage_of(number)
         while isinstance(cause, Stage):
             path.append(cause.first)
-            cause = self._origins[cause.first] if cause.first in self._origins else self._cause(cause)
-        self._origins.update(dict.fromkeys(path, cause))
+            cause = self.origins[cause.first] if cause.first in self.origins else self._cause(cause)
+        self.origins.update(dict.fromkeys(path, cause))
         return cause
 
     def _cause(self, stage: Stage) -> Stage | Blocker | None:

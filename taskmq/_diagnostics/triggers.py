@@ -7,8 +7,9 @@ when an operator retries a trigger, or an earlier step whose failure has blocked
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 
-from taskmq._diagnostics.blockers import WorkflowView, awaits_turn, in_ordered_partition, partition_holder
+from taskmq._diagnostics.blockers import Blocker, WorkflowView, awaits_turn, in_ordered_partition, partition_holder
 from taskmq._long_tasks.child_outcomes import awaited_children
 from taskmq._utils.ids import is_step, number_of, workflow_of
 from taskmq.policy.workflow import parents_of
@@ -16,8 +17,8 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Unblocking
 from taskmq.transport.markers import supports
 
-SEARCH_SPANS = (16, 64, 256, 1024)
-"""How many steps before a blocked trigger are searched for its cause. The limit keeps a workflow's cost linear."""
+SEARCH_SPANS = tuple(4**power for power in range(2, 12))
+"""The growing numbers of steps around a blocked trigger that are searched for its cause."""
 
 
 def undecided_steps(store: Inspect, triggers: Iterable[TaskInfo]) -> list[TaskInfo]:
@@ -37,9 +38,29 @@ def _cause_of_wait(store: Inspect, step: TaskInfo) -> TaskInfo | None:
             continue
         if not view.stage_of(number).waits:
             return step
-        if (origin := view.origin(number)) is not None:
-            return origin.task
+        if (origin := _find_origin(view, number)) is not None or span >= number:
+            return origin.task if origin else None
     return None
+
+
+def _find_origin(view: WorkflowView, number: int) -> Blocker | None:
+    """Return the step that blocks a step. The search ends at a stage that an earlier search has passed."""
+    origin_numbers = _cached_origins(view.workflow)
+    numbers_in_view = {stage.first: origin for stage in view.stages if (origin := origin_numbers.get(stage.first))}
+    tasks = dict(view.read(set(numbers_in_view.values())))
+    for first, origin_number in numbers_in_view.items():
+        task = tasks[origin_number]
+        if task is None or task.state is not TaskState.SUCCEEDED:  # a retry may have succeeded since
+            view.origins[first] = Blocker(origin_number, task)
+    blocker = view.origin(number)
+    origin_numbers.update({first: cause.number for first, cause in view.origins.items() if cause is not None})
+    return blocker
+
+
+@lru_cache(128)
+def _cached_origins(workflow: str) -> dict[int, int]:
+    """Return this process's record of the step that blocks each stage, so that a chain is searched only once."""
+    return {}
 
 
 def needs_partition(store: Inspect, tasks: Iterable[TaskInfo], queue: str, code: str) -> bool:

@@ -164,3 +164,27 @@ def test_retry_of_an_unfinished_workflow_names_the_alternative(shop):
     ((_, _, text),) = replay_outcomes(shop.kit.store, [workflow.id], None)
 
     assert "taskmq task retry with the step's id" in text
+
+
+@pytest.mark.parametrize("shop", ["memory"], indirect=True)
+@pytest.mark.parametrize("refunds_come_last", [False, True])
+def test_chain_with_refunds_reads_a_linear_number_of_stages(shop, monkeypatch, refunds_come_last):
+    stages_between, counts = shop.kit.store.stages_between, []
+
+    def count_stages(*args):
+        stages = stages_between(*args)
+        counts[-1] += len(stages)
+        return stages
+
+    monkeypatch.setattr(shop.kit.store, "stages_between", count_stages)
+    for length in (50, 400):
+        counts.append(0)
+        shop.ran.clear()
+        steps, refunds = [shop.pay.step(ORDER)], []
+        for _ in range(length):
+            steps.append(shop.note.using(after=steps[-1]).step("ship"))
+            refunds.append(shop.note.using(after=failed(steps[-1])).step("refund"))
+        shop.app.start(*([steps[-1], *reversed(refunds)] if refunds_come_last else refunds))
+        shop.work(2 * length)
+        assert shop.ran.count("refund") == length
+    assert counts[1] < 10 * counts[0]
