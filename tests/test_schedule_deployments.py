@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib.util
+import pickle
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -13,7 +14,9 @@ import msgspec
 import pytest
 
 from taskmq import App, Retry, TaskState
+from taskmq._actions.schedule_options import follow_handlers
 from taskmq._app.scheduler import decide_due
+from taskmq.message import Message
 from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
@@ -209,3 +212,35 @@ def test_state_written_by_earlier_release_is_read(store: Store, clock: FakeClock
     earlier = msgspec.structs.replace(row, state=f'{{"at":{clock.now()},"version":1,"declared":true}}')
     assert keeper.write_schedules([WriteSchedule(name=row.name, seen=row.revision, row=earlier)]) == [True]
     assert tick(store, clock) == 1
+
+
+@pytest.mark.parametrize("store", ["memory", "sqlite", "redis"], indirect=True)
+def test_schedule_keeps_the_options_that_its_call_has_named(store):
+    def deploy_report(**options):
+        app = App("memory://")
+        app._store = store
+        return app, app.task(name="report", **options)(lambda: None)
+
+    options = {"queue": "old", "priority": 2, "retry": Retry(max_attempts=5)}
+    app, report = deploy_report(**options)
+    app.schedule("named", report.using(**options).message(), every=60)
+    app.schedule("unnamed", report.message(), every=60)
+    app.schedule("named-later", report.message(), every=60)
+    app.schedule("named-later", report.using(queue="old").message(), every=60)
+
+    app, _ = deploy_report(queue="new", priority=3)
+    follow_handlers(store, app.handlers)
+
+    tasks = {name: app.schedule(name).info().version.definition.task for name in ("named", "unnamed", "named-later")}
+    assert {name: (task.queue, task.priority, task.max_attempts) for name, task in tasks.items()} == {
+        "named": ("old", 2, 5),
+        "unnamed": ("new", 3, 3),
+        "named-later": ("old", 3, 3),
+    }
+
+
+def test_message_with_named_options_equals_its_copies():
+    message = App("memory://").ref("report", queue="old").message()
+    copies = [pickle.loads(pickle.dumps(message)), msgspec.json.decode(msgspec.json.encode(message), type=Message)]
+    assert copies == [message, message]
+    assert len({message, *copies}) == 1

@@ -1,7 +1,7 @@
 """Let the schedules of ``app.schedule`` follow the options of their handlers (model.md §12).
 
-A schedule stores a complete message. Its *inherited* options are those that had the handler's values when it was
-created. A starting worker gives them the values that its own code declares.
+A schedule stores a complete message. Its *inherited* options are those that its call has left to the handler.
+A starting worker gives them the values that its own code declares.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from taskmq._app.scheduler import change, read_all
+from taskmq._handlers.named_options import named_fields
 from taskmq._utils import envelope
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Message
@@ -53,10 +54,9 @@ def differing_options(message: Message, handlers: Mapping[str, Any]) -> list[str
 
 def with_inherited(definition: Definition, handlers: Mapping[str, Any]) -> Definition:
     """Return the definition with a record of the options that it has from its handler."""
-    passed = differing_options(definition.task, handlers)
-    return replace(
-        definition, inherited=() if passed is None else tuple(name for name in OPTIONS if name not in passed)
-    )
+    differing = differing_options(definition.task, handlers)
+    passed = OPTIONS if differing is None else {*differing, *named_fields(definition.task)}
+    return replace(definition, inherited=tuple(name for name in OPTIONS if name not in passed))
 
 
 def follow_handlers(store: Store, handlers: Mapping[str, Any]) -> None:

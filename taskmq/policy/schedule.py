@@ -469,9 +469,11 @@ def define(schedule: Schedule | None, name: str, definition: Definition, now: in
     if schedule is None:
         return _new_schedule(name, definition, now)
     if (newest := schedule.versions[-1]).digest == definition.digest():
-        if definition.inherited is None or newest.definition.inherited is not None:
+        # A caller without the handler's code inherits nothing, and does not know which options the handler declares.
+        inherited, stored_inherited = definition.inherited, newest.definition.inherited
+        if inherited in (None, stored_inherited) or (not inherited and stored_inherited is not None):
             return None
-        recorded = replace(newest, definition=replace(newest.definition, inherited=definition.inherited))
+        recorded = replace(newest, definition=replace(newest.definition, inherited=inherited))
         return schedule._replace(versions=(*schedule.versions[:-1], recorded))
     return _put_in_force(_with_version(schedule, definition, now), schedule, now)
 

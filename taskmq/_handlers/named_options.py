@@ -1,0 +1,47 @@
+"""Record which options a call has named, even if it has given them the values that the handler declares.
+
+The record is the class of the message. A field would be encoded, and sent to servers and stores that do not know it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import cache
+from typing import Any
+
+from msgspec.structs import asdict, astuple
+
+from taskmq.message import Message
+
+_FIELD_BY_OPTION = {
+    **{name: name for name in ("queue", "priority", "limit", "partition", "expires", "retention")},
+    "ordered_by": "partition",
+    "retry": "max_attempts",
+}
+_OPTIONS = frozenset(_FIELD_BY_OPTION)
+
+
+def message_class(base: type[Message], options: Iterable[str]) -> Any:
+    """Return the class for the messages of a call that names these options."""
+    return _subclass(base, _OPTIONS.intersection(options))
+
+
+def named_fields(message: Message | None) -> set[str]:
+    """Return the fields of a message that its call has set."""
+    return {_FIELD_BY_OPTION[option] for option in getattr(message, "_named_options", ())}
+
+
+@cache
+def _subclass(base: type[Message], options: frozenset[str]) -> Any:
+    members = {
+        "_named_options": options,
+        "__eq__": lambda self, other: astuple(self) == astuple(other) if isinstance(other, Message) else NotImplemented,
+        "__ne__": object.__ne__,
+        "__hash__": lambda self: hash(Message(**asdict(self))),
+        "__reduce__": lambda self: (_unpickle, (base, options, asdict(self))),
+    }
+    return type(base.__name__, (base,), members) if options else base
+
+
+def _unpickle(base: type[Message], options: frozenset[str], fields: dict[str, Any]) -> Any:
+    return _subclass(base, options)(**fields)
