@@ -1,7 +1,5 @@
 """A parent reads the latest failure of a child that another program has run."""
 
-import time
-
 import pytest
 
 from taskmq import App, Limit, Retry, TaskFailed, current
@@ -52,8 +50,7 @@ def test_parent_of_a_retried_child_is_shown_as_waiting_for_that_child():
         with app.worker() as worker:
             worker.drain()
         child = fail_child(app, "declined", records_ending=True)
-        with app.worker(queues=["other"]):  # reports the failure, but does not run the parent
-            time.sleep(30)
+        react_to(app.store, [child.id])  # reports the failure, but does not run the parent
         child.retry()
         with app.worker() as worker:
             worker.drain()

@@ -148,6 +148,12 @@ FAULTS = {
         "outcome is None",
         tests("handlers/test_child_failures.py", "test_"),
     ),
+    "worker: a parent is not shown as waiting for its retried child": PlantedFault(
+        "_long_tasks/listing.py",
+        "state is TaskState.RETRYING and awaited_ids <= reported_ids",
+        "False",
+        tests("handlers/test_child_failures.py", "is_shown_as_waiting"),
+    ),
     "worker: a parent waits for a report that has already arrived": PlantedFault(
         "_long_tasks/children.py",
         "self.reported + due_count",
@@ -205,6 +211,12 @@ FAULTS = {
         "",
         seeds("one_delivery_succeeds", "crashes", "Results"),
     ),
+    "memory: a lost task of an order stays with its customer": PlantedFault(
+        "transport/memory/settle.py",
+        "task.queue.take_back(task)",
+        "pass",
+        tests("conformance/test_memory.py", "sequence_after_a_lost_lease"),
+    ),
     "memory: a limit's slot is never released": PlantedFault(
         "transport/memory/settle.py",
         "self._limits.release(task.limit)",
@@ -253,6 +265,12 @@ FAULTS = {
         "due_at={FAST_PATH_NOW}+r.lease,",
         "due_at=t.due_at,",
         seeds("a_lease_expires_only_with_its_worker", "calm", store="postgresql"),
+    ),
+    "postgresql: a partition that an operator has updated is skipped": PlantedFault(
+        "transport/sql/postgresql/statements.py",
+        'WHERE {_skips_no_row("updated")}',
+        "",
+        tests("transport/sql/test_manual_updates.py", "partition"),
     ),
     "postgresql: progress is not stored": PlantedFault(
         "transport/sql/postgresql/fast_statements.py",

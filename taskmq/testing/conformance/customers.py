@@ -79,6 +79,20 @@ def customer_continues_while_one_order_is_stopped(kit: Kit) -> None:
 
 
 @needs("customers")
+def customer_s_order_keeps_its_sequence_after_a_lost_lease(kit: Kit) -> None:
+    """A task whose lease has expired frees its customer's slot, and stays the first task of its order (§6)."""
+    customer = Partition("shop", max_running=1)
+    kit.publish("A", "B", partition="!x", customer=customer)
+    assert kit.claim(9) == ["A"]
+    kit.start("A")
+    kit.lose_leases()
+    kit.maintain()
+    kit.publish("urgent", partition="!x", customer=customer, priority=9)
+    assert kit.work_off(n=9) == ["A", "urgent", "B"]
+    assert kit.store.partitions("q") == []
+
+
+@needs("customers")
 def customer_is_blocked_by_a_deferral_of_its_partition(kit: Kit) -> None:
     """``Defer(partition=True)`` blocks all orders of the task's customer (§6)."""
     _open_orders(kit, "o", 2)
