@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from pathlib import Path
 
-from tests.releases.upgrade import BATCH_SIZE, GROUPS, ROOT, STORES, TIMEOUT, Deployment
+from tests.releases.upgrade import BATCH_SIZE, GROUPS, ROOT, STORES, TIMEOUT, Deployment, deploy_both
 from tests.support.waiting import until
 
 SECRETS = ("charge", "refund", "argument", "message", "post", "cursor", "mail", "argument", "event")
@@ -27,7 +27,7 @@ def check_encrypted_upgrade(store: str, package_folder: Path, folder: Path) -> N
 def check_rollback(store: str, package_folder: Path, folder: Path) -> None:
     """Raise AssertionError unless the release finishes the tasks of this checkout, and needs no migration."""
     url = STORES[store](folder)
-    old, new = Deployment("old", package_folder, url, folder), Deployment("new", ROOT, url, folder)
+    old, new = deploy_both(package_folder, url, folder)
     _migrate(new, store, url)
     task_id = new.run("long_program", "start")
     assert new.run("program", "enqueue", "0") == old.run("program", "enqueue", "1")  # the producers go back first

@@ -1,4 +1,4 @@
-"""An application that uses only what the first release had. ``upgrade.py`` runs it with several releases at once."""
+"""An application that works on the first release. ``upgrade.py`` runs it with several releases at once."""
 
 from __future__ import annotations
 
@@ -24,6 +24,14 @@ def record(group: str, number: int, padding: str = "") -> int:
     return number + len(padding)
 
 
+def order_options(number: int) -> dict:
+    order = number % PARTITIONS
+    if "WITH_CUSTOMERS" not in os.environ:
+        return {"partition": f"!{order}"}
+    customer = f"customer-{order % 2}"
+    return {"partition": customer, "ordered_by": str(order), "limit": Limit(customer, 1)}
+
+
 def enqueue(batch: int) -> None:
     """Enqueue one batch of each kind of task, and print the id of the task whose key all batches share."""
     numbers = range(batch * BATCH_SIZE, (batch + 1) * BATCH_SIZE)
@@ -31,7 +39,7 @@ def enqueue(batch: int) -> None:
     for group, group_options in options.items():
         app.enqueue_many(record.using(**group_options).message(group, number) for number in numbers)
     app.enqueue_many(record.message("large", number, "x" * 20_000) for number in numbers)
-    app.enqueue_many(record.using(partition=f"!{number % PARTITIONS}").message("ordered", number) for number in numbers)
+    app.enqueue_many(record.using(**order_options(number)).message("ordered", number) for number in numbers)
     print(record.using(key="shared").enqueue("keyed", 7).id)
 
 

@@ -1,4 +1,4 @@
-"""A rolling upgrade from the last release. ``make test-releases`` also upgrades from the earlier ones."""
+"""A rolling upgrade from the last two releases. ``make test-releases`` also upgrades from the earlier ones."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from pathlib import Path
 import pytest
 
 from tests.releases.long_tasks import check_encrypted_upgrade, check_rollback
-from tests.releases.upgrade import RELEASES, STORES, check_upgrade, extract
+from tests.releases.upgrade import ROLLBACK_RELEASES, STORES, check_upgrade, extract
 from tests.sizes import extended
 
 pytestmark = extended
 
 
-@pytest.fixture(scope="module")
-def package_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture(scope="module", params=ROLLBACK_RELEASES)
+def package_folder(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("release")
     try:
-        extract(RELEASES[-1], folder, "taskmq")
+        extract(request.param, folder, "taskmq")
     except LookupError as error:
         pytest.skip(str(error))
     return folder
@@ -32,5 +32,10 @@ def test_values_that_the_release_has_encrypted_are_read(package_folder, tmp_path
     check_encrypted_upgrade("sqlite", package_folder, tmp_path)
 
 
-def test_rollback_loses_and_repeats_no_task_or_step(package_folder, tmp_path):
-    check_rollback("sqlite", package_folder, tmp_path)
+@pytest.mark.parametrize(
+    ("package_folder", "store"),
+    [(ROLLBACK_RELEASES[0], "sqlite"), *((ROLLBACK_RELEASES[-1], store) for store in STORES)],
+    indirect=["package_folder"],
+)
+def test_rollback_loses_and_repeats_no_task_or_step(store, package_folder, tmp_path):
+    check_rollback(store, package_folder, tmp_path)

@@ -1,4 +1,4 @@
-"""While version 1.1 and this checkout share a key with parked tasks, its limit holds and either can finish the work."""
+"""While a release and this checkout share a key with parked tasks, its limit holds and either can finish the work."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from tests.releases.upgrade import RELEASES, ROOT, STORES, Deployment, extract
+from tests.releases.upgrade import ROLLBACK_RELEASES, ROOT, STORES, Deployment, extract
 from tests.sizes import extended
 
 pytestmark = extended
@@ -40,10 +40,11 @@ class Driver:
 
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("survivor", ["old", "new"])
-def test_limits_hold_and_no_parked_task_is_lost(store: str, survivor: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("release", ROLLBACK_RELEASES)
+def test_limits_hold_and_no_parked_task_is_lost(release: str, store: str, survivor: str, tmp_path: Path) -> None:
     (release_folder := tmp_path / "release").mkdir()
     try:
-        extract(RELEASES[-1], release_folder, "taskmq")
+        extract(release, release_folder, "taskmq")
     except LookupError as error:
         pytest.skip(str(error))
     url, random = STORES[store](tmp_path), Random(os.environ.get("MIXED_SEED", survivor))

@@ -18,8 +18,10 @@ from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("6114b79", "a19ad39", "4f55eea9", "388bc299")
-"""The commits of 0.1.0 (the first two), 1.0.0 and 1.1.0."""
+RELEASES = ("6114b79", "a19ad39", "4f55eea9", "388bc299", "a4d504f4")
+"""The commits of 0.1.0 (the first two), 1.0.0, 1.1.0 and 1.2.0."""
+ROLLBACK_RELEASES = RELEASES[-2:]
+"""The releases for which the manual describes a rollback."""
 TIMEOUT = 120.0
 GROUPS = ("plain", "delayed", "retry", "limited", "large", "ordered")
 BATCH_SIZE, PARTITIONS = 60, 3
@@ -80,10 +82,16 @@ class Deployment:
             process.wait()
 
 
+def deploy_both(package_folder: Path, url: str, folder: Path) -> tuple[Deployment, Deployment]:
+    """Return the release and this checkout. Their orders belong to customers if the release supports that."""
+    settings = {"WITH_CUSTOMERS": "1"} if (package_folder / "taskmq/transport/customers.py").exists() else {}
+    return Deployment("old", package_folder, url, folder, **settings), Deployment("new", ROOT, url, folder, **settings)
+
+
 def check_budget(store: str, package_folder: Path, folder: Path) -> None:
     """Raise AssertionError if a worker of the release starts a task that has a budget, or loses it."""
     url, ledger, log = STORES[store](folder), folder / "ledger", folder / "workers.log"
-    old, new = Deployment("old", package_folder, url, folder), Deployment("new", ROOT, url, folder)
+    old, new = deploy_both(package_folder, url, folder)
     ledger.touch()
     if store == "postgresql":
         new.run("taskmq", "migrate", "up", "--database", url)
@@ -98,7 +106,7 @@ def check_budget(store: str, package_folder: Path, folder: Path) -> None:
 def check_upgrade(store: str, package_folder: Path, folder: Path) -> None:
     """Upgrade from the release in ``package_folder``. Raise AssertionError if a task is lost, repeated or reordered."""
     url, ledger = STORES[store](folder), folder / "ledger"
-    old, new = Deployment("old", package_folder, url, folder), Deployment("new", ROOT, url, folder)
+    old, new = deploy_both(package_folder, url, folder)
     keyed_ids: list[str] = []
     ledger.touch()
 
