@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 from taskmq import (
     App,
@@ -26,8 +26,10 @@ from taskmq import (
     current,
 )
 from taskmq.message import Delivery
-from tests.pairs.backends import Backend
 from tests.pairs.worker import SteppedWorker, item_name
+
+if TYPE_CHECKING:  # the simulation imports this module, and needs none of the servers
+    from tests.pairs.backends import Backend
 
 QUEUE = "work"
 """The queue of the tasks that have the features. All other tasks are in ``OTHER_QUEUE``."""

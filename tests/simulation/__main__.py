@@ -11,6 +11,7 @@ python -m tests.simulation --operation cancel      fail the n-th store call of t
 from __future__ import annotations
 
 import argparse
+import gc
 import itertools
 import os
 import random
@@ -59,6 +60,7 @@ def main() -> int:
     options = parse_arguments()
     if os.environ.get("PYTHONHASHSEED") != "0":  # the order of a set of strings must be the same in every run
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+    gc.disable()  # the imports create many objects and no garbage
     instrumentation.install()
     from tests.simulation import operations, promises, seeds
     from tests.simulation.features import FEATURES

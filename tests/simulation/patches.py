@@ -114,6 +114,8 @@ def simulate(seed: int, **options: Any) -> Iterator[World]:
     own_modules = [module for name, module in list(sys.modules.items()) if name.startswith(PATCHED_PACKAGES)]
     with pytest.MonkeyPatch.context() as patch:
         for module in (*PATCHED_MODULES, *own_modules):
+            if _REPLACEMENTS.keys().isdisjoint(map(id, vars(module).values())):
+                continue
             for name, value in list(vars(module).items()):
                 if id(value) in _REPLACEMENTS:
                     patch.setitem(vars(module), name, _REPLACEMENTS[id(value)])

@@ -63,9 +63,16 @@ def preload(store: str) -> None:
         for module in pkgutil.walk_packages([path], f"taskmq.{package}."):
             if ".processes" not in module.name and ".cluster" not in module.name and "local_lua" not in module.name:
                 importlib.import_module(module.name)
-    for name in ("asyncio", "cryptography.fernet", "taskmq.schedules", "taskmq._app.enqueue_groups", *_CELERY_MODULES):
+    for name in (
+        "asyncio",
+        "cryptography.fernet",
+        "taskmq._app.schedules",
+        "taskmq._app.enqueue_groups",
+        *_CELERY_MODULES,
+    ):
         importlib.import_module(name)
     gc.freeze()
+    gc.enable()
 
 
 @contextmanager
