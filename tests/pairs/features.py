@@ -11,8 +11,6 @@ import logging
 from datetime import UTC, datetime
 from itertools import groupby, pairwise
 
-from sqlalchemy import text
-
 from taskmq import Dead, Debounce, Defer, Partition, Retry, RetryLater, TaskState, current
 from tests.pairs.scenario import QUEUE, REGULAR_TASKS, SECRET, WAIT, EncryptedItem, Feature
 
@@ -782,7 +780,7 @@ class Completion(Feature):
     def handle(self, run):
         if run.name == "c":
             with self.scenario.backend.engine.begin() as connection:
-                connection.execute(text("SELECT 1"))
+                connection.exec_driver_sql("SELECT 1")
                 if self.is_on:
                     current().complete(connection=connection, result=run.item)
             self.seen.append(run)

@@ -174,7 +174,7 @@ class Scenario:
 
     def __init__(
         self,
-        backend: Backend,
+        backend: "Backend",
         features: Sequence[type[Feature]],
         *,
         switched_on: bool = True,

@@ -65,6 +65,8 @@ def preload(store: str) -> None:
                 importlib.import_module(module.name)
     for name in (
         "asyncio",
+        "tomllib",
+        "taskmq._utils.source_names",
         "cryptography.fernet",
         "taskmq._app.schedules",
         "taskmq._app.enqueue_groups",
