@@ -21,7 +21,7 @@ from taskmq._long_tasks.child_outcomes import children_of
 from taskmq._utils.paging import pages_of
 from taskmq._workflows.runtime import steps_of, stopped_steps
 from taskmq.control import PAGE
-from taskmq.django.deferred import Deferred, after_commit, pending_callbacks
+from taskmq.django.deferred import Deferred, Freed, after_commit, pending_callbacks
 from taskmq.errors import TaskNotFound
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
@@ -116,6 +116,6 @@ class TaskChanges:
             for page in pages_of(list(keys_by_id), PAGE):
                 delete_tasks(self.store, page)
 
-        freed = {(queue, key) for queue, key in keys_by_id.values() if key is not None}
+        freed: set[Freed] = {(queue, key) for queue, key in keys_by_id.values() if key is not None}
         self.defer(delete_pages, dict.fromkeys(keys_by_id)).freed = freed
         return len(keys_by_id)
