@@ -42,6 +42,14 @@ if os.path.exists("certificate"):
     tunnel = subprocess.Popen(["sleep", "120"])
     open(f"tunnel-{tunnel.pid}", "w").close()
     atexit.register(lambda: os.remove("certificate"))
+
+    @atexit.register
+    def flush():
+        open(f"own-{os.getpid()}.db", "w").close()
+        with tempfile.TemporaryDirectory(dir=".", prefix="own-") as folder:
+            open(f"{folder}/events", "w").close()
+        os.remove(f"own-{os.getpid()}.db")
+
     atexit.register(lambda: os.kill(tunnel.pid, signal.SIGKILL))
 with open("imports", "a") as imports:
     print(os.getpid(), file=imports)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import atexit
+import os
+import re
 import sys
 import weakref
 from typing import Any
 
 _PROCESS_PACKAGES = ("multiprocessing", "billiard")
-_CLEANUP_EVENTS = frozenset({"os.remove", "os.rmdir", "shutil.rmtree", "os.kill", "os.killpg"})
+_DELETE_EVENTS = frozenset({"os.remove", "os.rmdir", "shutil.rmtree"})
+_SIGNAL_EVENTS = frozenset({"os.kill", "os.killpg"})
 """The audit events of the calls that delete a file or signal a process."""
 
 
@@ -44,9 +47,20 @@ def restrict_inherited_exit_functions() -> None:
 
 def _deny_cleanup() -> None:
     report_error = sys.unraisablehook
+    temporary_paths: list[str] = []
+
+    def is_own_file(path: object, *, has_dir_fd: bool) -> bool:
+        """Return whether an exit function has created the file, or its name has the child's pid."""
+        has_own_pid = str(os.getpid()) in re.findall(r"\d+", os.path.basename(str(path)))
+        # rmtree deletes through a descriptor, after its folder has passed this check.
+        return has_dir_fd or has_own_pid or str(path).startswith(tuple(temporary_paths))
 
     def deny(event: str, arguments: tuple[Any, ...]) -> None:
-        if event in _CLEANUP_EVENTS:
+        if event in ("tempfile.mkstemp", "tempfile.mkdtemp"):
+            temporary_paths.append(str(arguments[0]))
+        elif event in _SIGNAL_EVENTS or (
+            event in _DELETE_EVENTS and not is_own_file(arguments[0], has_dir_fd=arguments[1] not in (None, -1))
+        ):
             raise _CleanupDenied(f"a forked child leaves {event}({arguments[0]!r}) to its worker")
 
     sys.unraisablehook = lambda error: None if error.exc_type is _CleanupDenied else report_error(error)
