@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
+from typing import NamedTuple
 
 from taskmq._diagnostics.blockers import Blocker, WorkflowView, awaits_turn, in_ordered_partition, partition_holder
 from taskmq._long_tasks.child_outcomes import awaited_children
@@ -19,6 +20,19 @@ from taskmq.transport.markers import supports
 
 SEARCH_SPANS = tuple(4**power for power in range(2, 12))
 """The growing numbers of steps around a blocked trigger that are searched for its cause."""
+
+
+class _Origin(NamedTuple):
+    """A step that blocks other steps, as a search has found it."""
+
+    number: int
+    state: TaskState | None = None
+    replays: int = 0
+
+    @classmethod
+    def of(cls, blocker: Blocker) -> _Origin:
+        number, task = blocker
+        return cls(number) if task is None else cls(number, task.state, task.replays)
 
 
 def undecided_steps(store: Inspect, triggers: Iterable[TaskInfo]) -> list[TaskInfo]:
@@ -45,20 +59,20 @@ def _cause_of_wait(store: Inspect, step: TaskInfo) -> TaskInfo | None:
 
 def _find_origin(view: WorkflowView, number: int) -> Blocker | None:
     """Return the step that blocks a step. The search ends at a stage that an earlier search has passed."""
-    origin_numbers = _cached_origins(view.workflow)
-    numbers_in_view = {stage.first: origin for stage in view.stages if (origin := origin_numbers.get(stage.first))}
-    tasks = dict(view.read(set(numbers_in_view.values())))
-    for first, origin_number in numbers_in_view.items():
-        task = tasks[origin_number]
-        if task is None or task.state is not TaskState.SUCCEEDED:  # a retry may have succeeded since
-            view.origins[first] = Blocker(origin_number, task)
+    origins = _cached_origins(view.workflow)
+    origins_in_view = {stage.first: origin for stage in view.stages if (origin := origins.get(stage.first))}
+    blockers = map(Blocker._make, view.read({origin.number for origin in origins_in_view.values()}))
+    current_blockers = {_Origin.of(blocker): blocker for blocker in blockers}
+    for first, origin in origins_in_view.items():
+        if origin in current_blockers:  # the step has not changed since that search
+            view.origins[first] = current_blockers[origin]
     blocker = view.origin(number)
-    origin_numbers.update({first: cause.number for first, cause in view.origins.items() if cause is not None})
+    origins.update({first: _Origin.of(cause) for first, cause in view.origins.items() if cause is not None})
     return blocker
 
 
 @lru_cache(128)
-def _cached_origins(workflow: str) -> dict[int, int]:
+def _cached_origins(workflow: str) -> dict[int, _Origin]:
     """Return this process's record of the step that blocks each stage, so that a chain is searched only once."""
     return {}
 

@@ -3,6 +3,7 @@
 import pytest
 
 from taskmq import Limit, Rate, TaskState, current, ended, failed
+from taskmq._diagnostics.triggers import undecided_steps
 from taskmq.cli.formatters import replay_outcomes
 from taskmq.testing.conformance.kit import Kit
 from taskmq.testing.conformance.steps import _Shop
@@ -188,3 +189,11 @@ def test_chain_with_refunds_reads_a_linear_number_of_stages(shop, monkeypatch, r
         shop.work(2 * length)
         assert shop.ran.count("refund") == length
     assert counts[1] < 10 * counts[0]
+
+
+def test_cause_of_a_wait_moves_from_a_failed_step_to_its_fallback(shop):
+    fallback = shop.note.using(after=failed(shop.pay.step(ORDER))).step("invoice")
+    *earlier_steps, trigger = shop.app.start(shop.note.using(after=fallback).step("ship")).steps()
+    for step in earlier_steps:
+        assert [cause.id for cause in undecided_steps(shop.kit.store, [trigger])] == [step.id]
+        shop.work(1)
