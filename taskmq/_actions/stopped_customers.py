@@ -31,10 +31,14 @@ def stopped_customer_info(store: Store, queue: str, code: str) -> PartitionInfo 
 
 def change_stopped_customer(store: Store, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
     """Configure a partition that is not live. Return False unless it is the customer of a stopped order."""
-    return _has_stopped_order(store, queue, code) and change_any_partition(store, queue, code, weight, max_running)
+    return _has_stopped_order(store, queue, code) and create_or_change_partition(
+        store, queue, code, weight, max_running
+    )
 
 
-def change_any_partition(store: Store, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
+def create_or_change_partition(
+    store: Store, queue: str, code: str, weight: int | None, max_running: int | None
+) -> bool:
     """Configure a partition, and create it if it is not live."""
     declared = _declared_settings(store, queue, code)
     return supports(store, ResetsPartitions) and store.change_partition(queue, code, weight, max_running, declared)

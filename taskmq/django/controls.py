@@ -18,7 +18,7 @@ from typing import Any, Protocol
 from taskmq._actions.limit_definitions import list_settings
 from taskmq._actions.purges import WAITING, held_partitions
 from taskmq._actions.retries import failed_ids_in_retry_order
-from taskmq._actions.stopped_customers import change_any_partition
+from taskmq._actions.stopped_customers import create_or_change_partition
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_id
 from taskmq.control import (
@@ -160,7 +160,9 @@ class DjangoPartitionControl(PartitionControl):
         Partition(self.code, weight, None if max_running is ... else max_running)  # validates the settings
         if is_live := self.info() is not None:  # the partition may be empty by the commit
             maximum = None if max_running is ... else max_running or NO_MAXIMUM
-            self._app._after_commit(lambda: change_any_partition(self._store, self.queue, self.code, weight, maximum))
+            self._app._after_commit(
+                lambda: create_or_change_partition(self._store, self.queue, self.code, weight, maximum)
+            )
         else:
             self._app._after_commit(configure)  # the transaction's own tasks may create the partition
         return is_live
@@ -184,9 +186,9 @@ class DjangoPartitionControl(PartitionControl):
             return True
         info = self.info()
         head = None if info is None or info.running else self._first_waiting(changes)
-        if head is None or not changes.keep_from_starting([head]):
+        if head is None or not changes.keep_from_starting([head], "skip"):
             return False
-        changes.defer(partial(self._run_if_head, head.id, super().skip_head), {head.id: TaskState.FAILED})
+        changes.defer(partial(self._skip_after_commit, changes, head.id), {head.id: TaskState.FAILED})
         return True
 
     def purge(self) -> int:
@@ -223,9 +225,11 @@ class DjangoPartitionControl(PartitionControl):
         changes.defer(end_hold, {info.held_by: new_state})
         return True
 
-    def _run_if_head(self, task_id: str, action: Callable[[], object]) -> None:
+    def _skip_after_commit(self, changes: TaskChanges, task_id: str) -> None:
+        """Skip the task if it is still the head. Otherwise, the worker that claims the task skips it."""
+        changes.wait_for_workers([task_id])
         if (info := self.info()) is not None and info.head == task_id:
-            action()
+            super().skip_head()
 
 
 class DjangoDeadLetters(DeadLetters):

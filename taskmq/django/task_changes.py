@@ -6,6 +6,7 @@ the call has cancelled it (transport/cancel_intents.py). Each call sees the effe
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 
 from taskmq._actions.deletions import delete_tasks
 from taskmq._actions.endings import cancel_tasks
-from taskmq._actions.purges import WAITING
+from taskmq._actions.purges import WAITING, purge_tasks
 from taskmq._actions.replays import check_replay, replay, replay_pages
 from taskmq._long_tasks.child_outcomes import children_of
 from taskmq._utils.paging import pages_of
@@ -25,7 +26,11 @@ from taskmq.django.deferred import Deferred, Freed, after_commit, pending_callba
 from taskmq.errors import TaskNotFound
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
-from taskmq.transport.cancel_intents import CancelIntents
+from taskmq.transport.cancel_intents import Action, CancelIntents
+
+WORKER_TIMEOUT = 10.0
+"""The seconds for which a commit waits for a worker that has claimed a cancelled task."""
+POLL_INTERVAL = 0.01
 
 Pages = Iterable[Sequence[TaskInfo]]
 
@@ -67,23 +72,37 @@ class TaskChanges:
         states: dict[str, TaskState] = {}
         freed = set()
         for page in pages:
-            stopped_ids = self.keep_from_starting(page)
-            self._stop_descendants([task for task in page if task.id in stopped_ids])
+            marked_ids = self.keep_from_starting(page)
+            self._stop_descendants([task for task in page if task.id in marked_ids])
             for task in page:
-                if task.id in stopped_ids or not (only_waiting or task.state.terminal):
-                    states[task.id] = TaskState.CANCELLED if task.id in stopped_ids else TaskState.RUNNING
+                if task.id in marked_ids or not (only_waiting or task.state.terminal):
+                    states[task.id] = TaskState.CANCELLED if task.id in marked_ids else TaskState.RUNNING
                     freed.add((task.queue, task.key))
         cancelled_ids = [task_id for task_id, state in states.items() if state is TaskState.CANCELLED]
-        action = partial(cancel_tasks, self.store, list(states))
-        self.defer(action, dict.fromkeys(cancelled_ids, TaskState.CANCELLED)).freed = freed
+
+        def cancel_after_commit() -> None:
+            results = (purge_tasks if only_waiting else cancel_tasks)(self.store, list(states))
+            claimed_ids = {
+                task_id for task_id, state in zip(states, results, strict=True) if state is TaskState.RUNNING
+            }
+            self.wait_for_workers([task_id for task_id in cancelled_ids if task_id in claimed_ids])
+
+        self.defer(cancel_after_commit, dict.fromkeys(cancelled_ids, TaskState.CANCELLED)).freed = freed
         return states
 
-    def keep_from_starting(self, tasks: Sequence[TaskInfo]) -> set[str]:
+    def keep_from_starting(self, tasks: Sequence[TaskInfo], action: Action = "cancel") -> set[str]:
         """Keep the waiting tasks from starting unless the transaction is rolled back, and return their ids."""
         waiting_tasks = [task for task in tasks if task.state in WAITING]
         if self._driver_connection is None or not isinstance(self.store, CancelIntents):  # a test's store
             return {task.id for task in waiting_tasks}
-        return self.store.add_cancel_intents(waiting_tasks, self._driver_connection)
+        return self.store.add_cancel_intents(waiting_tasks, action, self._driver_connection)
+
+    def wait_for_workers(self, task_ids: Sequence[str]) -> None:
+        """Wait until no worker is checking the intents of these tasks, because later changes may need their keys."""
+        deadline = time.monotonic() + WORKER_TIMEOUT
+        while task_ids and time.monotonic() < deadline:
+            task_ids = [task.id for task in self.store.get(task_ids) if task and task.state is TaskState.RUNNING]
+            time.sleep(POLL_INTERVAL if task_ids else 0)
 
     def _stop_descendants(self, tasks: list[TaskInfo]) -> None:
         """Keep the steps and children of these tasks from starting, because they are cancelled too."""
@@ -92,8 +111,8 @@ class TaskChanges:
             for task in tasks:
                 with suppress(TaskNotFound):  # a step was deleted
                     descendants += steps_of(self.store, task)
-            stopped_ids = self.keep_from_starting(descendants)
-            tasks = [task for task in descendants if task.id in stopped_ids]
+            marked_ids = self.keep_from_starting(descendants)
+            tasks = [task for task in descendants if task.id in marked_ids]
 
     def retry(self, failed_ids: Sequence[str], queue: str | None, **options: Any) -> set[str]:
         """Retry failed tasks with the options of ``replay``, and return the ids of the tasks that can be retried."""

@@ -7,14 +7,16 @@ from typing import Any, Literal, Protocol, runtime_checkable
 
 from taskmq.state import TaskInfo
 
-IntentState = Literal["open", "committed", "rolled_back"]
+Action = Literal["cancel", "skip"]
+IntentState = Action | Literal["open", "rolled_back"]
+"""The state of a committed intent is its action."""
 
 
 @runtime_checkable
 class CancelIntents(Protocol):
     """A SQL store. A *cancel intent* is a transaction's record that a task is cancelled if the transaction commits."""
 
-    def add_cancel_intents(self, tasks: Sequence[TaskInfo], connection: Any) -> set[str]:
+    def add_cancel_intents(self, tasks: Sequence[TaskInfo], action: Action, connection: Any) -> set[str]:
         """Add an intent in the caller's transaction for each task that is still waiting, and return their ids."""
         ...
 

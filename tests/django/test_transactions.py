@@ -1,5 +1,6 @@
 """Every write of taskmq follows ``atomic()`` if the store is Django's database, and the sandbox behaves alike."""
 
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -7,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from taskmq import IdempotencyConflict, InvalidArgument, QueueFull, ScheduleNotFound, TaskState
-from taskmq.outcome import Dead
+from taskmq import IdempotencyConflict, InvalidArgument, QueueFull, ScheduleNotFound, TaskState, ended
+from taskmq.outcome import Dead, Defer
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Settle, Settlement
 from taskmq.transport.registry import open_schema
@@ -331,7 +332,7 @@ def test_cancelled_tasks_run_only_after_a_rollback(shop, end):
     restored = ["single", "batched", "step", "tagged", "purged", "skipped"] if end == "rollback" else []
     assert sorted(shipped) == sorted(["other", "follower", *restored])
     assert all(task.state.terminal for task in app.tasks())
-    if end == "commit":
+    if end != "rollback":
         assert app.dead_letters("q").replay_all() == 1
         run_ready_tasks(app)
         assert shipped[-1] == "skipped"
@@ -378,3 +379,23 @@ def test_partition_is_configured_although_it_empties_before_the_commit(shop):
         assert shop.app.partition("q", "p").configure(weight=5)
         work_off(shop.app.store)
     assert shop.app.partition("q", "p").info().weight == 5
+
+
+@pytest.mark.parametrize("shop", [postgresql], indirect=True)
+def test_cancelled_task_is_replaced_although_a_worker_is_checking_it_at_the_commit(shop, monkeypatch):
+    send, store = shop.send.using(key="reminder", key_until="finished"), shop.app.store
+    old = send.enqueue()
+    with shop.atomic():
+        assert old.cancel() == "CANCELLED"
+        new = send.enqueue()
+        deferral = Settle(items=[Settlement(delivery, Defer(0)) for delivery in claim(store)])
+        clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: store.settle(deferral))
+        monkeypatch.setattr("taskmq.django.task_changes.time", clock)
+    assert (old.state(), new.state(), new.duplicate) == ("CANCELLED", "QUEUED", False)
+
+
+def test_purge_starts_no_step_in_another_queue(shop):
+    workflow = shop.app.start(shop.send.using(queue="other", after=ended(shop.send.step())).step())
+    with shop.atomic():
+        shop.app.queue("q").purge()
+    assert [step.state for step in workflow.steps()] == ["CANCELLED", "CANCELLED"]

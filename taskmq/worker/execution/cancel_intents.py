@@ -9,22 +9,25 @@ from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.clock import SECOND
 from taskmq.errors import TransportError
 from taskmq.message import Delivery
-from taskmq.outcome import Defer
+from taskmq.outcome import Dead, Defer
+from taskmq.transport.aborted import SKIPPED
 from taskmq.transport.cancel_intents import CancelIntents
 
 log = logging.getLogger("taskmq.worker")
 
 
-def follow_cancel_intent(runtime: Runtime, delivery: Delivery) -> Defer | None:
-    """Return the outcome that cancels or defers a marked task, or None if the cancellation was rolled back."""
+def follow_cancel_intent(runtime: Runtime, delivery: Delivery) -> Defer | Dead | None:
+    """Return the outcome that ends or defers a marked task, or None if the cancellation was rolled back."""
     try:
         store = runtime.store()
         if not isinstance(store, CancelIntents):  # the task was moved from a SQL store
             return None
         state = store.read_cancel_intent(delivery.id)
-        if state == "committed":
+        if state == "cancel":
             return cancel_own_task(store, delivery.id)
     except TransportError as error:
         log.warning("task %s is deferred for 1 s: its cancellation cannot be checked: %s", delivery.id, error)
         return Defer(SECOND)
+    if state == "skip":
+        return Dead("skipped", SKIPPED)
     return Defer(SECOND) if state == "open" else None

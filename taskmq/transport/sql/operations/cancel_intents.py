@@ -19,7 +19,7 @@ from taskmq._utils import envelope
 from taskmq._utils.paging import pages_of
 from taskmq.errors import InvalidArgument
 from taskmq.state import TaskInfo
-from taskmq.transport.cancel_intents import IntentState
+from taskmq.transport.cancel_intents import Action, IntentState
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.checkpoint_values import DELETE_VALUE, add_value, read_values
@@ -31,6 +31,8 @@ LOCK_COUNT = 64
 PAGE_SIZE = 100
 """The number of tasks that are marked while their queues are locked."""
 
+_VALUES = {"cancel": '{"value":"cancel"}', "skip": '{"value":"skip"}'}
+
 WAITING_BODIES = f"SELECT id, seq, body FROM taskmq_tasks WHERE id IN @ids AND state+0<>{RUNNING}"
 WRITE_BODY = "UPDATE taskmq_tasks SET body=:body WHERE seq=:seq"
 REPLAYS = "SELECT replays FROM taskmq_tasks WHERE id=:id"
@@ -41,12 +43,12 @@ class SqlCancelIntents:
 
     _engine: Engine
 
-    def add_cancel_intents(self, tasks: Sequence[TaskInfo], connection: Any) -> set[str]:
+    def add_cancel_intents(self, tasks: Sequence[TaskInfo], action: Action, connection: Any) -> set[str]:
         """Add an intent in the caller's transaction for each task that is still waiting, and return their ids."""
 
         def add(session: Session) -> set[str]:
             pages = pages_of(sorted(tasks, key=lambda task: task.id), PAGE_SIZE)  # sorted to avoid deadlocks
-            return {task_id for page in pages for task_id in _add_intents(session, page)}
+            return {task_id for page in pages for task_id in _add_intents(session, page, action)}
 
         return self._engine.within(connection, (), add) if tasks else set()
 
@@ -55,12 +57,12 @@ class SqlCancelIntents:
         return self._engine.write(partial(_read_intent, task_id=task_id))
 
 
-def _add_intents(session: Session, tasks: Sequence[TaskInfo]) -> set[str]:
+def _add_intents(session: Session, tasks: Sequence[TaskInfo], action: Action) -> set[str]:
     assert session.caller is not None
     session.caller.may_need_rollback = lambda: False
     for lock_name in sorted({_lock_name(task.id) for task in tasks}):
         session.announce_insert(lock_name)
-    added_tasks = [task for task in tasks if add_value(session, task.id, _key(task.replays), "{}")]
+    added_tasks = [task for task in tasks if add_value(session, task.id, _key(task.replays), _VALUES[action])]
     marked_ids = session.caller.own_transactions.write(partial(_mark_waiting, tasks=tasks))
     for task in added_tasks:
         if task.id not in marked_ids:
@@ -82,12 +84,12 @@ def _mark_waiting(session: Session, tasks: Sequence[TaskInfo]) -> set[str]:
 def _read_intent(session: Session, task_id: str) -> IntentState:
     rows = session.query(REPLAYS, id=task_id)
     if not rows:  # the worker has lost its lease, and the task has ended
-        return "committed"
+        return "cancel"
     key = _key(rows[0][0])
     # Read this first, so that a commit between the two reads is not missed.
     is_open = session.has_open_insert(_lock_name(task_id), task_id, key)
-    if read_values(session, task_id, [key]):
-        return "committed"
+    if values := read_values(session, task_id, [key]):
+        return "skip" if values[key] == _VALUES["skip"] else "cancel"
     return "open" if is_open else "rolled_back"
 
 
