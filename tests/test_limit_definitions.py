@@ -327,3 +327,20 @@ def test_key_whose_tasks_cost_more_than_its_budget_is_listed(deploy: Deploy, opt
     ]
     assert app.limit("llm").info().parked == 1
     assert re.search("llm.*costs above budget", CliRunner().invoke(command, ["list", "--url", app.config.url]).output)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "@functools.cache\ndef limit(): return {}",
+        "class Plan: SLOTS = {}\ndef limit(): return Plan.SLOTS",
+        "plans = types.ModuleType('plans')\nplans.slots = lambda: {}\ndef limit(): return plans.slots()",
+    ],
+)
+def test_code_digest_covers_cached_functions_and_attributes_of_modules_and_classes(source):
+    def digest(slots):
+        namespace = {}
+        exec(f"import functools, types\n{source.format(slots)}", namespace)
+        return code_digest(namespace["limit"])
+
+    assert digest(1) == digest(1) != digest(5)

@@ -74,7 +74,7 @@ def changed_copies(
             if not (stored.computed_limit or copy in former_constants.get(message.handler, ())):
                 continue  # the producer has chosen the limit
             function = task._handler_functions.get("limit")
-            is_current = function is not None and function.code_digest == stored.limit_code
+            is_current = function is not None and function.code_digest == stored.limit_digest
             limit = message.limit if is_current else compute_limit(task, stored)
         except TaskMQError:
             limit = None

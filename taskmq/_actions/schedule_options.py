@@ -54,9 +54,9 @@ def differing_options(message: Message, handlers: Mapping[str, Any]) -> list[str
 
 def with_inherited(definition: Definition, handlers: Mapping[str, Any]) -> Definition:
     """Return the definition with a record of the options that it has from its handler."""
-    differing = differing_options(definition.task, handlers)
-    passed = OPTIONS if differing is None else {*differing, *named_fields(definition.task)}
-    return replace(definition, inherited=tuple(name for name in OPTIONS if name not in passed))
+    differing_names = differing_options(definition.task, handlers)
+    explicit_names = OPTIONS if differing_names is None else {*differing_names, *named_fields(definition.task)}
+    return replace(definition, inherited=tuple(name for name in OPTIONS if name not in explicit_names))
 
 
 def follow_handlers(store: Store, handlers: Mapping[str, Any]) -> None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
-from types import CodeType, FunctionType, MethodType
+from functools import cache, partial
+from types import CodeType, FunctionType, MethodType, ModuleType
 from zlib import crc32
 
 from taskmq.queue import Limit, Rate
 
 _CONSTANT_TYPES = (str, bytes, int, float, type(None), Limit, Rate)
+_CACHED_FUNCTION_TYPE = type(cache(abs))
 _MAX_DEPTH = 20
 
 
@@ -37,12 +38,10 @@ def _parts_of(value: object) -> Iterator[object]:
         for cell in value.__closure__ or ():
             with suppress(ValueError):  # the variable has no value yet
                 yield cell.cell_contents
-        for named_value in map(value.__globals__.get, value.__code__.co_names):
-            if type(named_value) is not FunctionType or _package_of(named_value) == _package_of(value):
-                yield named_value
+        yield from _named_values(value)
     elif type(value) is CodeType:
         yield from (value.co_code, value.co_names, value.co_consts)
-    elif type(value) is MethodType:
+    elif type(value) is MethodType or type(value) is staticmethod or type(value) is classmethod:
         yield value.__func__
     elif type(value) is partial:
         yield from (value.func, value.args, value.keywords)
@@ -50,8 +49,20 @@ def _parts_of(value: object) -> Iterator[object]:
         yield from value.copy().items()
     elif type(value) is list or type(value) is tuple or type(value) is set or type(value) is frozenset:
         yield from tuple(value)
+    elif type(value) is _CACHED_FUNCTION_TYPE:
+        yield vars(value)["__wrapped__"]
     elif type(method := vars(type(value)).get("__call__")) is FunctionType:
         yield method
+
+
+def _named_values(function: FunctionType) -> Iterator[object]:
+    """Yield the globals that a function names, and the attributes that it names of modules and classes among them."""
+    names = function.__code__.co_names
+    values = list(map(function.__globals__.get, names))
+    owners = [value for value in values if issubclass(type(value), ModuleType | type)]
+    for value in (*values, *(vars(owner).get(name) for owner in owners for name in names)):
+        if type(value) is not FunctionType or _package_of(value) == _package_of(function):
+            yield value
 
 
 def _package_of(function: FunctionType) -> str:

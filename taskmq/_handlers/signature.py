@@ -53,9 +53,9 @@ from taskmq.errors import InvalidArgument
 _decode_list = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _decode_dict = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
-_COMPUTED_LIMIT = re.compile(rb',"computed_limit":true(,"limit_code":"\w+")?}$')
+_COMPUTED_LIMIT = re.compile(rb',"computed_limit":true(,"limit_digest":"\w+")?}$')
 """The end of a body whose limit has come from a function, which does not affect the call."""
-_COMPUTED_LIMIT_LENGTH = len(',"computed_limit":true,"limit_code":"01234567"}')
+_COMPUTED_LIMIT_LENGTH = len(',"computed_limit":true,"limit_digest":"01234567"}')
 _ATOMS = frozenset({str, int, bool, type(None)})
 _JSON = (str, int, float, bool, type(None), list, tuple, dict)
 _ARRIVES_EQUAL = (str, int)  # a StrEnum or IntEnum arrives as its value, which is equal to it

@@ -148,7 +148,7 @@ class Cells:
             if parsed_value is None:
                 raise
             return parsed_value
-        if _has_infinite_decimal(value):
+        if _has_non_finite_decimal(value):
             raise msgspec.ValidationError(_NOT_FINITE_ERROR)
         if isinstance(value, datetime) and _DAY_NUMBER.fullmatch(cell):
             raise msgspec.ValidationError(_DAY_NUMBER_ERROR)
@@ -181,7 +181,7 @@ class Cells:
         """
         for name, value in values.items() if _NOT_FINITE.search(str(values)) else ():
             with suppress(msgspec.ValidationError, TypeError):  # later checks report these
-                if _has_infinite_decimal(msgspec.convert(value, self._types.get(name, Any), dec_hook=from_data)):
+                if _has_non_finite_decimal(msgspec.convert(value, self._types.get(name, Any), dec_hook=from_data)):
                     raise RowError(line, f"{name} is {short(value)}: {_NOT_FINITE_ERROR.lower()}")
         cells = {
             name: str(value) for name, value in values.items() if _may_be_other(value) and not self._fits(name, value)
@@ -210,11 +210,11 @@ class Cells:
             raise RowError(line, f"{name} is empty, and {self._name} needs it") from error
 
 
-def _has_infinite_decimal(value: Any) -> bool:
+def _has_non_finite_decimal(value: Any) -> bool:
     """Return whether a value contains a Decimal that is infinite or not a number."""
     if isinstance(value, decimal.Decimal):
         return not value.is_finite()
-    return type(value) not in SCALARS and any(map(_has_infinite_decimal, parts_of(value)))
+    return type(value) not in SCALARS and any(map(_has_non_finite_decimal, parts_of(value)))
 
 
 def _may_be_other(value: Any) -> bool:

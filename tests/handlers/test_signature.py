@@ -400,7 +400,7 @@ def test_body_with_a_computed_limit_is_decoded_without_its_envelope():
     signature = Signature("m.f", greet)
     wire_args, _ = signature.encode(("a",), {})
     assert signature.plain_args(envelope.encode(envelope.Envelope(args=wire_args, computed_limit=True))) == ("a",)
-    with_code = envelope.Envelope(args=wire_args, computed_limit=True, limit_code="0123abcd")
+    with_code = envelope.Envelope(args=wire_args, computed_limit=True, limit_digest="0123abcd")
     assert signature.plain_args(envelope.encode(with_code)) == ("a",)
     with_timeout = envelope.Envelope(args=wire_args, timeout=1, computed_limit=True)
     assert signature.plain_args(envelope.encode(with_timeout)) is None

@@ -72,5 +72,5 @@ def _with_limit(task: Task[..., Any], delivery: Delivery) -> WithLimit | None:
         return None
     stored = envelope.decode(delivery.body)
     limit = compute_limit(task, stored)
-    stored = replace(stored, computed_limit=True, limit_code=task._handler_functions["limit"].code_digest)
+    stored = replace(stored, computed_limit=True, limit_digest=task._handler_functions["limit"].code_digest)
     return None if limit is None else WithLimit(limit, envelope.encode(stored))

@@ -91,9 +91,9 @@ class DeathContexts:
         if self._may_warn and _has_app_hook(self._hooks.dead) and _has_app_hook(self._hooks.after_run):
             self._may_warn = False
             log.warning(
-                "the hook dead is called after after_run, and version 1.1 called it before. If it uses a session that "
-                'after_run commits or closes, give it its own, or set App(defaults="1.1"). Any value of defaults '
-                "turns this warning off"
+                "the hook dead is called after after_run, and version 1.1 called it before. If dead uses a session "
+                'that after_run commits or closes, open a separate session in dead, or set App(defaults="1.1"). '
+                "Any value of defaults turns this warning off"
             )
 
     def remember_reported(self, delivery: Delivery) -> None:
