@@ -8,6 +8,7 @@ MILLISECONDS is the measured time of each run. With ``--against``, ratios are re
 from __future__ import annotations
 
 import argparse
+import signal
 import subprocess
 import sys
 import uuid
@@ -126,6 +127,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=1)
     arguments = parser.parse_args()
     stores, milliseconds = read_words(arguments.words, 5000, STORES)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the running fleet is stopped too
     with ExitStack() as stack:
         programs = [taskmq_program("taskmq", HERE.parent.parent)]
         if arguments.against:

@@ -62,7 +62,8 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float) -> Figur
         subprocess.run([*program.command, "fill", settings], env=environment, check=True)
         with subprocess.Popen([*program.command, "run", settings], env=environment, process_group=0) as process:
             try:
-                _wait_until_ready(process, log, fleet.workers + fleet.producers)
+                _wait_for_events(process, log, "ready", fleet.workers + fleet.producers)
+                _wait_for_events(process, log, "end", min(fleet.backlog, fleet.workers * fleet.slots))
                 if proxy:
                     proxy.delay = fleet.round_trip
                 log.with_suffix(".start").touch()
@@ -80,9 +81,9 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float) -> Figur
     return _figures([event for event in events if 0 <= float(event[1]) - began < seconds], seconds, round_trips)
 
 
-def _wait_until_ready(process: subprocess.Popen[bytes], log: Path, process_count: int) -> None:
+def _wait_for_events(process: subprocess.Popen[bytes], log: Path, event: str, count: int) -> None:
     deadline = time.monotonic() + START_TIMEOUT
-    while log.read_text().count("ready ") < process_count:
+    while log.read_text().count(f"{event} ") < count:
         if process.poll() is not None or time.monotonic() > deadline:
             raise RuntimeError("the fleet has not started; see its output above")
         time.sleep(0.1)

@@ -30,6 +30,7 @@ from tests.simulation.network import Connection, Network
 from tests.simulation.operators import PASSWORD, Operator, Producer
 from tests.simulation.runtime import Process, SimulatedThread, World
 from tests.simulation.scenario import Scenario
+from tests.transport.sql.fleet_kit import join_fleet
 
 LISTING_INTERVAL = 2.5
 QUIET_TIME = 12.0
@@ -89,6 +90,8 @@ class Run:
     def _create_app(self, *, is_worker: bool) -> App:
         app, is_memory = create_app(self, self._release, is_worker=is_worker), self._url.startswith("memory")
         store = self._inspector.store if is_memory else open_store(self._url, clock=SystemClock())
+        if is_worker and self._url.startswith("postgresql") and self.scenario.seed % 2:
+            join_fleet(store, open_store(self._url, clock=SystemClock()))  # atomic calls never meet by themselves
         app._store = Connection(store, self.network, emulates_wait=not is_memory)
         return app
 

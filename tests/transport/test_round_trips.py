@@ -28,6 +28,7 @@ from tests.support.mariadb_server import mariadb_server
 from tests.support.servers import redis_server
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
+from tests.transport.sql.fleet_kit import add_live_worker, lead, post_call
 
 pytestmark = extended
 
@@ -48,20 +49,28 @@ OPTIONS = {
     "full limits": lambda n: {"limit": Limit(f"l{n % 40}", 1)},
     "limits and partitions": lambda n: {"limit": Limit(f"l{n % 40}", 1), "partition": n % 70},
     "limits and ordered partitions": lambda n: {"limit": Limit(f"l{n % 100}", 1), "ordered_by": n % 100},
+    "customers and orders": lambda n: {"partition": n // 3 % 50, "ordered_by": n // 3},
+    "customers, orders and limits": lambda n: {
+        "partition": n // 3,
+        "ordered_by": n // 3,
+        "limit": Limit(f"l{n // 3}", 2),
+    },
+    "orders at full limits": lambda n: {"partition": n % 20, "ordered_by": n % 100, "limit": Limit(f"l{n % 20}", 1)},
     "rate limit": lambda n: {"limit": Limit("l", rate="1000/s")},
 }
 """The options of the n-th task of each workload."""
+WITH_PARKED_TASKS = ("full limits", "limits and partitions", "orders at full limits", "rate limit")
 
 
 def budget(store, operation, workload):
     """Return the most round trips that an operation may take, however many tasks it has."""
     limits = "limit" in workload
     if store == "postgresql":
-        return 3 if limits else 1 if operation == "enqueue" else 2
+        if workload == "orders at full limits" and operation == "exchange":
+            return 4  # a settlement parks the next task of its order
+        return {"enqueue": 1, "batch": 2, "exchange": 3 if limits else 2}[operation]
     if store == "mariadb":
-        if workload == "three queues":
-            return 14 if operation == "exchange" else 7
-        return 6 if operation != "exchange" else 13 if limits else 6
+        return {"enqueue": 3, "batch": 4, "exchange": 11 if workload in WITH_PARKED_TASKS else 6}[operation]
     return 1
 
 
@@ -80,11 +89,13 @@ def proxy(request, monkeypatch):
 
 
 class Workload:
-    """A store behind the proxy, with a test clock that needs no round trips."""
+    """A store behind the proxy, with a live worker and a test clock that needs no round trips."""
 
     def __init__(self, proxy, name):
         self.clock = FakeClock()
         self.store = open_store(proxy.url, clock=self.clock)
+        if proxy.url.startswith(("postgresql", "mariadb")):
+            add_live_worker(self.store)
         self._task = App("memory://").ref("h", queue="q")
         self._options, self._count = OPTIONS[name], 0
         self.queues = ["q", "r", "s"] if name == "three queues" else ["q"]
@@ -118,10 +129,43 @@ def test_operations_stay_within_their_budgets(proxy, name):
             for _ in range(3):
                 counts["batch"].append(proxy.count(lambda size=size: workload.enqueue(size)))
                 counts["enqueue"].append(proxy.count(lambda: workload.enqueue(1)))
+                if name in WITH_PARKED_TASKS:
+                    workload.store.stats()  # promotes; the next test has the claims that park new tasks
                 counts["exchange"].append(proxy.count(lambda size=size: workload.exchange(size)))
                 assert workload.deliveries
     over_budget = {kind: trips for kind, trips in counts.items() if max(trips) > budget(proxy.store_name, kind, name)}
     assert over_budget == {}
+
+
+@pytest.mark.parametrize(("proxy", "expected"), [("postgresql", 4), ("mariadb", 10)], indirect=["proxy"])
+@pytest.mark.parametrize("name", ["full limits", "orders at full limits"])
+def test_claim_that_parks_appended_tasks_stays_within_its_budget(proxy, name, expected):
+    with closing(Workload(proxy, name)) as workload:
+        workload.enqueue(200)
+        counts = []
+        for _ in range(6):
+            workload.enqueue(LARGE)
+            counts.append(proxy.count(lambda: workload.exchange(LARGE)))
+    assert max(counts[3:]) <= expected
+
+
+@pytest.mark.parametrize(("proxy", "expected"), [("postgresql", 4), ("mariadb", 7)], indirect=["proxy"])
+def test_follower_adds_no_round_trip_to_its_leader(proxy, expected):
+    with (
+        closing(Workload(proxy, "customers, orders and limits")) as workload,
+        closing(open_store(proxy.url, clock=workload.clock)) as follower,
+    ):
+        workload.enqueue(200)
+        claim, items, leader_counts = Reserve(queues=["q"], limit=SMALL, worker="w", runs=False), [], []
+
+        def run_leader():
+            leader_counts.append(proxy.count(lambda: lead(workload.store, claim)))
+
+        for _ in range(4):
+            before = proxy.round_trips
+            items = [Settlement(task, Ack()) for task in post_call(follower, items, claim, run_leader)[1].deliveries]
+        follower_count = proxy.round_trips - before - leader_counts[-1]
+    assert (leader_counts[-1] - 1, follower_count - 1) == (expected, 2)  # post_call divides the first round trip
 
 
 @pytest.mark.parametrize("proxy", STORES, indirect=True)
@@ -135,14 +179,13 @@ def test_failures_and_retries_stay_within_the_budget(proxy, name):
 
 
 @pytest.mark.parametrize("proxy", ["postgresql"], indirect=True)
-def test_a_due_retry_slows_down_only_the_next_enqueue(proxy):
+def test_a_due_retry_does_not_slow_down_an_enqueue(proxy):
     with closing(Workload(proxy, "ordered partitions")) as workload:
         workload.enqueue(200)
         counts = []
         for _ in range(4):
             workload.exchange(1, lambda _: Retry(delay=5_000, error="x"))
             workload.clock.advance(0.01)
-            workload.enqueue(1)
             counts.append(proxy.count(partial(workload.enqueue, 1)))
     assert counts == [1] * 4
 

@@ -133,6 +133,9 @@ class BaseSession:
     def expect(self, expected: Expected) -> None:
         """Do nothing. By default, rows are read when they are needed."""
 
+    def note_new_lane(self, lane: int) -> None:
+        """Do nothing. By default, no ready lists are cached."""
+
     def cached_prefix(self, lane: int) -> ReadyPrefix | None:
         """Return None. By default, no rows are cached."""
         return None

@@ -69,7 +69,7 @@ CUSTOMER_IDS = 1 << 62
 """The first id of the partitions that are created as the customers of tasks (``customer_id``)."""
 
 IMMEDIATELY = 0
-"""The ``due_at`` of a task to promote at the next opportunity, before all other due tasks and by any clock."""
+"""The ``due_at`` of an appended task, which is promoted at the next opportunity by any clock."""
 
 # states of a finished task
 ENDED = {4: TaskState.SUCCEEDED, 5: TaskState.FAILED, 6: TaskState.CANCELLED, 7: TaskState.EXPIRED}

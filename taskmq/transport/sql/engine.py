@@ -23,6 +23,12 @@ from taskmq.transport.sql.statements.queries import Queries
 T = TypeVar("T")
 
 
+class Writer(Protocol):
+    """Runs work in a transaction."""
+
+    def __call__(self, work: Callable[[Session], T]) -> T: ...
+
+
 class Engine(Protocol):
     """An open database, which runs transactions and notifies idle workers."""
 
@@ -41,12 +47,17 @@ class Engine(Protocol):
 
     @property
     def publishes_unlocked(self) -> bool:
-        """Whether sessions can enqueue plain tasks, which have no partition or limit, without locking a queue."""
+        """Whether sessions can enqueue tasks without locking a queue (operations/appending.py)."""
         ...
 
     @property
     def has_fast_statements(self) -> bool:
         """Whether sessions can settle and claim in one round trip (operations/fast_path.py)."""
+        ...
+
+    @property
+    def scope(self) -> str:
+        """A name that tells this namespace from all others in the database."""
         ...
 
     def for_namespace(self, namespace: str) -> Self:

@@ -12,9 +12,11 @@ from typing import Protocol, TypeVar
 from taskmq.message import Message
 from taskmq.transport.base import Renewal, Renewed, Reserve
 from taskmq.transport.sql.rows import (
+    Assignment,
+    CallKey,
+    ClaimedTask,
     CountRow,
     DeltaRow,
-    KeyRow,
     NewTask,
     PlainClaim,
     PlainSuccess,
@@ -40,20 +42,8 @@ class UnlockedStatements(Protocol):
         """Return the queues' rows without locking them, and which of these task ids exist."""
         ...
 
-    def find_keys(self, pairs: Sequence[tuple[int, str]]) -> list[KeyRow]:
-        """Return the rows of those of these (queue_id, key) pairs that exist."""
-        ...
-
-    def write_keys(self, rows: Sequence[KeyRow]) -> None:
-        """Insert keys. If another transaction has just taken one, this transaction is retried."""
-        ...
-
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
         """Insert tasks with newly assigned seqs, ignoring the seqs in the rows."""
-        ...
-
-    def now(self) -> int:
-        """Return the store's time as of ``read_queues_unlocked``."""
         ...
 
     def add_deltas(self, rows: Sequence[CountRow]) -> None:
@@ -65,25 +55,14 @@ class UnlockedStatements(Protocol):
         ...
 
 
-class UnlockedPublisher(Protocol):
-    """Enqueueing without the queue lock."""
-
-    def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
-        """Store plain tasks with distinct ids and keys, if their queues meet the conditions in operations/publish.py.
-
-        The result is False, and nothing is stored, if the conditions fail, a task id or key exists or a handler is not
-        registered.
-        """
-        ...
-
-
 class FastStatements(Protocol):
     """Statements that check their own conditions, using the server's current time (see operations/fast_path.py)."""
 
-    def publish_locked(self, message: Message) -> Promise[bool]:
-        """Lock the queue and store one task that may start now, updating the serving order.
+    def publish_unlocked(self, messages: Sequence[Message], *, appends: bool) -> Promise[bool]:
+        """Store tasks with distinct ids and keys, if their queues meet the conditions in operations/appending.py.
 
-        The result is False, and nothing is stored, if the queue has limits or due timers, or as for ``publish_plain``.
+        Without ``appends``, the tasks must be plain. The result is False, and nothing is stored, if the conditions fail
+        or a task id or key exists.
         """
         ...
 
@@ -107,4 +86,28 @@ class FastStatements(Protocol):
 
     def claim_plain(self, claim: Reserve, batch: int) -> Promise[PlainClaim | None]:
         """Claim from a locked queue if it is simple and has nothing due. Otherwise change nothing and give None."""
+        ...
+
+
+class CallStatements(Protocol):
+    """The deferred statements with which workers share calls. operations/shared_calls.py defines the terms."""
+
+    def commit_and_begin(self) -> None:
+        """Commit the preceding statements, and continue in a new transaction."""
+        ...
+
+    def try_group_lock(self, group_id: int) -> Promise[bool]:
+        """Take a group's lock until the transaction ends. The result is False if another transaction has it."""
+        ...
+
+    def await_response(self, key: CallKey) -> Promise[bool]:
+        """Wait for the group's lock, and keep it only if the call has no response. The result is False on a timeout."""
+        ...
+
+    def assign(self, rows: Sequence[Assignment]) -> None:
+        """Mark ready tasks as running, without a ``batch``."""
+        ...
+
+    def confirm(self, rows: Sequence[Assignment], batch: int) -> Promise[list[ClaimedTask]]:
+        """Set the ``batch`` of those of one worker's tasks that are still assigned as in these rows, and read them."""
         ...

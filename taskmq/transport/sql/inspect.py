@@ -29,8 +29,10 @@ from taskmq.transport.sql.operations import control, queue_admin
 from taskmq.transport.sql.operations.aborted import mark_reported, unreported_ids
 from taskmq.transport.sql.operations.endings import SqlEndings
 from taskmq.transport.sql.operations.limit_control import SqlLimits
+from taskmq.transport.sql.operations.promotion import promote_before_read
 from taskmq.transport.sql.operations.purge import SqlPurge
 from taskmq.transport.sql.operations.samples import SqlSamples
+from taskmq.transport.sql.operations.shared_calls import SharedCalls
 from taskmq.transport.sql.operations.stats import read_stats
 from taskmq.transport.sql.operations.transfer import SqlTransfer
 from taskmq.transport.sql.operations.workers import SqlWorkers
@@ -44,6 +46,8 @@ _decode_progress = msgspec.json.Decoder(Progress).decode
 
 class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEndings):
     """``Inspect`` over the tables."""
+
+    _shared_calls: SharedCalls
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -84,13 +88,17 @@ class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEn
     def purge(self, task_ids: Sequence[str]) -> int:
         done = self._engine.write(lambda session: control.purge(session, task_ids), long=True)
         self._delete_checkpoints(task_ids if done else ())
+        self._shared_calls.erase_requests()
         self._engine.signal()
         return done
 
     def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
+        promote_before_read(self._engine, queues)
         return self._engine.read(lambda queries: read_stats(queries, queues, self._clock.now()), long=True)
 
     def line(self, params: Line) -> Found:
+        if params.state is TaskState.QUEUED:
+            promote_before_read(self._engine, [params.queue])
         now = self._clock.now()
         rows, after = self._engine.read(lambda queries: queries.line(params, now))
         return Found(tasks=[task_info(row, now, brief=params.brief) for row in rows], cursor=after)
@@ -106,6 +114,7 @@ class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEn
         by: Order = "code",
     ) -> list[PartitionInfo]:
         check_page(codes, stopped, after, limit, by)
+        promote_before_read(self._engine, [queue])
         return self._engine.read(
             lambda queries: queries.partitions(queue, codes, stopped, after, limit, by), long=limit is None
         )
@@ -141,6 +150,7 @@ class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEn
 
     def delete_queue(self, queue: str) -> bool:
         self._scan_at = 0  # the next maintenance deletes the checkpoints of the queue's tasks
+        self._shared_calls.erase_requests()
         return self._engine.write(lambda session: queue_admin.delete(session, queue), long=True)
 
     def change_partition(
@@ -173,6 +183,7 @@ class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEn
 
     def flush(self) -> None:
         queue_admin.flush(self._engine)
+        self._shared_calls.erase_requests()
 
 
 def _or_none(decode: Callable[[Any], T], text: str | bytes | None) -> T | None:

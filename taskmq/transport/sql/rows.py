@@ -270,6 +270,7 @@ class DueTask(NamedTuple):
     limit_n: int | None
     aging_us: int
     customer: str | None
+    available_at: int
 
 
 class ClaimedTask(msgspec.Struct, array_like=True):
@@ -733,6 +734,23 @@ class Renewal(msgspec.Struct):
     due_at: int
     started: bool
     progress: str | None
+
+
+class CallKey(NamedTuple):
+    """Identifies a posted call and its group (operations/shared_calls.py)."""
+
+    posted_at: int
+    call_id: int
+    group_id: int
+
+
+class Assignment(msgspec.Struct):
+    """A task that is claimed for another worker, with the end of its lease and its position in that worker's claim."""
+
+    seq: int
+    worker: str
+    due_at: int
+    position: int
 
 
 class LeaseRequest(msgspec.Struct):

@@ -21,7 +21,7 @@ from taskmq.message import Message
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.base import Settlement
-from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedPublisher, UnlockedStatements
+from taskmq.transport.sql.fast_session import CallStatements, FastStatements, Promise, UnlockedStatements
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
@@ -75,10 +75,10 @@ class Session(Protocol):
     """Whether other transactions can write concurrently. If not, the transaction itself is the lock."""
     unlocked_statements: UnlockedStatements | None
     """Statements on unlocked queues, if other transactions can write concurrently."""
-    unlocked_publisher: UnlockedPublisher | None
-    """Enqueueing of plain tasks without the queue lock, if the engine benefits from it."""
     fast_statements: FastStatements | None
     """Claiming and settling in one round trip, if the engine has round trips."""
+    call_statements: CallStatements | None
+    """Statements for sharing calls between workers, if other transactions can write concurrently."""
     caller: CallerTransaction | None
     """Statements for enqueueing, if this is the caller's transaction on a database server."""
 
@@ -139,10 +139,10 @@ class Session(Protocol):
         ...
 
     def insert_target(self, message: Message) -> InsertTarget | None:
-        """Return the fields for inserting one plain task, if its queue is locked and passes ``_accepts_without_lock``.
+        """Return the fields for inserting one plain task, if its queue is locked and passes ``accepts_without_lock``.
 
         Return None otherwise, and also if the task id or key exists, the handler is not registered, or the engine has
-        ``unlocked_publisher``.
+        ``unlocked_statements``.
         """
         ...
 
@@ -204,6 +204,10 @@ class Session(Protocol):
 
     def ready_keys(self, lane: int, offset: int, limit: int) -> list[Key]:
         """Return the sort keys of a ready list's tasks, in order."""
+        ...
+
+    def note_new_lane(self, lane: int) -> None:
+        """Record that a ready list is empty because its partition is new, so that it need not be read."""
         ...
 
     def cached_prefix(self, lane: int) -> ReadyPrefix | None:

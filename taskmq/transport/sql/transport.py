@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from taskmq._utils.ids import is_step
 from taskmq.errors import IdempotencyConflict, RequestRejected, TaskMQError
@@ -42,7 +42,7 @@ from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import Difference, StoredConfig, config_drift, follow
 from taskmq.transport.reconnect import KeyInUse, LockTimeout, serves_several_callers, until_stored
 from taskmq.transport.sql.constants import RATED
-from taskmq.transport.sql.engine import Engine
+from taskmq.transport.sql.engine import Engine, Writer
 from taskmq.transport.sql.fast_session import Notice, Promise
 from taskmq.transport.sql.inspect import SqlInspect, task_info
 from taskmq.transport.sql.operations import leases, queue_admin
@@ -51,14 +51,16 @@ from taskmq.transport.sql.operations.due import read_due_work
 from taskmq.transport.sql.operations.fast_path import FastPath
 from taskmq.transport.sql.operations.many_queues import ExtraQueues, select_queues_to_lock
 from taskmq.transport.sql.operations.named_leases import SqlNamedLeases
+from taskmq.transport.sql.operations.promotion import Floods, promote_before_read
 from taskmq.transport.sql.operations.publish import REJECTIONS, publish
 from taskmq.transport.sql.operations.publish_in_transaction import publish_in_caller_transaction
 from taskmq.transport.sql.operations.queue_state import locked_queues
 from taskmq.transport.sql.operations.quotas import of_submits
-from taskmq.transport.sql.operations.reserve import NEXT_TOKEN_AT, reserve
+from taskmq.transport.sql.operations.reserve import NEXT_TOKEN_AT, Followers, reserve
 from taskmq.transport.sql.operations.retention import delete_old
 from taskmq.transport.sql.operations.schedules import SqlSchedules
 from taskmq.transport.sql.operations.settle import settle
+from taskmq.transport.sql.operations.shared_calls import Result, SharedCalls
 from taskmq.transport.sql.operations.workflows import ReleasedSteps, SqlWorkflows
 from taskmq.transport.sql.server_store import SqlServing
 from taskmq.transport.sql.session import Expected, Session
@@ -66,12 +68,6 @@ from taskmq.transport.sql.statements.queries import tasks_by_id
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 
 T = TypeVar("T")
-
-
-class Writer(Protocol):
-    """Runs work in a transaction."""
-
-    def __call__(self, work: Callable[[Session], T]) -> T: ...
 
 
 def _empty_claim() -> Reserved:
@@ -86,7 +82,9 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlCa
     def __init__(self, engine: Engine) -> None:
         super().__init__(engine)
         self._fast_path = FastPath(engine.has_fast_statements)
+        self._floods = Floods()
         self._rated = set()
+        self._shared_calls = SharedCalls(engine, self._rated)
         self._maintenance_cursor = ""
         self._spare = ExtraQueues()
         self._publishes: Group[Sequence[Message], list[Receipt]] = Group(self._publish_together)
@@ -138,11 +136,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlCa
             write = self._writer(notice, wait_for_keys=wait_for_keys)
             wait_for_keys = True  # a repeated call may find its keys taken by its first transaction
             has_submit_quota = self._enforced and any(name in self._enforced for name in SUBMITS)
-            if self._engine.publishes_unlocked and not has_submit_quota and self._fast_path.publish(write, messages):
-                return [Receipt(message.id, duplicate=False) for message in messages]
             if has_submit_quota:
                 return write(lambda session: publish(session, messages, of_submits(session, self._enforced)))
-            return write(lambda session: publish(session, messages))
+            receipts = self._fast_path.publish(write, messages) if self._engine.publishes_unlocked else None
+            return receipts or write(lambda session: publish(session, messages))
 
         receipts = until_stored(store, messages, self._engine.restart)
         self._engine.signal(queues, notified=notice is not None)
@@ -209,7 +206,10 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlCa
         return [info or uncommitted_tasks.get(task_id) for task_id, info in zip(task_ids, committed, strict=True)]
 
     def reserve(self, params: Reserve) -> Reserved:
-        return self._settle_then_reserve((), params, self._engine.write)[1]
+        while True:
+            reserved = self._settle_then_reserve((), params, self._engine.write)[1]
+            if reserved.deliveries or not reserved.more or not self._floods.is_catching_up(self._clock.now):
+                return reserved
 
     def settle(self, params: Settle) -> list[bool]:
         queues = _queues(params.items)
@@ -274,12 +274,34 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlCa
     def _general_path(
         self, items: Sequence[Settlement], claim: Reserve | None, write: Writer, unopened: QueueRank | None
     ) -> tuple[list[bool], Reserved]:
+        if claim is not None and unopened is None and self._shared_calls.applies_to(claim):
+            return self._run_shared(items, claim, write)
         results, reserved, opened = write(lambda session: self._exchange(session, items, claim, unopened))
         self._release_remaining_steps(opened)
         return results, reserved()
 
+    def _run_shared(self, items: Sequence[Settlement], claim: Reserve, write: Writer) -> tuple[list[bool], Reserved]:
+        """Run the general path together with other workers, if they compete for the lock."""
+        opened = ReleasedSteps()
+
+        def exchange(
+            session: Session, items: Sequence[Settlement], claim: Reserve, followers: Followers | None
+        ) -> Result:
+            nonlocal opened
+            results, reserved, opened = self._exchange(session, items, claim, None, followers)
+            return results, reserved
+
+        results, reserved = self._shared_calls.run(items, claim, write, exchange)
+        self._release_remaining_steps(opened)
+        return results, reserved()
+
     def _exchange(
-        self, session: Session, items: Sequence[Settlement], claim: Reserve | None, unopened: QueueRank | None
+        self,
+        session: Session,
+        items: Sequence[Settlement],
+        claim: Reserve | None,
+        unopened: QueueRank | None,
+        followers: Followers | None = None,
     ) -> tuple[list[bool], Promise[Reserved], ReleasedSteps]:
         """Settle and then claim, loading and writing each queue's state once. Missing queues are not created."""
         names = [item.delivery.queue for item in items]
@@ -298,8 +320,16 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlCa
             served = {name: state.row.served for name, state in queue_states.items()}
             opened = ReleasedSteps()
             results = settle(session, items, queue_states, now, opened) if items else []
-            reserved = _empty_claim if claim is None else reserve(session, claim, queue_states, now, unopened=unopened)
-            self._rated.update(name for name, state in queue_states.items() if state.row.limited == RATED)
+            reserved = (
+                _empty_claim
+                if claim is None
+                else reserve(session, claim, queue_states, now, self._floods, unopened=unopened, followers=followers)
+            )
+            for name, state in queue_states.items():
+                if state.row.limited == RATED:
+                    self._rated.add(name)
+                if state.row.limited or state.row.flows:
+                    self._shared_calls.queues.add(name)
         if self._engine.has_fast_statements:
             claim_counts = {name: state.row.served - served[name] for name, state in queue_states.items()}
             is_busy = claim is None or sum(claim_counts.values()) >= claim.limit
@@ -348,6 +378,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlCa
             task_ids, has_old_tasks = self._engine.write(lambda session: delete_old(session, limit))
             self._delete_checkpoints(task_ids)
             deleted, has_more = len(task_ids), has_more or has_old_tasks
+        self._shared_calls.delete_abandoned()
         has_more |= self._scan_checkpoints()
         has_more |= self._forget_rates(limit)
         if promoted or reaped:
@@ -357,6 +388,7 @@ class SqlTransport(SqlServing, SqlSchedules, SqlWorkflows, SqlNamedLeases, SqlCa
     def wait(self, params: Wait) -> bool:
         excluded_ids: Sequence[int] = ()
         if params.without:
+            promote_before_read(self._engine, params.queues)  # any due task would end the wait
             excluded_ids = self._engine.read(lambda queries: queries.handler_ids(params.queues, params.without))
         # Nothing is written when a key's rate gets a new token, so the wait must end at that time by itself.
         rated = [name for name in params.queues if name in self._rated] if self._rated else []

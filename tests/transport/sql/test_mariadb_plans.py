@@ -97,7 +97,7 @@ def test_operations_read_bounded_rows_in_large_table(filled: tuple[MariadbServer
 
 SEQS, KEYS = seq_table((1001, 1002)), records(("seq", "position", "run"), [(1001, 0, 0), (1002, 1, 0)])
 NAMES = {"namespace": "default", "names": ["plain"], "now": 0}
-ONE_HEAD = statements.HEADS.strip()
+ONE_HEAD = statements.heads({77: 10}).replace("77", "%s")
 
 LINE = "ix_taskmq_tasks_(line|parked_first|parked_last)"
 """Each of them begins with lane and state, which is all that a poll needs."""
@@ -108,7 +108,7 @@ STATEMENTS: dict[str, tuple[str, Any, str]] = {
     "the line of an aging queue": (statements.LINE, ("-aging", 10, 0), "ix_taskmq_tasks_line"),
     "the first of several lines": (
         f"{ONE_HEAD} UNION ALL {ONE_HEAD}",
-        ("-plain", 10, 0, "-aging", 10, 0),
+        ("-plain", "-aging"),
         "ix_taskmq_tasks_line",
     ),
     "flows in turn": (statements.PARTITIONS_IN_TURN, ("parts", 10, 0), "ix_taskmq_flows_turn"),

@@ -120,7 +120,7 @@ def test_operations_read_bounded_rows_in_large_table(filled: tuple[PostgresServe
 
 
 def _enqueue(index: str, *messages: Message) -> tuple[str, dict[str, Any], str]:
-    statement, parameters = plain_enqueue(messages)
+    statement, parameters = plain_enqueue(messages, appends=messages[0].partition is not None)
     values = {name: 0 if value is None else value for name, value in parameters.items()}
     return statement, {**values, "namespace": "default", "now": 0, "slot": 1}, index
 
@@ -171,6 +171,7 @@ STATEMENTS: dict[str, tuple[str, dict[str, Any] | tuple[Any, ...], str]] = {
         },
         "taskmq_tasks_pkey",
     ),
+    "appending one task": _enqueue("ix_taskmq_tasks_id", message(partition="p")),
     "enqueueing one task": _enqueue("ix_taskmq_tasks_id", message()),
     "enqueueing one task with a key": _enqueue("taskmq_keys_pkey", message(key="a")),
     "enqueueing tasks with keys": _enqueue("taskmq_keys_pkey", message(key="a"), message(key="b")),

@@ -138,6 +138,7 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
         try:
             if connection.open:
                 connection.rollback()
+                self._rows(connection, statements.RELEASE_GROUP_LOCK, {})
         except (self.error, OSError):
             connection.close()
 

@@ -6,7 +6,7 @@ These things differ:
   queue lock takes a shared lock on that row, and ``delete_queue`` takes an exclusive one. The row with an empty name is
   the lock for all limits. user_transaction.py uses one more guard.
 * MySQL has no sequences, so seqs come from the AUTO_INCREMENT of a table that is always empty.
-* Round trips are saved by sending several statements in one packet.
+* Round trips are saved by sending several statements in one packet, and by reading ahead (prefetch.py).
 
 MariaDB plans every statement again on each execution, which takes 0.25 ms for reading a queue and 0.5 ms for a hundred
 ids. Enqueueing a hundred tasks therefore reaches half the rate of a bare INSERT.
@@ -14,32 +14,31 @@ ids. Enqueueing a hundred tasks therefore reaches half the rate of a bare INSERT
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, cast
 
 import msgspec
 from msgspec.structs import astuple
 
 from taskmq._utils.randomness import system_random
-from taskmq.message import Message
-from taskmq.policy.order import Key
-from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import part
 from taskmq.transport.reconnect import KeyInUse
 from taskmq.transport.sql.base_session import LOAD_RATES
-from taskmq.transport.sql.constants import RATED
-from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedPublisher, UnlockedStatements
+from taskmq.transport.sql.constants import IMMEDIATELY, RATED
+from taskmq.transport.sql.fast_session import CallStatements, FastStatements, Promise, UnlockedStatements
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor, Parameters
 from taskmq.transport.sql.mysql.errors import LOCKED, number
 from taskmq.transport.sql.mysql.packet import Sent, check_size
+from taskmq.transport.sql.mysql.prefetch import Prefetch
 from taskmq.transport.sql.networked.large_bodies import Rows, add_large_bodies
+from taskmq.transport.sql.networked.read_ahead import Row
 from taskmq.transport.sql.networked.session import NetworkedSession, Statements
 from taskmq.transport.sql.operations.checkpoint_values import read_values
-from taskmq.transport.sql.operations.publish import publish_plain
 from taskmq.transport.sql.rows import (
     RARELY_SET,
+    Assignment,
+    CallKey,
     ClaimedTask,
     CountRow,
     DeltaRow,
@@ -48,6 +47,8 @@ from taskmq.transport.sql.rows import (
     KeyRow,
     LimitRow,
     NewTask,
+    ParkedFront,
+    ParkedList,
     ParkedRow,
     PartitionRow,
     QueueRow,
@@ -62,7 +63,14 @@ from taskmq.transport.sql.statements.dialect import Dialect
 
 LIMITS_GUARD, NEW_QUEUES_GUARD = "", "*"
 """The guards for all limits and for queues created after a transaction's snapshot. No queue has these names."""
-_KEY = ("queue_id", "idem_key")
+_KEY, _LIMIT_KEY = ("queue_id", "idem_key"), ("namespace", "limit_key")
+
+
+class _LastSeq(int):
+    """Stands for the seq that an earlier statement of the same packet has drawn."""
+
+    def __str__(self) -> str:
+        return "LAST_INSERT_ID()"
 
 
 class MysqlSession(NetworkedSession):
@@ -87,11 +95,12 @@ class MysqlSession(NetworkedSession):
         super().__init__(namespace, [Sent(statement) for statement in begin], fixed_time)
         self._cursor = cursor
         self._key_locks: list[Sent] = []
+        self._due_lists: dict[int, Promise[list[tuple[int, str, int]]]] = {}
         self._has_timers = False
         """Whether a locked queue has had timers, so that any of its limit keys may have rows in ``taskmq_rates``."""
-        # The optional groups of statements (fast_session.py). This class implements two of the three itself.
+        # The optional groups of statements (fast_session.py).
         self.unlocked_statements: UnlockedStatements | None = self
-        self.unlocked_publisher: UnlockedPublisher | None = self
+        self.call_statements: CallStatements | None = self
         self.fast_statements: FastStatements | None = None
 
     # ── round trips ──
@@ -144,11 +153,8 @@ class MysqlSession(NetworkedSession):
         self._send_now(statements.RESTORE_WRITE_TIMEOUT)
         return bodies.rows
 
-    def execute(self, statement: str, /, **parameters: Any) -> None:
-        self._defer(*self._bind(statement, parameters))
-
     def count(self, statement: str, /, **parameters: Any) -> int:
-        return self._send_now(*self._bind(statement, parameters)).rowcount
+        return self._send_now(*self._bind_write(statement, parameters)).rowcount
 
     # ── queues ──
 
@@ -168,7 +174,25 @@ class MysqlSession(NetworkedSession):
                     self._defer(statements.NEW_QUEUE, (self.namespace, name))
             rows = self._read_queues(parameters, seqs)
         self._has_timers |= any(row.limited == RATED for row in rows)
+        self._cache.clear()
+        if read_ahead and any(row.flows or row.limited or row.due_at == IMMEDIATELY for row in rows):
+            self._prefetch_claim(rows, read_ahead)
         return rows
+
+    def _prefetch_claim(self, queues: Sequence[QueueRow], claim_limit: int) -> None:
+        self._cache.add_settled_tasks(self._prefetched[1].rows if self._prefetched else ())
+        prefetch = Prefetch(self._defer, self.send, self._cache, claim_limit)
+        limited_ids = [queue.queue_id for queue in queues if queue.limited]
+        self._due_lists = {queue_id: self.parked_lists_with_returns_due(queue_id) for queue_id in limited_ids}
+        prefetch.read_due_tasks_and_turns(queues, self.now())
+        prefetch.read_partitions()
+        prefetch.read_ready_lists(queues, takes_runs=self._expected.runs)
+        order_heads = prefetch.ask_for_order_heads(self.namespace)
+        if keys := prefetch.limit_keys() | {key for rows in self._due_lists.values() for _, key, _ in rows()}:
+            self._read_limits(sorted(keys))
+        if order_heads is not None:
+            self.send()
+            self._cache.order_heads = {row[0]: TaskRow(*row) for row in order_heads.rows}
 
     def _read_queues(self, parameters: Mapping[str, Any], seqs: Sequence[int]) -> list[QueueRow]:
         locked = self._defer(statements.LOCK, parameters)
@@ -208,14 +232,18 @@ class MysqlSession(NetworkedSession):
         self._read_clock(rows)
         return rows, {row[0] for row in id_rows}
 
-    def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
-        stored = publish_plain(self, messages)
-        return lambda: stored
-
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
-        for row, seq in zip(rows, self.next_seqs(len(rows)), strict=True):
+        for row, seq in zip(rows, self._seqs_to_append(len(rows)), strict=True):
             row.seq = seq
         self.insert_tasks(rows)
+
+    def _seqs_to_append(self, count: int) -> Sequence[int]:
+        """Draw seqs. A single one needs no round trip, unless a caller's transaction must know its value."""
+        if count != 1 or self.caller is not None:
+            return self.next_seqs(count)
+        self._defer(statements.NEW_SEQS.format("()"))
+        self._defer(statements.OLD_SEQS.format(seq_table([_LastSeq()])))
+        return [_LastSeq()]
 
     def add_deltas(self, rows: Sequence[CountRow]) -> None:
         if rows:
@@ -257,22 +285,44 @@ class MysqlSession(NetworkedSession):
         for name in sorted(names):
             self._defer(statements.NEW_SHARED_GUARD, (self.namespace, name))
 
+    # ── shared calls ──
+
+    def commit_and_begin(self) -> None:
+        self._defer("COMMIT AND CHAIN")
+
+    def try_group_lock(self, group_id: int) -> Promise[bool]:
+        return self._lock_group(statements.TRY_GROUP_LOCK, group_id)
+
+    def await_response(self, key: CallKey) -> Promise[bool]:
+        has_lock = self._lock_group(statements.GROUP_LOCK, key.group_id)
+        self._defer(statements.RELEASE_IF_ANSWERED, key)
+        return has_lock
+
+    def _lock_group(self, statement: str, group_id: int) -> Promise[bool]:
+        self.after_commit = (statements.RELEASE_GROUP_LOCK, *self.after_commit)
+        sent = self._defer(statement, (group_id,))
+        return lambda: bool(sent.rows[0][0])
+
+    def assign(self, rows: Sequence[Assignment]) -> None:
+        self._cache.clear()
+        self._defer_join(statements.ASSIGN, Assignment.__struct_fields__, [astuple(row) for row in rows])
+
+    def confirm(self, rows: Sequence[Assignment], batch: int) -> Promise[list[ClaimedTask]]:
+        table, values = records(("seq", "due_at"), sorted((row.seq, row.due_at) for row in rows))
+        self._defer(statements.CONFIRM.format(table), [*values, batch, rows[0].worker])
+        return self._ask_for_claimed([row.seq for row in rows], f" AND batch={batch:d}")
+
     # ── partitions ──
 
-    def partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
-        return self._partitions(statements.PARTITIONS_BY_CODE, (queue_id, list(codes))) if codes else []
+    def _rows_by_id(self, statement: str, ids: Sequence[int]) -> list[Row]:
+        return self._rows(statement.format(numbers(ids)))
 
-    def partitions_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
-        return self._partitions(statements.PARTITIONS_BY_ID.format(numbers(flow_ids))) if flow_ids else []
-
-    def partitions_in_turn(
-        self, queue_id: int, offset: int, limit: int, handler: int | None = None
-    ) -> list[PartitionRow]:
-        if handler is not None:
-            return self._partitions(statements.PARTITIONS_OF_HANDLER, (handler, limit, offset))
-        return self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset))
+    def _read_partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_BY_CODE, (queue_id, list(codes)))
 
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
+        if partitions:
+            self._cache.forget_partitions()
         deleted_ids, updates, inserts = partition_changes(partitions, queue_id, aging)
         if deleted_ids:
             self._defer(statements.DELETE_PARTITIONS.format(seq_table(deleted_ids)))
@@ -310,20 +360,8 @@ class MysqlSession(NetworkedSession):
 
     # ── ready lists ──
 
-    def ready_keys(self, lane: int, offset: int, limit: int) -> list[Key]:
-        return [(row[0], row[1], row[2], row[3]) for row in self._rows(statements.LINE, (lane, limit, offset))]
-
-    def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:
-        heads: dict[int, list[Key]] = {}
-        if not lanes:
-            return heads
-        statement = " UNION ALL ".join([statements.HEADS] * len(lanes))
-        values = [value for lane in lanes for value in (lane, limit, offset)]
-        for lane, *key in self._rows(statement, values):
-            heads.setdefault(lane, []).append((key[0], key[1], key[2], key[3]))
-        for keys in heads.values():
-            keys.sort()
-        return heads
+    def _read_heads(self, lanes: Sequence[int], depth: int) -> list[Row]:
+        return self._rows(statements.heads(dict.fromkeys(lanes, depth)))
 
     # ── tasks ──
 
@@ -342,6 +380,7 @@ class MysqlSession(NetworkedSession):
 
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
+            self._cache.clear()
             full_rows = [astuple(row) for row in rows]
             short_rows = [row[:RARELY_SET] for row in full_rows if row[RARELY_SET:] == statements.DEFAULTS]
             if short_rows:
@@ -353,15 +392,21 @@ class MysqlSession(NetworkedSession):
 
     def make_ready(self, rows: Sequence[Entry]) -> None:
         if rows:
+            for entry in rows:
+                self._cache.enter(*entry)
             self._defer_join(statements.MAKE_READY, Entry._fields, rows)
 
     def claim(
         self, picks: Sequence[tuple[int, int | None]], worker: str, until: int, batch: int
     ) -> Promise[list[ClaimedTask]]:
+        self._cache.clear()
         positions = [(seq, position, int(run is not None)) for position, (seq, run) in enumerate(picks)]
         table, values = records(("seq", "position", "run"), positions)
         self._defer(statements.CLAIM.format(table), [*values, until, worker, batch])
-        claimed = self._defer(statements.CLAIMED.format(len(picks), numbers(seq for seq, _ in picks)))
+        return self._ask_for_claimed([seq for seq, _ in picks])
+
+    def _ask_for_claimed(self, seqs: Sequence[int], condition: str = "") -> Promise[list[ClaimedTask]]:
+        claimed = self._defer(statements.CLAIMED.format(len(seqs), numbers(seqs)) + condition)
         self._claims += (claimed,)
         return lambda: [ClaimedTask(*row) for row in claimed.rows]
 
@@ -369,6 +414,8 @@ class MysqlSession(NetworkedSession):
         prefetched, self._prefetched = self._prefetched, None
         if prefetched is not None and prefetched[0] == seqs:
             return [TaskRow(*row) for row in prefetched[1].rows]
+        if not lock and all(seq in self._cache.order_heads for seq in seqs):
+            return [self._cache.order_heads.pop(seq) for seq in seqs]
         statement = statements.BY_SEQ_LOCKED if lock else statements.BY_SEQ
         return self._tasks(statement.format(numbers(seqs)), (self.namespace,)) if seqs else []
 
@@ -391,6 +438,7 @@ class MysqlSession(NetworkedSession):
 
     def update_tasks(self, rows: Sequence[TaskUpdate]) -> None:
         if rows:
+            self._cache.release(rows)
             self._defer_join(statements.UPDATE_TASKS, statements.UPDATE_NAMES, [astuple(row) for row in rows])
 
     def renew(self, rows: Sequence[Renewal], now: int) -> None:
@@ -412,31 +460,50 @@ class MysqlSession(NetworkedSession):
 
     def finish(self, rows: Sequence[Ending], now: int) -> None:
         if rows:
+            self._cache.remove(row.seq for row in rows)
             self._defer_join(statements.FINISH, Ending.__struct_fields__, [astuple(row) for row in rows], now)
             self._defer(statements.DELETE_TASKS.format(seq_table(row.seq for row in rows)))
 
     # ── concurrency limits ──
 
-    def limits_of(self, seqs: Sequence[int]) -> dict[int, Limit]:
-        rows = self._rows(statements.LIMITS_OF.format(numbers(seqs))) if seqs else ()
-        return {seq: part(key, n) for seq, key, n in rows}
-
     def _lock_limits(self) -> None:
         self._defer(statements.NEW_GUARD, (self.namespace, LIMITS_GUARD))
         self._defer(statements.GUARD, (self.namespace, [LIMITS_GUARD]))
 
-    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
+    def _read_limits(self, keys: Sequence[str]) -> None:
         self._ask_for_limit_rules()
         parameters = (self.namespace, list(keys))
         # A database of the first release has no table of rates, so only queues with timers read it ahead.
         read_rates = self.query_later(LOAD_RATES, keys=keys) if self._has_timers else None
-        running, parked = (
-            self._defer(statements.LIMITS_RUNNING, parameters),
-            self._send_now(statements.LIMITS_PARKED, parameters),
-        )
+        running = self._defer(statements.LIMITS_RUNNING, parameters)
+        parked = self._send_now(statements.LIMITS_PARKED, parameters)
         if read_rates is not None:
             self._cache_rates(keys, read_rates())
-        return {row[0]: LimitRow(*row[1:]) for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
+        self._cache_limits(keys, running.rows, parked.rows)
+
+    def write_limits(self, limits: Mapping[str, LimitRow], rows: Sequence[ParkedRow]) -> None:
+        namespace, waiting_keys = self.namespace, {row.limit_key for row in rows}
+        stored_rows = {key: self._limit_rows.pop(key, None) for key in limits}
+        active_limits = {key: row for key, row in limits.items() if row.running or row.line or key in waiting_keys}
+        if active_limits:
+            self._defer_insert(statements.WRITE_LIMITS, [(namespace, key, *row) for key, row in active_limits.items()])
+        if idle_keys := [(namespace, key) for key in limits if key not in active_limits]:
+            self._defer_join(statements.DELETE_LIMITS, _LIMIT_KEY, idle_keys)
+        if keys_with_lists := [(namespace, key) for key, stored in stored_rows.items() if stored is None or stored[1]]:
+            self._defer_join(statements.DELETE_PARKED, _LIMIT_KEY, keys_with_lists)
+        if rows:
+            self._defer_insert(statements.INSERT_PARKED, [(namespace, *row) for row in rows])
+
+    def parked_lists_with_returns_due(self, queue_id: int) -> Promise[list[tuple[int, str, int]]]:
+        return self._due_lists.pop(queue_id, None) or super().parked_lists_with_returns_due(queue_id)
+
+    def parked_fronts(
+        self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]
+    ) -> dict[ParkedList, ParkedFront]:
+        fronts = super().parked_fronts(counts, load_lanes)
+        for task in (task for front in fronts.values() for task in front.tasks):
+            self._cache.add_parked_task(task)
+        return fronts
 
     def write_turns(self, rows: Sequence[tuple[int, int]]) -> None:
         if rows:
@@ -444,6 +511,7 @@ class MysqlSession(NetworkedSession):
 
     def move(self, seqs: Sequence[int], state: int) -> None:
         if seqs:
+            self._cache.move(seqs, state)
             self._defer(statements.MOVE.format(seq_table(seqs)), (state,))
 
     # ── completions ──

@@ -13,6 +13,8 @@ that serves as a lock (session.py). schema/tables.py explains the short column n
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import msgspec
 
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_RUNNING, DUE, READY, RUNNING, SUCCEEDED
@@ -130,10 +132,14 @@ LINE = f"""
 SELECT {_LINE} FROM taskmq_tasks FORCE INDEX (ix_taskmq_tasks_line) WHERE lane=%s AND state={READY}
 ORDER BY s1, s2, seq LIMIT %s OFFSET %s
 """
-HEADS = f"""
-(SELECT lane, {_LINE} FROM taskmq_tasks FORCE INDEX (ix_taskmq_tasks_line) WHERE lane=%s AND state={READY}
-ORDER BY s1, s2, seq LIMIT %s OFFSET %s)
-"""
+_HEAD = f"""(SELECT lane, {_LINE}, limit_key, limit_n FROM taskmq_tasks FORCE INDEX (ix_taskmq_tasks_line)
+WHERE lane={{:d}} AND state={READY} ORDER BY s1, s2, seq LIMIT {{:d}})"""
+
+
+def heads(depths: Mapping[int, int]) -> str:
+    """Return a query for the first tasks of ready lists. ``depths`` has the number of tasks by lane."""
+    return " UNION ALL ".join(_HEAD.format(lane, depth) for lane, depth in depths.items())
+
 
 # ── tasks ──
 
@@ -223,6 +229,23 @@ FINISH = (
 )
 DELETE_TASKS = "DELETE t FROM {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq"
 
+# ── shared calls. A named lock belongs to the server and outlasts its transaction. ──
+
+_GROUP = "concat('taskmq ', crc32(DATABASE()), ' ', %s)"
+TRY_GROUP_LOCK = f"SELECT GET_LOCK({_GROUP}, 0)"
+GROUP_LOCK = f"SELECT GET_LOCK({_GROUP}, @@innodb_lock_wait_timeout)"
+RELEASE_IF_ANSWERED = f"""
+SELECT IF((SELECT response IS NULL FROM taskmq_calls WHERE posted_at=%s AND call_id=%s), 0, RELEASE_LOCK({_GROUP}))
+"""
+RELEASE_GROUP_LOCK = "DO RELEASE_ALL_LOCKS()"
+ASSIGN = f"""{_UPDATE_GIVEN_TASKS}
+SET t.state={RUNNING}, t.due_at=r.due_at, t.epoch=t.epoch+1, t.worker=r.worker, t.batch=NULL, t.position=r.position,
+  t.started=0, t.run_lane=NULL, t.progress=NULL
+"""
+CONFIRM = f"""{_UPDATE_GIVEN_TASKS}
+SET t.batch=%s WHERE t.state={RUNNING} AND t.batch IS NULL AND t.worker=%s AND t.due_at=r.due_at
+"""
+
 # ── concurrency limits ──
 
 LIMITS_OF = "SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq IN {} AND limit_key IS NOT NULL"
@@ -230,6 +253,16 @@ LIMITS_RUNNING = "SELECT limit_key, running, line FROM taskmq_limits WHERE names
 LIMITS_PARKED = """
 SELECT limit_key, handler_id, n, parked, owed, v, j FROM taskmq_parked WHERE namespace=%s AND limit_key IN %s
 """
+WRITE_LIMITS = """
+INSERT INTO taskmq_limits(namespace, limit_key, running, line) VALUES {}
+ON DUPLICATE KEY UPDATE running=VALUES(running), line=VALUES(line)
+"""
+DELETE_LIMITS, DELETE_PARKED = (
+    f"""DELETE l FROM {{}} STRAIGHT_JOIN taskmq_{table} l FORCE INDEX (PRIMARY)
+ON l.namespace=r.namespace AND l.limit_key=r.limit_key"""
+    for table in ("limits", "parked")
+)
+INSERT_PARKED = "INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j) VALUES {}"
 WRITE_TURNS = "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.rtag=r.tag"
 MOVE = "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.state=%s"
 

@@ -36,7 +36,7 @@ from taskmq.transport.sql.rows import QueueRanking
 from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import NEVER, UNFINISHED, claimable
+from taskmq.transport.sql.statements.fragments import NEVER, START_COUNT, UNFINISHED, claimable
 from taskmq.transport.sql.statements.queries import Queries
 
 T = TypeVar("T")
@@ -187,6 +187,10 @@ class ServerEngine(ABC, Generic[C]):
     def _divide_pool(self) -> None:
         """Let neither writes nor reads take every connection, because slow ones must not block the other kind."""
         self._writers, self._readers = self._shared.part(self._size - 1), self._shared.part(self._size - 1)
+
+    @property
+    def scope(self) -> str:
+        return self.namespace
 
     def for_namespace(self, namespace: str) -> Self:
         self._check()
@@ -340,12 +344,13 @@ class ServerEngine(ABC, Generic[C]):
         return None
 
     def claim_begins(self, claim: Reserve) -> Callable[[Reserved], None]:
-        stamp = self._waiters.stamp(claim.queues)
+        stamp, began = self._waiters.stamp(claim.queues), time.monotonic()
 
         def record(reserved: Reserved) -> None:
             emptied = claim.takes_all and len(reserved.deliveries) < claim.limit and not reserved.more
+            duration = time.monotonic() - began
             self._waiters.record_claim(
-                claim.queues, stamp, reserved.next_due, emptied=emptied, won=bool(reserved.deliveries)
+                claim.queues, stamp, reserved.next_due, duration, emptied=emptied, won=bool(reserved.deliveries)
             )
 
         return record
@@ -365,9 +370,10 @@ class ServerEngine(ABC, Generic[C]):
         return self._on_reader(read)
 
     def _poll_statement(self, *, without: bool) -> str:
-        """Return a query for HAS_WORK if the queues have something to claim, and otherwise for their next due time."""
+        """Return a query for HAS_WORK or else the queues' next due time, and for their number of starts."""
         has_work = self.dialect.text(claimable(self.dialect.counts, without=without))
-        return f"SELECT CASE WHEN ({has_work}) IS NOT NULL THEN {HAS_WORK} ELSE ({self.next_due}) END"
+        starts = self.dialect.text(START_COUNT)
+        return f"SELECT CASE WHEN ({has_work}) IS NOT NULL THEN {HAS_WORK} ELSE ({self.next_due}) END, ({starts})"
 
     def _is_notified(self) -> bool:
         """Return whether notifications from other processes are arriving."""
@@ -383,7 +389,9 @@ class ServerEngine(ABC, Generic[C]):
                 return NEVER
             parameters = {"namespace": self.namespace, "names": self.dialect.pack(relevant_names), "now": now()}
             exclusions = {"without": self.dialect.pack(without)} if without else {}
-            return int(self._rows(connection, statement, {**parameters, **exclusions})[0][0])
+            ((due, start_count),) = self._rows(connection, statement, {**parameters, **exclusions})
+            self._waiters.record_poll(names, int(start_count or 0))
+            return int(due)
 
         poll = partial(self._on_reader, read)
         is_trusted = not without and self._is_notified()

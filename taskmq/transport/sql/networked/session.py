@@ -9,14 +9,29 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar, Protocol
 
+from taskmq.policy.order import Key
+from taskmq.queue import Limit
+from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.base_session import LIMIT_RULES, BaseSession
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.networked.clock import DeferredResult, ServerTime
-from taskmq.transport.sql.rows import DueTask, PartitionRow, QueueRow, RateRow, TaskRow
-from taskmq.transport.sql.session import CallerTransaction
+from taskmq.transport.sql.networked.read_ahead import ReadAhead, Row
+from taskmq.transport.sql.rows import (
+    DueTask,
+    LimitRow,
+    Loan,
+    ParkedRow,
+    PartitionRow,
+    QueueRow,
+    RateRow,
+    ReadyPrefix,
+    TaskRow,
+)
+from taskmq.transport.sql.session import CallerTransaction, Expected
 from taskmq.transport.sql.statements.fragments import NEVER
 
+NOTHING_EXPECTED = Expected()
 SLOTS = 16
 """Number of rows over which the deltas of one count are spread."""
 LONG_SLOTS = range(SLOTS, 1 << 15)
@@ -32,8 +47,13 @@ class Statements(Protocol):
     DUE_TASKS: str
     EXPIRED: str
     KNOWN_IDS: str
+    LIMITS_OF: str
+    LINE: str
     LOCK: str
+    PARTITIONS_BY_ID: str
     PARTITIONS_DUE: str
+    PARTITIONS_IN_TURN: str
+    PARTITIONS_OF_HANDLER: str
     SPARE_FLOW_ID: str
     WRITE_QUEUE: str
 
@@ -58,6 +78,10 @@ class NetworkedSession(ServerTime, BaseSession):
         self.slots: Sequence[int] = range(SLOTS)
         """The slots for count deltas."""
         self._pending = begin
+        self._cache = ReadAhead()
+        self._expected = NOTHING_EXPECTED
+        self._limit_rows: dict[str, tuple[LimitRow, list[ParkedRow]]] = {}
+        """The state of the limit keys that have been read, until this transaction changes it."""
         self._prefetched: tuple[list[int], DeferredResult] | None = None
         """The tasks that were prefetched with the lock."""
         self._limit_rules: Promise[Sequence[Sequence[Any]]] | None = None
@@ -157,9 +181,6 @@ class NetworkedSession(ServerTime, BaseSession):
     def known_ids(self, ids: Sequence[str]) -> set[str]:
         return {row[0] for row in self._rows(self.statements.KNOWN_IDS, {"ids": list(ids)})}
 
-    def due_tasks(self, queue_id: int, now: int, limit: int) -> list[DueTask]:
-        return [DueTask(*row) for row in self._rows(self.statements.DUE_TASKS, (queue_id, now, limit))]
-
     def next_due(self, names: Sequence[str], now: int) -> Promise[int | None]:
         due = self._defer(self.next_due_text, {"namespace": self.namespace, "names": list(names), "now": now})
 
@@ -174,3 +195,112 @@ class NetworkedSession(ServerTime, BaseSession):
 
     def _tasks(self, statement: str, parameters: Any = ()) -> list[TaskRow]:
         return [TaskRow(*row) for row in self._rows(statement, parameters)]
+
+    # ── the rows that have been read ahead (read_ahead.py) ──
+
+    def expect(self, expected: Expected) -> None:
+        self._expected = expected
+
+    def execute(self, statement: str, /, **parameters: Any) -> None:
+        self._defer(*self._bind_write(statement, parameters))
+
+    def _bind_write(self, statement: str, parameters: dict[str, Any]) -> tuple[str, dict[str, Any]]:
+        """Bind a portable statement. The cache cannot follow its changes to tasks or partitions."""
+        if "taskmq_tasks" in statement or "taskmq_flows" in statement:
+            self._cache.clear()
+        return self._bind(statement, parameters)
+
+    def partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
+        cached = self._cache.by_code
+        if all((queue_id, code) in cached for code in codes):
+            return [PartitionRow(*row) for code in codes if (row := cached[queue_id, code])]
+        return self._read_partitions_by_code(queue_id, codes)
+
+    def partitions_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
+        cached = self._cache.by_id
+        if all(flow_id in cached for flow_id in flow_ids):
+            return [PartitionRow(*cached[flow_id]) for flow_id in flow_ids]
+        return [PartitionRow(*row) for row in self._rows_by_id(self.statements.PARTITIONS_BY_ID, flow_ids)]
+
+    def partitions_in_turn(
+        self, queue_id: int, offset: int, limit: int, handler: int | None = None
+    ) -> list[PartitionRow]:
+        if handler is not None:
+            return self._partitions(self.statements.PARTITIONS_OF_HANDLER, (handler, limit, offset))
+        prefetched = self._cache.partitions_in_turn(queue_id, offset, limit)
+        return (
+            self._partitions(self.statements.PARTITIONS_IN_TURN, (queue_id, limit, offset))
+            if prefetched is None
+            else prefetched
+        )
+
+    def ready_keys(self, lane: int, offset: int, limit: int) -> list[Key]:
+        keys = self._cache.line(lane, offset, limit)
+        if keys is None:
+            keys = [(row[0], row[1], row[2], row[3]) for row in self._rows(self.statements.LINE, (lane, limit, offset))]
+        return keys
+
+    def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:
+        heads: dict[int, list[Key]] = {}
+        unknown = []
+        for lane in lanes:
+            prefetched = self._cache.line(lane, offset, limit)
+            if prefetched is None:
+                unknown.append(lane)
+            else:
+                heads[lane] = prefetched
+        if unknown:
+            rows = self._read_heads(unknown, offset + limit)
+            for lane, keys in self._cache.add_heads(dict.fromkeys(unknown, offset + limit), rows).items():
+                heads[lane] = keys[offset:]
+        return heads
+
+    def note_new_lane(self, lane: int) -> None:
+        self._cache.add_keys(lane, (), 1)
+
+    def cached_prefix(self, lane: int) -> ReadyPrefix | None:
+        return self._cache.prefixes.get(lane)
+
+    def due_tasks(self, queue_id: int, now: int, limit: int) -> list[DueTask]:
+        cached = self._cache.due.pop(queue_id, None)
+        if cached is None or limit > self.batch:
+            return [DueTask(*row) for row in self._rows(self.statements.DUE_TASKS, (queue_id, now, limit))]
+        return [task for task in cached if task.due_at <= now][:limit]
+
+    def lend(self, loans: Sequence[Loan]) -> None:
+        for loan in loans:
+            self._cache.leave(loan.order_lane, loan.key)
+        super().lend(loans)
+
+    def limits_of(self, seqs: Sequence[int]) -> dict[int, Limit]:
+        cached = self._cache.limits
+        if all(seq in cached for seq in seqs):
+            return {seq: part(*cached[seq]) for seq in seqs}
+        return {seq: part(key, n) for seq, key, n in self._rows_by_id(self.statements.LIMITS_OF, seqs)}
+
+    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
+        if not all(key in self._limit_rows for key in keys):
+            self._read_limits(keys)
+        cached = {key: self._limit_rows[key] for key in keys}
+        return {key: rows[0] for key, rows in cached.items()}, [row for rows in cached.values() for row in rows[1]]
+
+    def _cache_limits(self, keys: Iterable[str], limit_rows: Sequence[Row], parked_rows: Sequence[Row]) -> None:
+        limits = {row[0]: LimitRow(*row[1:]) for row in limit_rows}
+        self._limit_rows.update({key: (limits.get(key, LimitRow()), []) for key in keys})
+        for row in parked_rows:
+            self._limit_rows[row[0]][1].append(ParkedRow(*row))
+
+    def _read_limits(self, keys: Sequence[str]) -> None:
+        """Lock and read these keys, and pass their rows to ``_cache_limits``."""
+        raise NotImplementedError
+
+    def _read_heads(self, lanes: Sequence[int], depth: int) -> list[Row]:
+        """Return the lane, the sort key and the limit of the first tasks of these ready lists."""
+        raise NotImplementedError
+
+    def _read_partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
+        raise NotImplementedError
+
+    def _rows_by_id(self, statement: str, ids: Sequence[int]) -> list[Row]:
+        """Run a query whose only parameter is a list of numbers."""
+        raise NotImplementedError

@@ -4,6 +4,9 @@ Notifications come from this process's commits and, if the server relays them, f
 only a hint, so a waiter normally queries the database to see whether anything can be claimed. After a claim that left
 no task, it skips the first query. A process that has recently taken a task also skips the query after a notification.
 If it twice finds nothing, it goes back to querying, so idle workers do not contend for the queue's lock.
+
+Every process gets each notification. A process is on *standby* if its polls show that others have started tasks since
+it last took one. It then lets them go first, and polls only after the time of a few claims.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
+from taskmq._utils.randomness import system_random
 from taskmq.transport.sql.statements.fragments import NEVER
 
 HAS_WORK = -1
@@ -24,6 +28,8 @@ CLAIM_VALIDITY = 0.1
 """Seconds for which a claim that emptied its queues replaces the first poll of a wait."""
 TRUSTED_NOTIFICATIONS = 2
 """How many notifications after a successful claim lead to a claim without a poll. The first may be for that task."""
+STANDBY_CLAIMS, MAX_STANDBY_DELAY = 8, 0.05
+"""The longest delay of a poll on standby, in durations of the last claim and in seconds. The shortest is half of it."""
 
 
 class _LastClaim(NamedTuple):
@@ -61,18 +67,35 @@ class Waiters:
         """The number of signals for each queue that has been claimed from, and under None for all queues."""
         self._last_claim: _LastClaim | None = None
         self._trusted_notifications = 0
+        self._claimed_queues: Collection[str] = ()
+        self._claim_duration = 0.0
+        self._start_count: int | None = None
+        """The starts of the claimed queues at the first poll since this process took a task."""
+        self._is_on_standby = False
 
     def stamp(self, queues: Iterable[str]) -> int:
         """Return a number that grows with each signal for one of these queues."""
         return sum([self._signals.setdefault(name, 0) for name in (None, *queues)])
 
     def record_claim(
-        self, queues: Collection[str], stamp: int, next_due: int | None, *, emptied: bool, won: bool
+        self, queues: Collection[str], stamp: int, next_due: int | None, duration: float, *, emptied: bool, won: bool
     ) -> None:
         """Record the result of a claim. ``stamp`` is that of its queues from before the claim."""
         self._last_claim = _LastClaim(queues, stamp, next_due or NEVER, time.monotonic()) if emptied else None
+        if won or queues != self._claimed_queues:
+            self._start_count, self._is_on_standby = None, False
+        self._claimed_queues, self._claim_duration = queues, duration
         if won:  # an empty claim is no loss if it only accompanied a settle or followed a timeout
             self._trusted_notifications = TRUSTED_NOTIFICATIONS
+
+    def record_poll(self, queues: Collection[str], start_count: int) -> None:
+        """Record how many tasks all processes have started in these queues."""
+        if list(queues) != list(self._claimed_queues):
+            return
+        if self._start_count is None:
+            self._start_count = start_count
+        elif start_count != self._start_count:
+            self._is_on_standby, self._trusted_notifications = True, 0
 
     def signal(self, queues: Iterable[str] | None = None) -> None:
         """Wake the waiters for these queues and those that watch a task. With None, wake all waiters."""
@@ -112,6 +135,9 @@ class Waiters:
         def poll_unless_known() -> int:
             nonlocal is_first
             was_first, is_first = is_first, False
+            if trusting and self._is_on_standby and not was_first and self._wakes == wakes:
+                delay = min(STANDBY_CLAIMS * self._claim_duration, MAX_STANDBY_DELAY)
+                time.sleep(delay * system_random.uniform(0.5, 1.0))
             if claim is None:
                 return poll()
             # A changed stamp means that these queues were signalled after the claim began.

@@ -1,9 +1,8 @@
 """The fast path: enqueue plain tasks, or acknowledge them and claim from one simple queue, in one round trip.
 
 A *plain task* has no partition or concurrency limit. Enqueueing it is one statement that checks the queue itself
-(publish.py lists the conditions). Unless it has a parent or its idempotency key ends with it, acknowledging it is one
-statement without the queue lock, which finds the task by epoch, removes it and decrements the running count. A single
-task that changes the serving order of a queue without limits is enqueued by one statement after the queue's lock.
+(appending.py has the conditions). Unless it has a parent or its idempotency key ends with it, acknowledging it is one
+statement without the queue lock, which finds the task by epoch, removes it and decrements the running count.
 
 A *simple queue* has no partitions, limits or rate. If it is the only queue in a claim and has nothing due, its ready
 list is the result, and the claim is one statement after the queue's row lock. The lock is held only while the server
@@ -29,7 +28,7 @@ statements.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from math import inf
 
 from taskmq._utils.envelope import has_parent
@@ -37,9 +36,10 @@ from taskmq._utils.ids import is_step
 from taskmq._utils.randomness import system_random
 from taskmq.message import DEFAULT_RETENTION_OK, Delivery, Message
 from taskmq.outcome import Ack
-from taskmq.transport.base import Reserve, Reserved, Settlement
-from taskmq.transport.debouncing import held_until_started
+from taskmq.transport.base import Receipt, Reserve, Reserved, Settlement
+from taskmq.transport.sql.engine import Writer
 from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.operations.appending import may_append, publish_unlocked
 from taskmq.transport.sql.operations.publish import are_plain
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.reserve import delivery
@@ -51,15 +51,13 @@ FALLBACK_PERIOD = 0.25
 """Seconds for which enqueues to a queue skip the fast path after two consecutive fallbacks within that time."""
 GENERAL_CLAIMS = 4
 """How many claims must take tasks from a queue that is simple again before the next one tries the fast path."""
-LOCKING_ENQUEUES = 20
-"""How many unpartitioned enqueues after one that needed the queue lock also send the statement that takes it."""
 TIMER_HORIZON = 2_000
 """A claim takes the general path from this many microseconds before its queue's first timer."""
 BUSY_HORIZON = 1_000_000
 """The same after a claim that was full, and so has not read the next timer."""
 
-Write = Callable[[Callable[[Session], Promise[bool]]], Promise[bool]]
-"""``Engine.write``."""
+_EnqueueKind = tuple[str, bool, bool]
+"""A queue, whether a call's tasks are plain, and whether it has only one. A fallback affects only its own kind."""
 SettleAndClaimResult = tuple[list[bool], Reserved | None]
 """Which settlements were applied, and the claim's result, or None if the claim needs the general path."""
 
@@ -67,66 +65,41 @@ SettleAndClaimResult = tuple[list[bool], Reserved | None]
 class FastPath:
     """Decides which operations of one store use the fast path."""
 
-    def __init__(self, can_lock_in_statement: bool) -> None:
-        self._can_lock_in_statement = can_lock_in_statement
-        self._skip_until: dict[str, float] = {}
-        """The time until which enqueues skip the fast path, by "publish <queue>".
-
-        Enqueues with idempotency keys use "keyed <queue>", so that duplicates do not slow down tasks without keys.
-        """
-        self._locking_enqueues_left: dict[str, int] = {}
-        """For each queue that has had partitions, how many more unpartitioned enqueues also try with the lock."""
+    def __init__(self, has_fast_statements: bool) -> None:
+        self._has_fast_statements = has_fast_statements
+        self._skip_until: dict[_EnqueueKind, float] = {}
+        """The time until which enqueues take the lock directly."""
+        self._appending_queues: set[str] = set()
+        """The queues to which even a plain task may have to be appended."""
         self._general_claims_left: dict[str, int] = {}
         """For each queue that was seen not to be simple, how many more claims use the general path."""
         self._timer_at: dict[str, float] = {}
         """The monotonic time of each queue's first timer, as the last claim saw it."""
 
-    def publish(self, write: Write, messages: Sequence[Message]) -> bool:
-        """Store plain tasks or one partitioned task. Return False, with nothing stored, if that is not possible."""
-        kind = "keyed" if any(message.key is not None for message in messages) else "publish"
-        skip_keys = [f"{kind} {name}" for name in {message.queue for message in messages}]
-        first_message = messages[0]
-        can_store_unlocked = are_plain(messages)
-        can_store_locked = self._can_lock_in_statement and len(messages) == 1 and _changes_only_order(first_message)
-        if not (can_store_unlocked or can_store_locked):
-            return False
-        if self._skip_until and any(map(self._is_skipped, skip_keys)):
-            return False
+    def publish(self, write: Writer, messages: Sequence[Message]) -> list[Receipt] | None:
+        """Store tasks without the queue lock. Return None, with nothing stored, if that is not possible."""
+        has_plain_tasks, is_single, queue = are_plain(messages), len(messages) == 1, messages[0].queue
+        kind = (queue, has_plain_tasks, is_single)
+        if not (has_plain_tasks or may_append(messages)) or self._is_skipped(kind):
+            return None
+        appends = is_single and (not has_plain_tasks or queue in self._appending_queues)
 
-        # In a queue that has partitions, even a plain task may need the lock to join the serving order.
-        try_locked = can_store_locked and (
-            not can_store_unlocked or self._locking_enqueues_left.get(first_message.queue, 0) > 0
-        )
-        is_stored = self._store(write, messages, try_unlocked=can_store_unlocked, try_locked=try_locked)
-        if not is_stored and can_store_locked and not try_locked:
-            is_stored = self._store(write, messages, try_unlocked=False, try_locked=True)
-        if not is_stored:
-            self._record_fallback(skip_keys)
-        elif self._skip_until:
-            self._skip_until = {key: end for key, end in self._skip_until.items() if key not in skip_keys}
-        return is_stored
+        def send_statement(session: Session) -> Promise[bool]:
+            assert session.fast_statements is not None
+            return session.fast_statements.publish_unlocked(messages, appends=appends)
 
-    def _store(self, write: Write, messages: Sequence[Message], *, try_unlocked: bool, try_locked: bool) -> bool:
-        """Try to store the messages without the queue lock, then with it, or both in one round trip."""
-        queue = messages[0].queue
-
-        def send(session: Session) -> Promise[bool]:
-            assert session.unlocked_publisher is not None
-            stored_unlocked = session.unlocked_publisher.publish_plain(messages) if try_unlocked else _not_stored
-            if not try_locked or session.fast_statements is None:
-                return stored_unlocked
-            stored_locked = session.fast_statements.publish_locked(messages[0])
-
-            def is_stored() -> bool:
-                if stored_locked():
-                    self._locking_enqueues_left[queue] = LOCKING_ENQUEUES
-                    return True
-                self._locking_enqueues_left[queue] = self._locking_enqueues_left.get(queue, 0) - 1
-                return stored_unlocked()
-
-            return is_stored
-
-        return write(send)()
+        receipts: list[Receipt] | None
+        if self._has_fast_statements and (has_plain_tasks or appends) and write(send_statement)():
+            receipts = [Receipt(message.id, duplicate=False) for message in messages]
+        elif (receipts := write(lambda session: publish_unlocked(session, messages))) is None:
+            self._record_fallback(kind)
+            return None
+        elif self._has_fast_statements and has_plain_tasks and is_single and not receipts[0].duplicate:
+            self._appending_queues ^= {queue}  # the other form of the statement would have stored the task
+        if not has_plain_tasks:
+            self._appending_queues.add(queue)
+        self._skip_until.pop(kind, None)
+        return receipts
 
     def observe(self, queue_state: QueueState, now: int, *, claimed: bool, is_busy: bool) -> None:
         """Record the state in which the general path has left a queue, so that claims skip an unusable fast path."""
@@ -185,16 +158,15 @@ class FastPath:
 
         return read_result
 
-    def _is_skipped(self, key: str) -> bool:
-        return bool(self._skip_until) and self._skip_until.get(key, 0.0) > time.monotonic()
+    def _is_skipped(self, kind: _EnqueueKind) -> bool:
+        return bool(self._skip_until) and self._skip_until.get(kind, 0.0) > time.monotonic()
 
-    def _record_fallback(self, keys: Sequence[str]) -> None:
+    def _record_fallback(self, kind: _EnqueueKind) -> None:
         """Record a fallback. A single one is ignored, as it may be due to a queue's first task or a due timer."""
         now = time.monotonic()
         # A first fallback stores the current time, which skips nothing. A second one finds that entry and extends it.
-        skip_until = {key: end for key, end in self._skip_until.items() if end > now - FALLBACK_PERIOD}
-        for key in keys:
-            skip_until[key] = now + FALLBACK_PERIOD if key in skip_until else now
+        skip_until = {other: end for other, end in self._skip_until.copy().items() if end > now - FALLBACK_PERIOD}
+        skip_until[kind] = now + FALLBACK_PERIOD if kind in skip_until else now
         self._skip_until = skip_until
 
     def _to_reserved(self, claim: Reserve, claimed: PlainClaim | None) -> Reserved | None:
@@ -210,15 +182,6 @@ class FastPath:
             return Reserved(deliveries=deliveries)
         timers = [claimed.due_at, claimed.lease_end, now + lease if deliveries else None]
         return Reserved(deliveries=deliveries, next_due=min((at for at in timers if at is not None), default=None))
-
-
-def _not_stored() -> bool:
-    return False
-
-
-def _changes_only_order(message: Message) -> bool:
-    """Return whether a message changes nothing but its queue's serving order and its own rows."""
-    return not (message.limit or message.origin or message.run_after or message.customer or held_until_started(message))
 
 
 def _is_plain_success(item: Settlement) -> bool:

@@ -33,6 +33,7 @@ from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.operations.budgets import AMONG_KEYS, Query, key_parameters
 from taskmq.transport.sql.operations.limit_rows import TIMER_TERMS
 from taskmq.transport.sql.operations.limit_state import LimitState
+from taskmq.transport.sql.operations.promotion import promote_before_read
 from taskmq.transport.sql.rows import PAUSE_HANDLER, RateRow, parked_cost
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import IS_ACTIVE_KEY
@@ -87,6 +88,10 @@ class SqlLimits:
     _engine: Engine
 
     def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
+        promote_before_read(self._engine)
+        return self._read_limits(keys)
+
+    def _read_limits(self, keys: Sequence[str]) -> list[LimitInfo]:
         infos_by_key = {
             info.key: info for info in self._engine.read(lambda queries: _read_counts(queries, keys), long=True)
         }
@@ -120,9 +125,10 @@ class SqlLimits:
         return infos
 
     def busy_limits(self, keys: Sequence[str] = (), *, after: str = "", limit: int = 50) -> list[LimitInfo]:
+        promote_before_read(self._engine)
         now = self._engine.clock.now()
         keys = keys or self._engine.read(lambda queries: busy_keys(queries.query, after, limit, now))
-        infos = self.limits(keys) if keys else []
+        infos = self._read_limits(keys) if keys else []
         return self._engine.read(lambda queries: with_backlogs(queries.query, infos, now))
 
     def pause_limit(self, key: str, duration: int | None) -> None:

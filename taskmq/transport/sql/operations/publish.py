@@ -3,14 +3,13 @@
 A *plain* task has no partition and no limit. ``Position`` says where a task is inserted: a ready task in a ready list,
 whose id is the negated handler id if the task has no partition, and a delayed task in no list.
 
-In general this locks each queue, because a task may make a partition eligible or reach ``max_queued``. A plain task
-changes only its own row, a count and the row of an unused idempotency key. On a database server it is enqueued without
-the lock if nothing else would happen under the lock (see ``_accepts_without_lock``). On SQLite, which has a single
-writer, the same condition lets a single task be enqueued with only one read.
+Each queue is locked here, because a task may make a partition eligible or reach ``max_queued``. On a database server,
+most enqueues avoid the lock instead (appending.py). A plain task changes only its own row, a count and the row of an
+unused idempotency key. On SQLite, a single one therefore needs only one read if ``accepts_without_lock`` holds.
 
 The primary key of ``taskmq_keys`` decides between concurrent enqueues with one key. The later transaction fails, and
 finds the key when it is retried. The earlier one may be a caller's and stay open for long, so the later one waits
-between its attempts, when it holds no lock (``KeyInUse``). Existing keys, even expired ones, need the lock.
+between its attempts, when it holds no lock (``KeyInUse``).
 
 In a batch on SQLite, a task costs 8 µs: 3 to validate and encode the message, 2 in this module and 3 for the insert.
 """
@@ -76,7 +75,7 @@ def publish(session: Session, messages: Sequence[Message], quota: Quota | None =
 
 def _publish_alone(session: Session, message: Message) -> bool:
     """Store one plain task with a single read of its queue. Return False, storing nothing, if more is needed."""
-    if message.partition is not None or _needs_lock(message):
+    if message.partition is not None or not is_plain(message):
         return False
     row = session.insert_target(message)
     if row is None:
@@ -92,9 +91,9 @@ def _publish_alone(session: Session, message: Message) -> bool:
     return True
 
 
-def _needs_lock(message: Message) -> bool:
-    """Return whether enqueueing the message changes more than its own rows, regardless of the queue's state."""
-    return (
+def is_plain(message: Message) -> bool:
+    """Return whether enqueueing the message changes only its own rows, if the queue's state allows that."""
+    return not (
         held_until_started(message)
         or message.limit is not None
         or message.origin is not None
@@ -102,7 +101,7 @@ def _needs_lock(message: Message) -> bool:
     )
 
 
-def _accepts_without_lock(row: QueueRow, now: int) -> bool:
+def accepts_without_lock(row: QueueRow, now: int) -> bool:
     """Return whether a plain task may be added to the queue without its lock.
 
     The queue must have no ``max_queued``. If it has partitions, its unpartitioned tasks must already be in the serving
@@ -118,38 +117,12 @@ def _accepts_without_lock(row: QueueRow, now: int) -> bool:
 
 
 def are_plain(messages: Sequence[Message]) -> bool:
-    """Return whether these messages are candidates for enqueueing without the queue locks."""
+    """Return whether these messages pass ``is_plain``, and have distinct ids and keys."""
     if len(messages) == 1:
-        return not _needs_lock(messages[0])
+        return is_plain(messages[0])
     keys = [(message.queue, message.key) for message in messages if message.key is not None]
     distinct = len({message.id for message in messages}) == len(messages) and len(set(keys)) == len(keys)
-    return distinct and not any(map(_needs_lock, messages))
-
-
-def publish_plain(session: UnlockedStatements, messages: Sequence[Message]) -> bool:
-    """Implement ``UnlockedPublisher.publish_plain`` in two round trips, for engines that need several statements."""
-    ids = [message.id for message in messages]
-    names = {message.queue for message in messages}
-    session.keep_queues(sorted(names))
-    rows, existing_ids = session.read_queues_unlocked(sorted(names), ids)
-    now = session.now()
-    if existing_ids or len(rows) < len(names) or not all(_accepts_without_lock(row, now) for row in rows):
-        return False
-    queues = {row.name: row for row in rows}
-    for message in messages:
-        starts_now = message.run_after is None or message.run_after.at(now) <= now
-        if message.partition is not None and starts_now:
-            return False
-        if handler_of(message) not in known_handlers(queues[message.queue].handlers):
-            return False
-    keys = sorted(
-        key_row(queues[message.queue].queue_id, message, now) for message in messages if message.key is not None
-    )
-    if session.find_keys([(key.queue_id, key.idem_key) for key in keys]):
-        return False
-    session.write_keys(keys)
-    add_unlocked(session, messages, queues, now)
-    return True
+    return distinct and all(map(is_plain, messages))
 
 
 def handler_of(message: Message) -> tuple[str, str, bool]:
@@ -174,14 +147,14 @@ def unlocked_rows(
     messages: Sequence[Message], queues: Mapping[str, QueueRow], now: int
 ) -> tuple[list[NewTask], list[CountRow]]:
     """Return the tasks that ``add_unlocked`` inserts, and their count deltas."""
-    accepts_without_lock = {name: _accepts_without_lock(row, now) for name, row in queues.items()}
+    accepts_ready_tasks = {name: accepts_without_lock(row, now) for name, row in queues.items()}
     tasks, counts = [], Counter[tuple[int, int, int]]()
     for message in messages:
         row = queues[message.queue]
         handler_id = known_handlers(row.handlers)[handler_of(message)]
         available_at = begins_at(message, now)
         is_independent = message.partition is None and message.limit is None
-        ready = available_at <= now and is_independent and accepts_without_lock[message.queue]
+        ready = available_at <= now and is_independent and accepts_ready_tasks[message.queue]
         position = Position(-handler_id, READY, handler_id) if ready else Position(None, DUE, handler_id)
         tasks.append(new_task(row, message, 0, position, available_at, now))
         counts[handler_id, COUNT_READY if ready else COUNT_SCHEDULED, message.priority] += 1

@@ -72,20 +72,20 @@ def _cancel_batch(session: Session, queue: str, seqs: Sequence[int]) -> int:
 
 def _waiting_seqs(queries: Queries, queue: str, code: str | None, until: int) -> list[int]:
     """Return some seqs, up to ``until``, of a queue's or partition's waiting tasks. Empty means none are left."""
-    seqs: list[int] = []
+    # Due tasks are read first, so that a task that is promoted meanwhile is not missed.
+    values = {} if code is None else {"code": code}
+    statement = _DELAYED.format("" if code is None else "(code=:code OR customer=:code) AND ")
+    seqs = [row[0] for row in queries.query(statement, queue=queue, until=until, limit=MAX_TASKS, **values)]
     for lanes in _lanes(queries, queue, code):
         for statement in _IN_READY_LISTS:
             seqs += [row[0] for row in queries.query(statement, lanes=lanes, until=until, limit=MAX_TASKS)]
         if len(seqs) >= MAX_TASKS:
-            return seqs
+            return list(dict.fromkeys(seqs))
     if code is not None and not code.startswith("!"):
         for lanes in _partition_lanes(queries, _ORDERS_WITH_CUSTOMERS, queue):
             seqs += [row[0] for row in queries.query(_IN_ORDERS, lanes=lanes, code=code, until=until, limit=MAX_TASKS)]
             if len(seqs) >= MAX_TASKS:
-                return seqs
-    values = {} if code is None else {"code": code}
-    statement = _DELAYED.format("" if code is None else "(code=:code OR customer=:code) AND ")
-    seqs += [row[0] for row in queries.query(statement, queue=queue, until=until, limit=MAX_TASKS, **values)]
+                return list(dict.fromkeys(seqs))
     return list(dict.fromkeys(seqs))
 
 

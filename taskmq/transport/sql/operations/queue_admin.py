@@ -10,7 +10,7 @@ from typing import Any
 from taskmq.errors import ConfigError
 from taskmq.queue import QueueConfig
 from taskmq.transport.queue_config import StoredConfig, change
-from taskmq.transport.sql.constants import ADDED_TABLES
+from taskmq.transport.sql.constants import ADDED_TABLES, IMMEDIATELY
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.limit_state import LimitState
 from taskmq.transport.sql.operations.queue_state import QueueState
@@ -68,7 +68,12 @@ def configure(session: Session, row: QueueRow, stored: StoredConfig) -> None:
     A new rate starts with a full bucket.
     """
     if stored.config.aging_us != row.aging_us:
-        queue_state = QueueState(session, row, LimitState(session))
+        limits = LimitState(session)
+        if row.due_at == IMMEDIATELY:  # appended tasks were enqueued before the change
+            queue_state = QueueState(session, row, limits)
+            queue_state.promote(session.now(), session.batch)
+            queue_state.flush()
+        queue_state = QueueState(session, row, limits)
         queue_state.reorder(stored.config.aging_us)
         queue_state.flush()
         queue_state.limits.flush()

@@ -124,6 +124,9 @@ class QueueState:
         self._heads: dict[int, _Head] = {}
         self.by_code: dict[str, PartitionRow] = {}
         self.by_id: dict[int, PartitionRow] = {}
+        self._read_codes: set[str] = set()
+        self.loaded_live: set[int] = set()
+        """The ids of the partitions that were in the serving order when they were loaded."""
         self.unpartitioned = unpartitioned = PartitionRow(0, UNPARTITIONED)  # no row; one ready list for each handler
         unpartitioned.live = row.ulive
         unpartitioned.head = _SOME_HEAD if unpartitioned.live else None
@@ -131,7 +134,9 @@ class QueueState:
         self.promoted = 0
         self.freed_keys = False
         self.has_backlog = False
-        """Whether tasks from callers' transactions may still await promotion, so that new tasks must follow them."""
+        """Whether appended tasks may still await promotion, so that new tasks must follow them."""
+        self.promoted_until = 0
+        """When the last of the appended tasks that this transaction has promoted was enqueued."""
         self._has_new_unpartitioned = False
         """Whether this transaction made an unpartitioned task ready while the queue had no partitions."""
 
@@ -139,9 +144,9 @@ class QueueState:
 
     def load_codes(self, codes: Sequence[str]) -> None:
         """Load the existing partitions with these codes, unless they are already loaded."""
-        self._index_partitions(
-            self.session.partitions_by_code(self.row.queue_id, [code for code in codes if code not in self.by_code])
-        )
+        new_codes = [code for code in dict.fromkeys(codes) if code not in self.by_code and code not in self._read_codes]
+        self._read_codes.update(new_codes)
+        self._index_partitions(self.session.partitions_by_code(self.row.queue_id, new_codes))
 
     def load_ids(self, flow_ids: Sequence[int]) -> None:
         """Load the partitions with these ids."""
@@ -171,6 +176,8 @@ class QueueState:
     def _index_partitions(self, partitions: Sequence[PartitionRow]) -> None:
         for partition in partitions:
             self.by_id[partition.flow_id] = self.by_code[partition.code] = partition
+            if partition.live:
+                self.loaded_live.add(partition.flow_id)
 
     def lane(self, lane: int) -> PartitionRow:
         """Return the loaded partition for a ready-list id."""
@@ -244,6 +251,7 @@ class QueueState:
             previous, partition = self.by_id.get(seq), PartitionRow(seq, code)
             partition.new = previous is None or previous.new or not previous.dirty  # otherwise its row still exists
             self._index_partitions([partition])
+            self.session.note_new_lane(seq)
             self.row.flows += 1
             self.row.dirty = True
         return partition
@@ -486,9 +494,16 @@ class QueueState:
         """Lend and recall the heads of the orders that this transaction has changed."""
         self.load_ids(list(self._changed_orders))
         orders = [order for flow_id in self._changed_orders if (order := self.by_id.get(flow_id))]
-        heads = self._load_heads([order.head[SEQ] for order in orders if order.head and not order.n_run])
+        keys = [order.head for order in orders if order.head and not order.n_run]
+        heads = self._load_heads([key[SEQ] for key in keys])
         self.load_codes(sorted({head.customer for head in heads if head.customer is not None}))
         self.limits.load(head.limit for head in heads)
+        if self.session.shared:
+            self.load_turns(
+                (self._existing_customer(head.customer), key[HANDLER_ID], head.limit)
+                for key, head in zip(keys, heads, strict=True)
+                if head.customer is not None and head.limit is not None
+            )
         loans: list[Loan] = []
         for order in (order for order in orders if not order.is_deleted):
             if order.lent_seq is not None and (order.stopped() or (order.head and order.head[SEQ] != order.lent_seq)):
@@ -642,7 +657,7 @@ class QueueState:
         events += [(partition.blocked_until or 0, partition.blocked_seq or 0, partition) for partition in partitions]
         events.sort(key=lambda event: event[:2])
         ready: list[Entry] = []
-        for _, seq, due_item in events[:limit]:
+        for _, seq, due_item in sorted(events[:limit], key=self._promotion_order):
             if isinstance(due_item, PartitionRow):
                 due_item.blocked_until, due_item.blocked_seq, due_item.dirty = None, None, True
                 self.update_eligibility(due_item)
@@ -651,6 +666,13 @@ class QueueState:
         session.make_ready(ready)
         row.due_at = row.unblock_at = None
         return min(len(events), limit)
+
+    def _promotion_order(self, event: tuple[int, int, DueTask | PartitionRow]) -> tuple[int, int]:
+        """Return an event's sort key. Appended tasks count from their enqueue, but stay in order if the clock jumps."""
+        due_at, seq, due_item = event
+        if due_at == IMMEDIATELY and isinstance(due_item, DueTask):
+            due_at = self.promoted_until = max(self.promoted_until, due_item.available_at)
+        return due_at, seq
 
     def _promote_task(self, task: DueTask, limit: Limit | None) -> Entry:
         partition = self.partition_for(task.code or UNPARTITIONED, task.seq)

@@ -20,8 +20,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from heapq import merge
 from itertools import accumulate, chain, islice, repeat
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from taskmq._utils.randomness import system_random
@@ -37,11 +38,12 @@ from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, PARKED, R
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.operations import leases
 from taskmq.transport.sql.operations.eligibility import SqlGate, own_lists
+from taskmq.transport.sql.operations.promotion import Floods
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.quotas import Quota
 from taskmq.transport.sql.operations.unparking import return_parked
 from taskmq.transport.sql.queue_config import stored_rate
-from taskmq.transport.sql.rows import ClaimedTask, PartitionRow, QueueRow
+from taskmq.transport.sql.rows import Assignment, ClaimedTask, PartitionRow, QueueRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS
 
@@ -56,14 +58,59 @@ Shares = Sequence[tuple[str, int]]
 """Workers, and how many tasks each of them takes."""
 
 
+class AssignedTask(NamedTuple):
+    """A task that has been claimed for a follower."""
+
+    row: Assignment
+    queue: str
+    is_aging: bool
+
+
+class Share(msgspec.Struct, array_like=True):
+    """A follower's part of a claim. The defaults describe a claim that has stopped before it chose tasks."""
+
+    tasks: list[AssignedTask] = msgspec.field(default_factory=list)
+    now: int = 0
+    has_more: bool = True
+    rated_queues: Sequence[str] = ()
+
+
+class Followers:
+    """The workers that get a claim's tasks after the first ``leader_limit`` (shared_calls.py), and their shares."""
+
+    def __init__(self, leader_limit: int, limits: Shares) -> None:
+        self.leader_limit = leader_limit
+        self._limits = limits
+        self.shares = [Share() for _ in limits]
+
+    def assign(self, session: Session, picks: Sequence[claim.Pick], lease: int, now: int) -> None:
+        """Divide the picks that the leader does not take, in order, and mark them as running."""
+        remaining_picks = islice(picks, self.leader_limit, None)
+        for (worker, limit), share in zip(self._limits, self.shares, strict=True):
+            for position, (queue, _, key) in enumerate(islice(remaining_picks, limit)):
+                queue.ref.count(key[HANDLER_ID], priority_of(key), out=COUNT_READY, into=COUNT_RUNNING)
+                row = Assignment(key[SEQ], worker, now + (queue.ref.row.lease_us or lease), position)
+                share.tasks.append(AssignedTask(row, queue.ref.row.name, bool(queue.ref.row.aging_us)))
+        if rows := [task.row for share in self.shares for task in share.tasks]:
+            assert session.call_statements is not None
+            session.call_statements.assign(rows)
+
+    def finish(self, queue_states: Sequence[QueueState], now: int, *, has_more: bool) -> None:
+        """Add the rest of the claim's result to each share."""
+        for share in self.shares:
+            share.now, share.has_more, share.rated_queues = now, has_more, _rated_queue_names(queue_states)
+
+
 def reserve(
     session: Session,
     params: Reserve,
     opened: dict[str, QueueState],
     now: int,
+    floods: Floods,
     shares: Shares = (),
     quota: Quota | None = None,
     unopened: QueueRank | None = None,
+    followers: Followers | None = None,
 ) -> Promise[Reserved]:
     """Promote, reap and expire one batch in each locked queue, then claim the next tasks.
 
@@ -72,16 +119,12 @@ def reserve(
     """
     queue_states = [opened[name] for name in sorted(set(params.queues)) if name in opened]
     if not queue_states:
+        if followers is not None:
+            followers.finish((), now, has_more=False)
         return lambda: Reserved(deliveries=[])
-    max_rows = session.batch
-    has_more = False
-    for queue_state in queue_states:
-        queue_state.promoted = queue_state.promoted or queue_state.promote(now, max_rows)
-        has_more |= queue_state.promoted >= max_rows
-        has_more |= leases.reap(session, queue_state, now, max_rows, params.reap_until) >= max_rows
-        has_expired_tasks = queue_state.row.expire_at is not None and queue_state.row.expire_at <= now
-        if has_expired_tasks and leases.expire(session, queue_state, now, max_rows) >= max_rows:
-            return lambda: Reserved(deliveries=[], more=True)
+    may_choose, has_more = _process_timers(session, queue_states, now, params.reap_until, floods)
+    if not may_choose:
+        return lambda: Reserved(deliveries=[], more=True)
     for queue_state in queue_states:
         queue_state.finish_operation()
     parking, gates = Parking(), dict[str, SqlGate]()
@@ -98,7 +141,11 @@ def reserve(
     if params.batches:
         _fill_batches(picks, dict(params.batches), min(claim.MAX_BATCH_FOLLOWERS, allowed - len(picks)))
     _read_next_heads(candidates)
-    deliveries = _mark_running(session, picks, params, now, shares or [(params.worker, len(picks))])
+    own_picks, own_limit = picks, params.limit
+    if followers is not None:
+        own_picks, own_limit = picks[: followers.leader_limit], followers.leader_limit
+        followers.assign(session, picks, params.lease, now)
+    deliveries = _mark_running(session, own_picks, params, now, shares or [(params.worker, len(picks))])
     for candidate in candidates:
         _park(session, candidate)
         _write_back(session, candidate, now)
@@ -107,21 +154,50 @@ def reserve(
     has_more |= parking.is_over_limit
     if quota is not None and picks:
         quota.take(len(picks), now)
-    if len(picks) >= params.limit:
+    if followers is not None:
+        followers.finish(queue_states, now, has_more=has_more)
+    if len(picks) >= own_limit:
         return lambda: Reserved(deliveries=deliveries(), more=has_more)
     for queue_state in queue_states:
         queue_state.flush()  # so that unblocked partitions no longer count as due
-    rated_queue_names = [queue_state.row.name for queue_state in queue_states if queue_state.row.limited == RATED]
-    if rated_queue_names:
+    if rated_queue_names := _rated_queue_names(queue_states):
         queue_states[0].limits.flush()
-    token_rows = session.query_later(NEXT_TOKEN_AT, names=rated_queue_names) if rated_queue_names else None
-    opens_at = None if quota is None else quota.opens_at(now)
-    next_due = session.next_due([queue_state.row.name for queue_state in queue_states], now)
+    names = [queue_state.row.name for queue_state in queue_states]
+    next_due = read_next_due(session, names, rated_queue_names, now, None if quota is None else quota.opens_at(now))
+    return lambda: Reserved(deliveries=deliveries(), more=has_more, next_due=next_due())
 
-    def read_result() -> Reserved:
+
+def _process_timers(
+    session: Session, queue_states: Sequence[QueueState], now: int, reap_until: int | None, floods: Floods
+) -> tuple[bool, bool]:
+    """Promote, reap and expire one batch in each queue. Return whether tasks may be chosen, and whether more is due."""
+    max_rows, has_more = session.batch, False
+    for queue_state in queue_states:
+        queue_state.promoted = queue_state.promoted or queue_state.promote(now, max_rows)
+        if (queue_state.has_backlog or floods.found_at) and floods.delays_claim(queue_state, now):
+            return False, True
+        has_more |= queue_state.promoted >= max_rows
+        has_more |= leases.reap(session, queue_state, now, max_rows, reap_until) >= max_rows
+        has_expired_tasks = queue_state.row.expire_at is not None and queue_state.row.expire_at <= now
+        if has_expired_tasks and leases.expire(session, queue_state, now, max_rows) >= max_rows:
+            return False, True
+    return True, has_more
+
+
+def _rated_queue_names(queue_states: Sequence[QueueState]) -> list[str]:
+    return [queue_state.row.name for queue_state in queue_states if queue_state.row.limited == RATED]
+
+
+def read_next_due(
+    session: Session, names: Sequence[str], rated_names: Sequence[str], now: int, quota_opens_at: int | None = None
+) -> Promise[int | None]:
+    """Request the ``next_due`` of a claim from these queues. ``rated_names`` are those whose keys have timers."""
+    token_rows = session.query_later(NEXT_TOKEN_AT, names=rated_names) if rated_names else None
+    next_timer = session.next_due(names, now)
+
+    def read_result() -> int | None:
         token_at = None if token_rows is None else token_rows()[0][0]
-        times = [at for at in (next_due(), token_at, opens_at) if at is not None]
-        return Reserved(deliveries=deliveries(), more=has_more, next_due=min(times, default=None))
+        return min((at for at in (next_timer(), token_at, quota_opens_at) if at is not None), default=None)
 
     return read_result
 
@@ -208,7 +284,7 @@ def _partition_reader(
         if partition.live and partition.head and (gate.handlers is None or partition.head[HANDLER_ID] in gate.handlers)
     ]
     handlers = [None] if gate.handlers is None else sorted(gate.handlers)  # skips partitions that it cannot run
-    page_size += len(changed)  # their stored rows are skipped
+    page_size += len(changed.keys() & queue_state.loaded_live)  # their stored rows are skipped
     pages = [_pages(partial(_stored_partitions, session, queue_id, handler), page_size) for handler in handlers]
     stored = [(row for row in rows if row.flow_id not in changed) for rows in pages]
     rows = merge(sorted(eligible, key=turn_of), *stored, key=turn_of) if eligible or len(stored) != 1 else stored[0]

@@ -223,7 +223,7 @@ def _queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], o
     return QueueStats(
         name=name,
         config=replace(settings, paused=bool(paused)),
-        scheduled=total(COUNT_SCHEDULED) - total(OVERDUE),
+        scheduled=max(0, total(COUNT_SCHEDULED) - total(OVERDUE)),  # tasks may be appended between the two reads
         ready=sum(by_priority.values()),
         running=total(COUNT_RUNNING),
         retrying=total(COUNT_RETRYING) - total(RETRY_OVERDUE) + total(RETRY_IN_LINE),

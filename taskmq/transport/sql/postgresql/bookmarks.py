@@ -18,7 +18,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from taskmq._utils.validation import MAX_PRIORITY
-from taskmq.transport.sql.constants import DUE, READY, RUNNING
+from taskmq.transport.sql.constants import DUE, IMMEDIATELY, READY, RUNNING
 from taskmq.transport.sql.postgresql.dialect import DIALECT, integers
 from taskmq.transport.sql.postgresql.newest_rows import named_queues
 from taskmq.transport.sql.postgresql.variants import with_variant
@@ -170,6 +170,8 @@ def _register_shared_fragments() -> None:
         first_time = f"(SELECT min(due_at) FROM {_entries(kind, 'q.queue_id', 'due_at', '1')} entries)"
         with_variant(fragments.first(timer), first_time)
         with_variant(DIALECT.text(fragments.any_due(timer)), f"coalesce({first_time}<=%(now)s, false)")
+    appended = f"{_entries(DELAYED_TASKS, 'q.queue_id', 'due_at', '%(offset)s+1')} entries WHERE due_at={IMMEDIATELY}"
+    with_variant(DIALECT.text(fragments.APPENDED_AFTER_OFFSET), f"(SELECT 1 FROM {appended} LIMIT 1 OFFSET %(offset)s)")
     with_variant(fragments.IN_LINE, fragments.exists(f"{_entries(READY_TASKS, '-h.handler_id', 'seq', '1')} entries"))
     with_variant(fragments.has_turn(), fragments.exists(f"{_entries(TURNS, 'q.queue_id', 'flow_id', '1')} entries"))
 

@@ -103,6 +103,10 @@ class PgEngine(ServerEngine[PipelineConnection]):
         )
         self._start_listening()
 
+    @property
+    def scope(self) -> str:
+        return f"{self._database.schema}/{self.namespace}"
+
     # ── the driver ──
 
     def _connect(self) -> PipelineConnection:

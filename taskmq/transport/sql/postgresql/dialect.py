@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from taskmq.transport.sql.postgresql.newest_rows import of_named_queues
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import claimable, next_due
+from taskmq.transport.sql.statements.fragments import START_COUNT, claimable, next_due
 
 COUNTS = ("taskmq_counts", "taskmq_count_deltas")
 
@@ -53,3 +53,4 @@ DIALECT = Dialect(
 NEXT_DUE = of_named_queues(DIALECT.text(next_due("least")))
 """The query for the next due time of some queues."""
 of_named_queues(DIALECT.text(claimable(COUNTS)))
+of_named_queues(DIALECT.text(START_COUNT))

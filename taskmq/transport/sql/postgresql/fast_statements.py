@@ -42,7 +42,6 @@ from taskmq.transport.sql.postgresql.statements import (
     record_columns,
     records,
 )
-from taskmq.transport.sql.postgresql.turn_statements import LOCK_FOR_TURN
 from taskmq.transport.sql.postgresql.variants import STAMP
 from taskmq.transport.sql.rows import ClaimedTask, LeaseRequest, PlainClaim, PlainSuccess, StageCount
 from taskmq.transport.sql.statements.fragments import EXPIRY, LEASE, TASK, count_expression, first
@@ -155,19 +154,12 @@ class PlainStatements:
         guards = [f"{self.namespace}:{name}" for name in sorted(set(names))]
         self._defer(*((GUARD_ONE_SHARED, guards) if len(guards) == 1 else (GUARD_SHARED, (guards,))))
 
-    def publish_plain(self, messages: Sequence[Message]) -> Promise[bool]:
+    def publish_unlocked(self, messages: Sequence[Message], *, appends: bool) -> Promise[bool]:
         self.keep_queues([message.queue for message in messages])
-        statement, parameters = plain_enqueue(messages)
+        statement, parameters = plain_enqueue(messages, appends=appends)
         parameters.update(namespace=self.namespace, now=self.fixed_time, slot=system_random.choice(self.slots))
         has_keys = any(message.key is not None for message in messages)
         stored = (self._defer_key_write if has_keys else self._defer)(statement, parameters)
-        return lambda: stored.count > 0
-
-    def publish_locked(self, message: Message) -> Promise[bool]:
-        self._defer(LOCK_FOR_TURN, {"namespace": self.namespace, "name": message.queue, "id": message.id})
-        statement, parameters = plain_enqueue([message], locked=True)
-        parameters.update(namespace=self.namespace, now=self.fixed_time, slot=system_random.choice(self.slots))
-        stored = (self._defer if message.key is None else self._defer_key_write)(statement, parameters)
         return lambda: stored.count > 0
 
     def extend_distinct(self, items: Sequence[Renewal]) -> Promise[list[Renewed]]:

@@ -1,13 +1,12 @@
-"""The statement that enqueues plain tasks without the queue lock. operations/publish.py lists the conditions.
+"""The statement that enqueues tasks without the queue lock. operations/appending.py lists the conditions.
 
 PostgreSQL initializes every node and expression of a plan on each execution, which for a small batch costs more than
 the insert itself. The statement is therefore built for the shape of its batch. A column is an array if it has a value
 for each task, a scalar if all tasks share the value, and a constant if no task uses it. The planner then removes the
 unused parts. Each shape is prepared once on a connection.
 
-A *plain* task has no partition or limit. The shape has five parts: whether there are ``several`` tasks, whether their
-options differ (``mixed``), whether any has an idempotency key (``keyed``) or an ``optional`` column, and the
-``turn_ctes``. Those are extra SQL for a single task that changes the queue's serving order (turn_statements.py).
+The shape has five parts: whether there are ``several`` tasks, whether their options differ (``mixed``), whether any has
+an idempotency key (``keyed``) or an ``optional`` column, and whether the statement ``appends`` if a worker is alive.
 """
 
 from __future__ import annotations
@@ -22,38 +21,34 @@ import msgspec
 
 from taskmq._utils.durations import Moment
 from taskmq.message import Message
-from taskmq.transport.sql.constants import COUNT_READY, COUNT_SCHEDULED, DUE, READY
+from taskmq.transport.limit_encoding import join
+from taskmq.transport.sql.constants import COUNT_READY, COUNT_SCHEDULED, DUE, IMMEDIATELY, READY
+from taskmq.transport.sql.operations.appending import HAS_WORKER
 from taskmq.transport.sql.operations.publish import key_mode
-from taskmq.transport.sql.postgresql.dialect import integers
+from taskmq.transport.sql.postgresql.dialect import DIALECT, integers
 from taskmq.transport.sql.postgresql.newest_rows import add_to_counts, of_named_queues
 from taskmq.transport.sql.postgresql.statements import DELTA_KEY
 from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW as NOW
-from taskmq.transport.sql.postgresql.turn_statements import (
-    HAS_NO_CUSTOMERS,
-    IS_LOCKED,
-    PARTITION_TURN,
-    SORT_KEY,
-    UNPARTITIONED_TURN,
-)
 from taskmq.transport.sql.statements.fragments import BLOCK, TASK, exists, first
 
 _TASK = ("id", "body")
 _KEY = ("idem_key", "digest", "key_digest", "key_mode", "key_ttl")
 _REQUIRED = ("queue", "handler", "version", "priority", "max_attempts")
-_OPTIONAL = ("run_after", "expires", "deadline", "retention", "tags", "code", "pweight", "pmax")
-_TEXT_COLUMNS = {"id", "body", "idem_key", "digest", "key_digest", "queue", "handler", "version", "tags", "code"}
+_NAMES = ("code", "customer", "limit_key")
+_OPTIONAL = ("run_after", "expires", "deadline", "retention", "tags", "pweight", "pmax", *_NAMES, "limit_n")
+_TEXT_COLUMNS = {"id", "body", "idem_key", "digest", "key_digest", "queue", "handler", "version", "tags", *_NAMES}
 _TYPES = {name: "text" if name in _TEXT_COLUMNS else "bigint" for name in (*_TASK, *_KEY, *_REQUIRED, *_OPTIONAL)}
 _STORED_AS_GIVEN = (*_TASK, "idem_key", "digest", "handler", "priority", "max_attempts", *_OPTIONAL[3:])
 
-_options_of = attrgetter(*_REQUIRED, "run_after", "expires", "deadline", "retention", "tags", "partition")
-_NO_OPTIONS = (None, None, None, None, (), None)
+_options_of = attrgetter(*_REQUIRED, *_OPTIONAL[:5], "partition", "customer", "limit")
+_NO_OPTIONS = (None, None, None, None, (), None, None, None)
+_HAS_WORKER = DIALECT.text(HAS_WORKER.replace(":now", "t.now"))
 
 
-def plain_enqueue(messages: Sequence[Message], *, locked: bool = False) -> tuple[str, dict[str, Any]]:
+def plain_enqueue(messages: Sequence[Message], *, appends: bool) -> tuple[str, dict[str, Any]]:
     """Return the statement for these messages, and its parameters other than ``namespace``, ``now`` and ``slot``.
 
-    The statement stores all messages or none. Its row count is 0 if it has stored none. ``locked`` is for a single
-    task that may start now, and follows LOCK_FOR_TURN. The statement then also updates the serving order.
+    The statement stores all messages or none. Its row count is 0 if it has stored none.
     """
     options = list(map(_options_of, messages))
     mixed = options.count(options[0]) < len(options)
@@ -61,10 +56,7 @@ def plain_enqueue(messages: Sequence[Message], *, locked: bool = False) -> tuple
         del options[1:]
     keyed = any(message.key is not None for message in messages)
     optional = any(row[len(_REQUIRED) :] != _NO_OPTIONS for row in options)
-    turn_ctes = ""
-    if locked:
-        turn_ctes = UNPARTITIONED_TURN if messages[0].partition is None else PARTITION_TURN
-    statement, names, arrays = _statement(len(messages) > 1, mixed, keyed, optional, turn_ctes)
+    statement, names, arrays = _statement(len(messages) > 1, mixed, keyed, optional, appends)
     columns: list[Sequence[Any]] = [
         [message.id for message in messages],
         [message.body.decode() for message in messages],
@@ -90,12 +82,14 @@ def _key_values(message: Message) -> tuple[str | int | None, ...]:
 
 
 def _optional_values(message: Message) -> tuple[str | int | None, ...]:
-    partition = message.partition
+    settings = message.customer or message.partition
     return (
         *map(_encode_time, (message.run_after, message.expires, message.deadline)),
         message.retention,
         msgspec.json.encode(message.tags).decode() if message.tags else None,
-        *((partition.code, partition.weight, partition.max_running) if partition else (None, None, None)),
+        *((settings.weight, settings.max_running) if settings else (None, None)),
+        *(partition.code if partition else None for partition in (message.partition, message.customer)),
+        *(join(message.limit) if message.limit else (None, None)),
     )
 
 
@@ -108,12 +102,12 @@ def _encode_time(time_option: Moment | None) -> int | None:
 
 @cache
 def _statement(
-    several: bool, mixed: bool, keyed: bool, optional: bool, turn_ctes: str
+    several: bool, mixed: bool, keyed: bool, optional: bool, appends: bool
 ) -> tuple[str, Sequence[str], Sequence[str]]:
     """Return the statement for one shape, the names of its columns, and the names of those that are arrays.
 
     ``target`` has the ids of the queue and the handler if the tasks can be stored. It has one row for each task if the
-    tasks have ``mixed`` options, and otherwise one row for all. ``turn_ctes`` has the CTEs of a ``locked`` statement.
+    tasks have ``mixed`` options, and otherwise one row for all.
     """
     task_columns = _TASK + _KEY * keyed
     names = task_columns + _REQUIRED + _OPTIONAL * optional
@@ -130,25 +124,23 @@ def _statement(
         """Return the SQL that converts a value encoded by ``_encode_time`` to an absolute time."""
         return f"CASE WHEN {value[name]}<=0 THEN now-{value[name]} ELSE {value[name]} END"
 
-    is_ready = f"coalesce({absolute_time('run_after')}<=now, true)"
+    is_delayed = f"coalesce({absolute_time('run_after')}>now, false)"
+    is_plain = f"{value['code']} IS NULL AND {value['limit_key']} IS NULL"
+    # The queue has no partitions, or its unpartitioned tasks are already in the serving order.
+    has_turn = "(flows=0 OR ulive=1)"
+    queue_fits = f"{has_turn} AND coalesce(least({first(TASK)}, {first(BLOCK)})>{NOW}, true)"
+    is_ready, task_fits, queue_state = f"NOT {is_delayed}", f"({is_plain} OR {is_delayed})", ""
+    if appends:
+        is_ready, queue_state = f"{is_ready} AND {is_plain} AND has_turn", f"{has_turn} AS has_turn, "
+        queue_fits, task_fits = "true", _HAS_WORKER
     key_taken = exists(f"""(SELECT {per_task}) r CROSS JOIN LATERAL (SELECT FROM taskmq_keys k
       WHERE k.queue_id=t.queue_id AND k.idem_key={value["idem_key"]} LIMIT 1) k""")
-    sort_key = queue_state = ""
-    # The queue has no partitions, or its unpartitioned tasks are already in the serving order. A partitioned task
-    # qualifies only if it is delayed.
-    queue_fits = "(flows=0 OR ulive=1)"
-    task_fits = f"({value['code']} IS NULL OR NOT {is_ready})"
-    if turn_ctes:
-        sort_key, queue_state = SORT_KEY.format(priority=value["priority"]), "v, clocks, flows, ulive, "
-        queue_fits, task_fits = f"limited=0 AND {IS_LOCKED}", "true"
-        if turn_ctes == PARTITION_TURN:
-            task_fits = HAS_NO_CUSTOMERS
-    target = f"""SELECT *{sort_key} FROM (SELECT {per_target}) r CROSS JOIN LATERAL (
-    SELECT queue_id, aging_us, {queue_state}handler_id, {NOW} AS now FROM taskmq_queues q
-    CROSS JOIN LATERAL (SELECT handler_id FROM taskmq_handlers h WHERE h.queue_id=q.queue_id
-      AND h.name={value["handler"]} AND h.version=coalesce({value["version"]}, '') AND h.keyed=0 OFFSET 0) h
-    WHERE namespace=%(namespace)s AND name={value["queue"]} AND max_queued IS NULL AND {queue_fits}
-      AND coalesce(least({first(TASK)}, {first(BLOCK)})>{NOW}, true) OFFSET 0) t
+    target = f"""SELECT * FROM (SELECT {per_target}) r CROSS JOIN LATERAL (
+    SELECT queue_id, aging_us, {queue_state}handler_id, {NOW} AS now
+    FROM taskmq_queues q CROSS JOIN LATERAL (SELECT handler_id FROM taskmq_handlers h WHERE h.queue_id=q.queue_id
+      AND h.name={value["handler"]} AND h.version=coalesce({value["version"]}, '')
+      AND h.keyed=({value["limit_key"]} IS NOT NULL)::int OFFSET 0) h
+    WHERE namespace=%(namespace)s AND name={value["queue"]} AND max_queued IS NULL AND {queue_fits} OFFSET 0) t
   WHERE {task_fits} AND NOT {key_taken if keyed else "false"}
     AND NOT EXISTS (SELECT FROM taskmq_tasks WHERE id={ids})
     AND NOT EXISTS (SELECT FROM taskmq_history WHERE id={ids})"""
@@ -164,13 +156,9 @@ def _statement(
         "deadline_at": absolute_time("deadline"),
         "state": f"CASE WHEN {is_ready} THEN {READY} ELSE {DUE} END",
         "lane": f"CASE WHEN {is_ready} THEN -handler_id END",
-        "due_at": f"CASE WHEN NOT {is_ready} THEN {absolute_time('run_after')} END",
+        "due_at": f"CASE WHEN {is_delayed} THEN {absolute_time('run_after')} "
+        f"WHEN NOT ({is_ready}) THEN {IMMEDIATELY} END",
     }
-    if turn_ctes:
-        row |= {
-            "seq": "seq",
-            "lane": "(SELECT flow_id FROM stored_partition)" if turn_ctes == PARTITION_TURN else "-handler_id",
-        }
     source = f"FROM target, (SELECT {per_task}) r WHERE {all_accepted}"
     tasks = f"INSERT INTO taskmq_tasks({', '.join(row)}) SELECT {', '.join(row.values())} {source}"
     keys = f"""INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
@@ -182,5 +170,5 @@ def _statement(
     # The main statement runs before the others, so no count is locked during a wait for another transaction's key.
     main = f", stored AS ({tasks})\n{keys}" if keyed else f"\n{tasks}"
     counted = add_to_counts("taskmq_count_deltas", DELTA_KEY, counts)
-    statement = f"WITH target AS MATERIALIZED ({target}),{turn_ctes}\n  {counted}{main}"
+    statement = f"WITH target AS MATERIALIZED ({target}),\n  {counted}{main}"
     return of_named_queues(statement, "%(queue)s::text[]" if mixed else "ARRAY[%(queue)s::text]"), names, arrays

@@ -23,7 +23,8 @@ from taskmq.policy.limits import MAX_PARKED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join, part, with_terms
-from taskmq.transport.sql.constants import KEYS_PER_READ, RATED, RUNNING, SHARED_BATCH
+from taskmq.transport.sql.constants import KEYS_PER_READ, RATED, SHARED_BATCH
+from taskmq.transport.sql.networked.read_ahead import ReadAhead, Row
 from taskmq.transport.sql.operations.limit_rows import TIMER_TERMS
 from taskmq.transport.sql.operations.publish import handler_of
 from taskmq.transport.sql.operations.queue_state import known_handlers
@@ -31,7 +32,6 @@ from taskmq.transport.sql.postgresql import prefetch_statements as queries
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
-from taskmq.transport.sql.postgresql.read_ahead import ReadAhead, Row
 from taskmq.transport.sql.rows import (
     DueTask,
     FirstOfLane,
@@ -141,6 +141,8 @@ class Prefetch:
         if may_have_due_timers:
             self._request(queries.DUE_TASKS)
             self._request(queries.DUE_PARTITIONS)
+            if self._hints.has_customers:
+                self._request(queries.CUSTOMERS_OF_DUE_TASKS)
         if self._settled_by_partition:
             seqs = integers(delivery.token or 0 for delivery in self._settled_by_partition)
             self._request(queries.PARTITIONS_OF_TASKS, seqs=seqs)
@@ -172,9 +174,7 @@ class Prefetch:
 
     def fill(self, cache: ReadAhead, queues: Sequence[QueueRow], settled: Sequence[Row]) -> None:
         """Store the results of the first round trip. Rows of a queue that was created meanwhile are ignored."""
-        # ``settled`` has the columns of TaskRow, in which 0 is ``seq`` and 3 is ``state``.
-        cache.running = {row[0]: TaskRow(*row) for row in settled if row[3] == RUNNING}
-        cache.limits = {seq: (task.limit_key, task.limit_n) for seq, task in cache.running.items() if task.limit_key}
+        cache.add_settled_tasks(settled)
         cache.attempt_logs = {row[0]: row[1] for row in self.rows(statements.ATTEMPT_LOGS) or ()}
         cache.run_mates = self.rows(queries.RUN_MATES)
         if (rows := self.rows(queries.READY_LISTS)) is not None:
@@ -201,12 +201,12 @@ class Prefetch:
         cache.due = {queue_id: [] for queue_id in queue_ids}
         for row in self.rows(queries.DUE_TASKS) or ():
             task, queue_id = DueTask(*row[:_DUE_WIDTH]), row[_DUE_WIDTH]
-            cache.due.setdefault(queue_id, []).append(task)
-            cache.sort_keys[task.seq] = (task.s1, task.s2, task.seq, task.handler_id)
-            if task.limit_key is not None:
-                cache.limits[task.seq] = (task.limit_key, task.limit_n)
+            cache.add_due_task(queue_id, task)
+            self._hints.has_customers |= task.customer is not None
             if task.code is not None and cache.add_partition(row[_DUE_WIDTH:]) is None:
                 cache.by_code[queue_id, task.code] = None
+        for row in self.rows(queries.CUSTOMERS_OF_DUE_TASKS) or ():
+            cache.by_code[row[1], row[0]] = cache.add_partition(row[1:])
 
     # ── with the lock of the limits ──
 
@@ -238,13 +238,17 @@ class Prefetch:
                 counts[handler_id, with_terms(key, terms)] += max(2, MAX_PARKED // len(with_tokens))
         if counts:
             # One more turn is read, which becomes the front of the list.
-            self._requested_lists = {at: min(count, MAX_PARKED) + 1 for at, count in islice(counts.items(), MAX_PARKED)}
-            lists = _list_parameters([(count, *at) for at, count in self._requested_lists.items()])
-            self._request(queries.PARKED_TURNS, **lists)
-            self._request(queries.PARKED_TASKS, **lists)
+            self.ask_for_fronts({at: min(count, MAX_PARKED) + 1 for at, count in islice(counts.items(), MAX_PARKED)})
         self._requested_lanes = list(self._lanes_to_park(cache, queues))
         if self._requested_lanes:
             self._request(queries.FIRSTS_OF_LANES, **_list_parameters(self._requested_lanes))
+
+    def ask_for_fronts(self, counts: dict[ParkedList, int]) -> None:
+        """Defer the queries for this many turns of each parked list."""
+        self._requested_lists = counts
+        lists = _list_parameters([(count, *at) for at, count in counts.items()])
+        self._request(queries.PARKED_TURNS, **lists)
+        self._request(queries.PARKED_TASKS, **lists)
 
     def _lanes_to_park(self, cache: ReadAhead, queues: Sequence[QueueRow]) -> set[ParkedLane]:
         def lane_of(queue_id: int, code: str | None, handler_id: int) -> int:
@@ -253,7 +257,10 @@ class Prefetch:
         tasks = [(lane, key[HANDLER_ID], key[SEQ]) for lane, prefix in cache.prefixes.items() for key in prefix.keys]
         tasks += [(task.lane, task.handler_id, task.seq) for task in cache.running.values()]
         for queue_id, due in cache.due.items():
-            tasks += [(lane_of(queue_id, task.code, task.handler_id), task.handler_id, task.seq) for task in due]
+            tasks += [
+                (lane_of(queue_id, task.customer or task.code, task.handler_id), task.handler_id, task.seq)
+                for task in due
+            ]
         stored = {(lane, handler_id, cache.limits[seq]) for lane, handler_id, seq in tasks if seq in cache.limits}
         lanes = {(lane, handler_id, part(*limit)) for lane, handler_id, limit in stored}
         by_name = {queue.name: queue for queue in queues}
@@ -266,18 +273,21 @@ class Prefetch:
 
     def fill_parked(self, cache: ReadAhead) -> None:
         """Store the results of ``ask_for_parked``."""
+        self.fill_fronts(cache)
+        firsts = [None if row[0] is None else FirstOfLane(*row) for row in self.rows(queries.FIRSTS_OF_LANES) or ()]
+        cache.firsts_of_lanes = dict(zip(self._requested_lanes, firsts, strict=True))
+
+    def fill_fronts(self, cache: ReadAhead) -> None:
+        """Store the results of ``ask_for_fronts``."""
         fronts = [ParkedFront(count, [], []) for count in self._requested_lists.values()]
         for row in self.rows(queries.PARKED_TURNS) or ():
             fronts[row[0]].turns.append(ParkedTurn(*row[1:]))
         for row in self.rows(queries.PARKED_TASKS) or ():
             task = TaskRow(*row[1 : 1 + _TASK_WIDTH])
             fronts[row[0]].tasks.append(task)
-            cache.sort_keys[task.seq], cache.parked_lanes[task.seq] = task.key, task.lane
-            cache.limits[task.seq] = (task.limit_key or "", task.limit_n)
+            cache.add_parked_task(task)
             cache.add_partition(row[1 + _TASK_WIDTH :])
-        cache.fronts = dict(zip(self._requested_lists, fronts, strict=True))
-        firsts = [None if row[0] is None else FirstOfLane(*row) for row in self.rows(queries.FIRSTS_OF_LANES) or ()]
-        cache.firsts_of_lanes = dict(zip(self._requested_lanes, firsts, strict=True))
+        cache.fronts.update(zip(self._requested_lists, fronts, strict=True))
 
 
 def _pair_parameters(pairs: Sequence[tuple[str, str]]) -> dict[str, list[str]]:

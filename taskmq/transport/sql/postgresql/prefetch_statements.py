@@ -89,6 +89,12 @@ FROM taskmq_queues q CROSS JOIN LATERAL ({_FIRST_DUE}) due_task
 LEFT JOIN LATERAL {partition_by_code("q.queue_id", "due_task.code")} flow ON true
 WHERE {_IS_NAMED_QUEUE}
 """)
+CUSTOMERS_OF_DUE_TASKS = of_named_queues(f"""
+SELECT due_task.customer, {_partition_with_keys("q.queue_id", _JOINING_DEPTH)} FROM taskmq_queues q
+CROSS JOIN LATERAL (SELECT DISTINCT customer FROM ({_FIRST_DUE}) due_tasks WHERE customer IS NOT NULL) due_task
+LEFT JOIN LATERAL {partition_by_code("q.queue_id", "due_task.customer")} flow ON true
+WHERE {_IS_NAMED_QUEUE}
+""")
 DUE_PARTITIONS = of_named_queues(f"""
 SELECT {_partition_with_keys("q.queue_id", _JOINING_DEPTH)}
 FROM taskmq_queues q CROSS JOIN LATERAL (SELECT * FROM taskmq_flows

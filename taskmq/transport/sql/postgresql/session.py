@@ -15,8 +15,8 @@ the rows that the operation will read take one round trip, and limits take anoth
 back with COMMIT, as a ``Promise``. An operation thus takes two or three round trips, and the fast path takes one
 (operations/fast_path.py).
 
-*Without the lock.* A plain enqueue is one statement. It checks that only its own rows will change (no partition, limit,
-used key, ``max_queued`` or due timer), inserts the task and counts it in ``taskmq_count_deltas``. It holds a shared
+*Without the lock.* An enqueue is usually one statement. It checks the conditions in operations/appending.py, inserts
+the task as ready or as due, and counts it in ``taskmq_count_deltas``. Until it commits, it holds a shared
 advisory lock on the queue's name, which conflicts only with ``delete_queue``. One race remains: between the check and
 the commit, the unpartitioned tasks may run out or the first partition may be created. The task is then in a ready list
 that is not in the serving order, and the next claim detects this and adds it (operations/reserve.py). For enqueueing in
@@ -37,15 +37,20 @@ import psycopg
 
 from taskmq._utils.randomness import system_random
 from taskmq.policy.limits import MAX_PARKED
-from taskmq.policy.order import Key
-from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import part
 from taskmq.transport.reconnect import KeyInUse
-from taskmq.transport.sql.constants import DUE, READY
-from taskmq.transport.sql.fast_session import FastStatements, Notice, Promise, UnlockedPublisher, UnlockedStatements
+from taskmq.transport.sql.constants import DUE
+from taskmq.transport.sql.fast_session import (
+    CallStatements,
+    FastStatements,
+    Notice,
+    Promise,
+    UnlockedStatements,
+)
 from taskmq.transport.sql.networked.large_bodies import Rows, add_large_bodies
-from taskmq.transport.sql.networked.session import SLOTS, NetworkedSession, Statements
+from taskmq.transport.sql.networked.read_ahead import Row
+from taskmq.transport.sql.networked.session import NOTHING_EXPECTED, SLOTS, NetworkedSession, Statements
 from taskmq.transport.sql.postgresql import prefetch_statements, statements
+from taskmq.transport.sql.postgresql.call_statements import PgCallStatements
 from taskmq.transport.sql.postgresql.deleted_partitions import DELETE_PARTITIONS, DELETE_RECORDS
 from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE, integers
 from taskmq.transport.sql.postgresql.fast_statements import PlainStatements
@@ -53,18 +58,15 @@ from taskmq.transport.sql.postgresql.large_values import BODIES_PER_STATEMENT, R
 from taskmq.transport.sql.postgresql.old_snapshots import SnapshotMonitor
 from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.prefetch import Prefetch, QueueHints
-from taskmq.transport.sql.postgresql.read_ahead import ReadAhead, Row
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
     DeltaRow,
-    DueTask,
     Ending,
     Entry,
     FirstOfLane,
     KeyRow,
     LimitRow,
-    Loan,
     NewTask,
     ParkedFront,
     ParkedLane,
@@ -73,17 +75,13 @@ from taskmq.transport.sql.rows import (
     PartitionRow,
     QueueRow,
     RateRow,
-    ReadyPrefix,
     Renewal,
     Success,
     TaskRow,
     TaskUpdate,
     partition_changes,
 )
-from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
-
-_NOTHING = Expected()
 
 
 def _json(rows: Sequence[msgspec.Struct | dict[str, Any]]) -> str:
@@ -100,7 +98,7 @@ def key_columns(rows: Sequence[KeyRow]) -> Parameters:
     return (integers(queues), list(keys), list(tasks), list(digests), integers(ends))
 
 
-class PgSession(PlainStatements, NetworkedSession):
+class PgSession(PlainStatements, PgCallStatements, NetworkedSession):
     """One transaction. ``begin`` has the statements that open it, and ``fixed_time`` overrides its time in tests."""
 
     dialect: ClassVar[Dialect] = DIALECT
@@ -124,18 +122,14 @@ class PgSession(PlainStatements, NetworkedSession):
         self._snapshots = snapshots
         self._used_queues: set[str] = set()
         self._key_writes: list[Sent] = []
-        self._cache = ReadAhead()
-        self._expected = _NOTHING
         self._notice: Notice | None = None
         self.hints = hints or QueueHints()
         self._prefetch: Prefetch | None = None
         self._locked_names: Sequence[str] = ()
         self._enqueue_rows: dict[str, list[Row] | None] = {}
         """The prefetched ids, keys and seqs of an enqueue, by statement. Each result is used once."""
-        self._limit_rows: dict[str, tuple[LimitRow, list[ParkedRow]]] = {}
-        """The prefetched state of limit keys. Each is used once, before this transaction changes it."""
         self.unlocked_statements: UnlockedStatements | None = self
-        self.unlocked_publisher: UnlockedPublisher | None = self
+        self.call_statements: CallStatements | None = self
         self.fast_statements: FastStatements | None = self
 
     # ── round trips ──
@@ -198,24 +192,12 @@ class PgSession(PlainStatements, NetworkedSession):
     def notify_after_commit(self, notice: Notice) -> None:
         self._notice = notice
 
-    def execute(self, statement: str, /, **parameters: Any) -> None:
-        self._write(statement, parameters)
-
-    def _write(self, statement: str, parameters: dict[str, Any]) -> Sent:
-        """Defer a portable statement. The cache cannot follow its changes to tasks or partitions."""
-        if "taskmq_tasks" in statement or "taskmq_flows" in statement:
-            self._cache.clear()
-        return self._defer(*self._bind(statement, parameters))
-
     def count(self, statement: str, /, **parameters: Any) -> int:
-        sent = self._write(statement, parameters)
+        sent = self._defer(*self._bind_write(statement, parameters))
         self.send()
         return sent.count
 
     # ── queues ──
-
-    def expect(self, expected: Expected) -> None:
-        self._expected = expected
 
     def keep_queues(self, names: Sequence[str]) -> None:
         self._used_queues.update(names)
@@ -245,7 +227,7 @@ class PgSession(PlainStatements, NetworkedSession):
                 self._defer(statements.NEW_QUEUES, parameters)
             locked, rows = self._lock(parameters, seqs)
         self._prefetch_limits(rows)
-        self._expected, self._locked_names = _NOTHING, sorted_names
+        self._expected, self._locked_names = NOTHING_EXPECTED, sorted_names
         return rows
 
     def _lock(self, parameters: dict[str, Any], seqs: Sequence[int]) -> tuple[int, list[QueueRow]]:
@@ -313,17 +295,11 @@ class PgSession(PlainStatements, NetworkedSession):
 
     # ── partitions ──
 
-    def partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
-        cached = self._cache.by_code
-        if all((queue_id, code) in cached for code in codes):
-            return [PartitionRow(*row) for code in codes if (row := cached[queue_id, code])]
-        return self._partitions(statements.PARTITIONS_BY_CODE, (list(codes), queue_id))
+    def _rows_by_id(self, statement: str, ids: Sequence[int]) -> list[Row]:
+        return self._rows(statement, (integers(ids),))
 
-    def partitions_by_id(self, flow_ids: Sequence[int]) -> list[PartitionRow]:
-        cached = self._cache.by_id
-        if all(flow_id in cached for flow_id in flow_ids):
-            return [PartitionRow(*cached[flow_id]) for flow_id in flow_ids]
-        return self._partitions(statements.PARTITIONS_BY_ID, (integers(flow_ids),))
+    def _read_partitions_by_code(self, queue_id: int, codes: Sequence[str]) -> list[PartitionRow]:
+        return self._partitions(statements.PARTITIONS_BY_CODE, (list(codes), queue_id))
 
     def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
         cached = self._cache.blocked.pop(queue_id, None)
@@ -331,18 +307,6 @@ class PgSession(PlainStatements, NetworkedSession):
             return super().partitions_due(queue_id, now, limit)
         partitions = (PartitionRow(*row) for row in cached)
         return [partition for partition in partitions if (partition.blocked_until or 0) <= now][:limit]
-
-    def partitions_in_turn(
-        self, queue_id: int, offset: int, limit: int, handler: int | None = None
-    ) -> list[PartitionRow]:
-        if handler is not None:
-            return self._partitions(statements.PARTITIONS_OF_HANDLER, (handler, limit, offset))
-        prefetched = self._cache.partitions_in_turn(queue_id, offset, limit)
-        return (
-            self._partitions(statements.PARTITIONS_IN_TURN, (queue_id, limit, offset))
-            if prefetched is None
-            else prefetched
-        )
 
     def write_partitions(self, queue_id: int, aging: bool, partitions: Sequence[PartitionRow]) -> None:
         if not partitions:
@@ -360,30 +324,8 @@ class PgSession(PlainStatements, NetworkedSession):
 
     # ── ready lists ──
 
-    def ready_keys(self, lane: int, offset: int, limit: int) -> list[Key]:
-        keys = self._cache.line(lane, offset, limit)
-        if keys is None:
-            keys = [(row[0], row[1], row[2], row[3]) for row in self._rows(statements.LINE, (lane, limit, offset))]
-        return keys
-
-    def heads(self, lanes: Sequence[int], offset: int, limit: int) -> dict[int, list[Key]]:
-        heads: dict[int, list[Key]] = {}
-        unknown = []
-        for lane in lanes:
-            prefetched = self._cache.line(lane, offset, limit)
-            if prefetched is None:
-                unknown.append(lane)
-            else:
-                heads[lane] = prefetched
-        rows: dict[int, list[Row]] = {lane: [] for lane in unknown}
-        for row in self._rows(statements.HEADS, (integers(unknown), offset + limit, 0)) if unknown else ():
-            rows[row[0]].append(row[1:])
-        for lane, keys in rows.items():
-            heads[lane] = self._cache.add_keys(lane, keys, offset + limit)[offset:]
-        return heads
-
-    def cached_prefix(self, lane: int) -> ReadyPrefix | None:
-        return self._cache.prefixes.get(lane)
+    def _read_heads(self, lanes: Sequence[int], depth: int) -> list[Row]:
+        return self._rows(statements.HEADS, (integers(lanes), depth, 0))
 
     # ── tasks ──
 
@@ -397,12 +339,6 @@ class PgSession(PlainStatements, NetworkedSession):
         rows = self._enqueue_rows.pop(statements.KNOWN_IDS, None)
         return super().known_ids(ids) if rows is None else {row[0] for row in rows}
 
-    def due_tasks(self, queue_id: int, now: int, limit: int) -> list[DueTask]:
-        cached = self._cache.due.pop(queue_id, None)
-        if cached is None or limit > self.batch:
-            return super().due_tasks(queue_id, now, limit)
-        return [task for task in cached if task.due_at <= now][:limit]
-
     def insert_tasks(self, rows: Sequence[NewTask]) -> None:
         if rows:
             self._cache.clear()
@@ -413,11 +349,6 @@ class PgSession(PlainStatements, NetworkedSession):
             for entry in rows:
                 self._cache.enter(*entry)
             self._defer(statements.MAKE_READY, [integers(column) for column in zip(*rows, strict=True)])
-
-    def lend(self, loans: Sequence[Loan]) -> None:
-        for loan in loans:
-            self._cache.leave(loan.order_lane, loan.key)
-        super().lend(loans)
 
     def claim(
         self, picks: Sequence[tuple[int, int | None]], worker: str, until: int, batch: int
@@ -494,10 +425,7 @@ class PgSession(PlainStatements, NetworkedSession):
         prefetch.ask_for_parked(cache, queues)
         self.send()
         prefetch.fill_parked(cache)
-        limit_rows = {row[0]: LimitRow(*row[1:]) for row in running.rows}
-        self._limit_rows = {key: (limit_rows.get(key, LimitRow()), []) for key in keys}
-        for row in parked.rows:
-            self._limit_rows[row[0]][1].append(ParkedRow(*row))
+        self._cache_limits(keys, running.rows, parked.rows)
         self._cache_rates(rate_keys, rates.rows if rates else ())
 
     def _lock_limits(self) -> None:
@@ -508,19 +436,10 @@ class PgSession(PlainStatements, NetworkedSession):
         parameters = (list(keys), self.namespace)
         return self._defer(statements.LIMITS_RUNNING, parameters), self._defer(statements.LIMITS_PARKED, parameters)
 
-    def limits_of(self, seqs: Sequence[int]) -> dict[int, Limit]:
-        cached = self._cache.limits
-        if all(seq in cached for seq in seqs):
-            return {seq: part(*cached[seq]) for seq in seqs}
-        return {seq: part(key, n) for seq, key, n in self._rows(statements.LIMITS_OF, (integers(seqs),))}
-
-    def load_limits(self, keys: Sequence[str]) -> tuple[dict[str, LimitRow], list[ParkedRow]]:
-        if all(key in self._limit_rows for key in keys):
-            cached = {key: self._limit_rows[key] for key in keys}
-            return {key: rows[0] for key, rows in cached.items()}, [row for rows in cached.values() for row in rows[1]]
+    def _read_limits(self, keys: Sequence[str]) -> None:
         running, parked = self._ask_for_limits(keys)
         self.send()
-        return {row[0]: LimitRow(*row[1:]) for row in running.rows}, [ParkedRow(*row) for row in parked.rows]
+        self._cache_limits(keys, running.rows, parked.rows)
 
     def delete_unused_names(self) -> None:
         self._lock_limits()
@@ -561,10 +480,14 @@ class PgSession(PlainStatements, NetworkedSession):
     def parked_fronts(
         self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]
     ) -> dict[ParkedList, ParkedFront]:
-        cached = {at: self._cache.fronts.pop(at) for at in counts if at in self._cache.fronts}
-        load_lanes(sorted({turn.lane for front in cached.values() for turn in front.turns}))
-        missing = {at: count for at, count in counts.items() if at not in cached}
-        return cached | super().parked_fronts(missing, load_lanes)
+        if missing := {at: count for at, count in counts.items() if at not in self._cache.fronts}:
+            assert self._prefetch is not None
+            self._prefetch.ask_for_fronts(missing)
+            self.send()
+            self._prefetch.fill_fronts(self._cache)
+        fronts = {at: self._cache.fronts.pop(at) for at in counts}
+        load_lanes(sorted({turn.lane for front in fronts.values() for turn in front.turns}))
+        return fronts
 
     def firsts_of_lanes(self, lanes: Sequence[ParkedLane]) -> Callable[[], list[FirstOfLane | None]]:
         cached = self._cache.firsts_of_lanes
@@ -579,14 +502,7 @@ class PgSession(PlainStatements, NetworkedSession):
 
     def move(self, seqs: Sequence[int], state: int) -> None:
         if seqs:
-            cache = self._cache
-            if state == READY and all(seq in cache.parked_lanes for seq in seqs):
-                lanes = {cache.parked_lanes[seq] for seq in seqs}
-                cache.firsts_of_lanes = {at: row for at, row in cache.firsts_of_lanes.items() if at[0] not in lanes}
-                for seq in seqs:
-                    cache.enter(seq, cache.parked_lanes.pop(seq), READY)
-            else:
-                cache.clear()
+            self._cache.move(seqs, state)
             self._defer(statements.MOVE, (state, integers(seqs)))
 
     # ── completions ──

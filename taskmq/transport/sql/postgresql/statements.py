@@ -99,7 +99,7 @@ def _skips_no_row(*changes: str) -> str:
     return f"(SELECT true FROM generate_series(0, (SELECT count(place) FROM r)-{changed_count}))"
 
 
-def _update_all(given_rows: str, update: str, returned: str = "true") -> str:
+def update_all(given_rows: str, update: str, returned: str = "true") -> str:
     """Return a statement that runs an UPDATE of the rows of the CTE ``r``, and fails if it has skipped one."""
     return f"""{given_rows},
 updated AS ({update} RETURNING {returned})
@@ -211,7 +211,7 @@ INSERT INTO taskmq_flows({_PARTITION_COLUMNS}) SELECT {_PARTITION_COLUMNS} FROM 
 _STAMP_IF_MOVED = with_stamp(
     "/* stamp if moved */", f"tx=CASE WHEN {has_moved('taskmq_flows', 'r', 'f')} THEN txid_current() ELSE f.tx END,"
 )
-UPDATE_PARTITIONS = _update_all(
+UPDATE_PARTITIONS = update_all(
     f"""WITH r AS MATERIALIZED (SELECT r.*, {partition_by_id("r.flow_id", "ctid")} AS place
   FROM {records(PartitionValues)})""",
     f"""UPDATE taskmq_flows f SET {_STAMP_IF_MOVED} {", ".join(f"{name}=r.{name}" for name in _PARTITION_FIELDS[3:])}
@@ -245,11 +245,11 @@ DUE_TASKS = f"""
 SELECT due_task.* FROM (SELECT %s::bigint AS owner_id, %s::bigint AS due_by, %s::bigint AS page_size) request
 CROSS JOIN LATERAL ({first_entries(DELAYED_TASKS, "owner_id", _DUE, "page_size", until="due_by")}) due_task
 """
-MAKE_READY = _update_all(
+MAKE_READY = update_all(
     given_tasks("unnest(%s::bigint[], %s::bigint[], %s::bigint[]) r(seq, lane, state)"),
     f"UPDATE taskmq_tasks t SET {STAMP} state=r.state, due_at=NULL, lane=r.lane FROM r WHERE t.ctid=r.place",
 )
-CLAIM = _update_all(
+CLAIM = update_all(
     given_tasks("unnest(%s::bigint[], %s::boolean[]) WITH ORDINALITY r(seq, run, n)", f" AND g.state+0={READY}"),
     f"""UPDATE taskmq_tasks t SET {STAMP} state={RUNNING}, due_at=%s, epoch=epoch+1, worker=%s, batch=%s,
   position=r.n-1, started=0, run_lane=CASE WHEN r.run THEN lane END, progress=NULL FROM r WHERE t.ctid=r.place""",
@@ -279,7 +279,7 @@ SELECT {TASK_ROW} FROM taskmq_tasks t WHERE queue_id=%s AND expires_at IS NOT NU
   AND expires_at<=%s ORDER BY expires_at, seq LIMIT %s
 """
 ATTEMPT_LOGS = "SELECT seq, attempt_log FROM taskmq_tasks WHERE seq = ANY(%s::bigint[])"
-UPDATE_TASKS = _update_all(
+UPDATE_TASKS = update_all(
     given_tasks(records(TaskUpdate)),
     f"""UPDATE taskmq_tasks t
   SET {STAMP} {", ".join(f"{name}=r.{name}" for name in TaskUpdate.__struct_fields__[:-2])},
@@ -354,7 +354,7 @@ CROSS JOIN LATERAL {row_of("taskmq_limits", "limit_key, running, line", _LIMIT_K
 """
 LIMITS_PARKED = _of_limits("limit_key, handler_id, n, parked, owed, v, j", "parked")
 LIMITS_RATES = _of_limits("limit_key, n, moment, handler_id, terms, opens_at", "rates")
-WRITE_TURNS = _update_all(
+WRITE_TURNS = update_all(
     given_tasks("unnest(%s::bigint[], %s::bigint[]) r(seq, tag)"),
     "UPDATE taskmq_tasks t SET rtag=r.tag FROM r WHERE t.ctid=r.place",
 )

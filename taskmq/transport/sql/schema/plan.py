@@ -15,7 +15,7 @@ from taskmq.transport.sql.constants import (
     SCHEMA_VERSION,
     SHORTLIST_INDEXES,
 )
-from taskmq.transport.sql.schema import postgresql_bookmarks
+from taskmq.transport.sql.schema import calls, postgresql_bookmarks
 from taskmq.transport.sql.schema.contents import create_index, read_contents
 from taskmq.transport.sql.schema.migrations import Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
@@ -26,7 +26,8 @@ STEPS: tuple[Step, ...] = ()
 
 def store_plan(engine: str, collation: str = "") -> Plan:
     """Return the plan for this engine."""
-    tables = read_script(Path(__file__).parent, engine, collation)
+    call_tables = {} if engine == "sqlite" else {calls.TABLE: calls.STATEMENTS[engine]}
+    tables = read_script(Path(__file__).parent, engine, collation) | call_tables
     contents = read_contents(engine, tables)
     plan = Plan(
         book="taskmq_schema",
@@ -36,7 +37,7 @@ def store_plan(engine: str, collation: str = "") -> Plan:
         done=lambda step: f"UPDATE taskmq_schema SET version={step.version}",
         undone=lambda step: f"UPDATE taskmq_schema SET version={step.version - 1}",
         steps=STEPS,
-        added=ADDED_TABLES + (ADDED_TO_FILES if engine == "sqlite" else ()),
+        added=ADDED_TABLES + (ADDED_TO_FILES if engine == "sqlite" else tuple(call_tables)),
         columns={name: _column(tables, name) for name in ADDED_COLUMNS},
         indexes={
             name: contents.indexes[name] for name in ADDED_INDEXES + SHORTLIST_INDEXES if name in contents.indexes
@@ -60,7 +61,7 @@ def _with_bookmarks(plan: Plan) -> Plan:
         added=(*plan.added, *postgresql_bookmarks.TABLES),
         begun=(*(f"CREATE INDEX IF NOT EXISTS {name} {text}" for name, text in indexes), *plan.begun),
         indexes={**plan.indexes, **{name: create_index("postgresql", name, text) for name, text in indexes}},
-        contents=replace(contents, repairs=[*repairs, postgresql_bookmarks.REPAIR]),
+        contents=replace(contents, repairs=[*repairs, postgresql_bookmarks.REPAIR, calls.REPAIR]),
     )
 
 

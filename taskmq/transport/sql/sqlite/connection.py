@@ -140,6 +140,10 @@ class SqliteEngine:
         self._gate.register(connection, self.settings.path)
         return connection
 
+    @property
+    def scope(self) -> str:
+        return self.namespace
+
     def for_namespace(self, namespace: str) -> Self:
         self._check()
         other = copy(self)

@@ -25,7 +25,7 @@ from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import part
 from taskmq.transport.sql.base_session import BaseSession
 from taskmq.transport.sql.constants import BATCH
-from taskmq.transport.sql.fast_session import FastStatements, Promise, UnlockedPublisher, UnlockedStatements
+from taskmq.transport.sql.fast_session import CallStatements, FastStatements, Promise, UnlockedStatements
 from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
@@ -64,8 +64,8 @@ class SqliteSession(BaseSession):
     batch = BATCH
     shared = False
     unlocked_statements: UnlockedStatements | None = None
-    unlocked_publisher: UnlockedPublisher | None = None
     fast_statements: FastStatements | None = None
+    call_statements: CallStatements | None = None
     caller: CallerTransaction | None = None
 
     def __init__(self, connection: sqlite3.Connection, namespace: str, clock: Clock) -> None:

@@ -9,7 +9,7 @@ A *timer* is a time at which a queue needs work, such as the end of a delay or l
 
 from __future__ import annotations
 
-from taskmq.transport.sql.constants import COUNT_RUNNING, DUE, READY, RUNNING
+from taskmq.transport.sql.constants import COUNT_RUNNING, DUE, IMMEDIATELY, READY, RUNNING
 from taskmq.transport.sql.rows import TaskRow
 
 NEVER = 1 << 62
@@ -62,6 +62,11 @@ IN_LINE = exists(f"taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}
 """The condition that a handler ``h`` has a ready unpartitioned task."""
 
 
+APPENDED_AFTER_OFFSET = f"""(SELECT 1 FROM taskmq_tasks d ALONG ix_taskmq_tasks_due
+  WHERE d.queue_id=q.queue_id AND state={DUE} AND due_at={IMMEDIATELY} ORDER BY due_at, seq LIMIT 1 OFFSET :offset)"""
+"""A subquery that is NULL unless the queue has more than ``:offset`` appended tasks (operations/appending.py)."""
+
+
 def has_turn(condition: str = "") -> str:
     """Return the condition that the queue has an eligible partition, for which ``condition`` also holds."""
     return exists(f"taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {condition}")
@@ -109,6 +114,7 @@ LIMIT 1
 
 JOIN_HANDLERS = "JOIN taskmq_handlers h LOOKUP h.queue_id=q.queue_id"
 """Joins the handlers of each queue ``q``."""
+START_COUNT = "SELECT sum(served) FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names"
 UNFINISHED = f"SELECT 1 FROM taskmq_tasks t WHERE t.id=:id AND {in_namespace('t')}"
 
 

@@ -1,19 +1,19 @@
-"""A cache of the rows that prefetch.py has read, which follows the writes of its transaction.
+"""A cache of the rows that an engine's prefetch.py has read, which follows the writes of its transaction.
 
-``PgSession`` looks here before it queries, and reports each write, so that the cache is updated or cleared. A *lane* is
+The session looks here before it queries, and reports each write, so that the cache is updated or cleared. A *lane* is
 the id of a ready list, and a *prefix* is the first sort keys of that list. A key is (s1, s2, seq, handler_id).
 """
 
 from __future__ import annotations
 
 from bisect import insort
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from taskmq.policy.order import SEQ, Key, is_aging
-from taskmq.transport.sql.constants import PARKED, READY
+from taskmq.transport.sql.constants import PARKED, READY, RUNNING
 from taskmq.transport.sql.rows import (
     DueTask,
     FirstOfLane,
@@ -73,6 +73,31 @@ class ReadAhead:
             self.prefixes[lane] = ReadyPrefix(keys[:], len(keys) < depth)
         return keys
 
+    def add_heads(self, depths: Mapping[int, int], rows: Iterable[Row]) -> dict[int, list[Key]]:
+        """Like ``add_keys``, for several ready lists. Each row begins with its lane, and the rows have any order."""
+        rows_by_lane: dict[int, list[Row]] = {lane: [] for lane in depths}
+        for row in sorted(set(rows)):
+            rows_by_lane[row[0]].append(row[1:])
+        return {lane: self.add_keys(lane, rows_by_lane[lane], depth) for lane, depth in depths.items()}
+
+    def add_settled_tasks(self, rows: Iterable[Row]) -> None:
+        """Store the tasks that the transaction is about to settle."""
+        # The rows have the columns of TaskRow, in which 0 is ``seq`` and 3 is ``state``.
+        self.running = {row[0]: TaskRow(*row) for row in rows if row[3] == RUNNING}
+        self.limits = {seq: (task.limit_key, task.limit_n) for seq, task in self.running.items() if task.limit_key}
+
+    def add_due_task(self, queue_id: int, task: DueTask) -> None:
+        """Store the next of a queue's due tasks."""
+        self.due.setdefault(queue_id, []).append(task)
+        self.sort_keys[task.seq] = (task.s1, task.s2, task.seq, task.handler_id)
+        if task.limit_key is not None:
+            self.limits[task.seq] = (task.limit_key, task.limit_n)
+
+    def add_parked_task(self, task: TaskRow) -> None:
+        """Store a task that may return to its ready list."""
+        self.sort_keys[task.seq], self.parked_lanes[task.seq] = task.key, task.lane
+        self.limits[task.seq] = (task.limit_key or "", task.limit_n)
+
     def add_partition(self, row: Row) -> Row | None:
         """Store a partition with keys (prefetch_statements.py). Return its row, or None if its columns are NULL."""
         (queue_id, depth, keys), partition = row[:3], row[3:]
@@ -90,7 +115,8 @@ class ReadAhead:
         """Record that a task that was in no ready list has changed to this state."""
         key = key or self.sort_keys.get(seq)
         if state == PARKED:
-            self.fronts, self.firsts_of_lanes = {}, {}
+            self.fronts = {}
+            self.firsts_of_lanes = {at: row for at, row in self.firsts_of_lanes.items() if at[0] != lane}
         if state != READY or (prefix := self.prefixes.get(lane)) is None:
             return
         if key is None:
@@ -98,6 +124,16 @@ class ReadAhead:
         # A key after the end of an incomplete prefix is left out, because unread tasks may precede it.
         elif prefix.complete or (prefix.keys and key < prefix.keys[-1]):
             insort(prefix.keys, key)
+
+    def move(self, seqs: Sequence[int], state: int) -> None:
+        """Record that tasks have been parked or unparked. Only those of ``add_parked_task`` can be followed."""
+        if state != READY or not all(seq in self.parked_lanes for seq in seqs):
+            self.clear()
+            return
+        lanes = {self.parked_lanes[seq] for seq in seqs}
+        self.firsts_of_lanes = {at: row for at, row in self.firsts_of_lanes.items() if at[0] not in lanes}
+        for seq in seqs:
+            self.enter(seq, self.parked_lanes.pop(seq), READY)
 
     def leave(self, lane: int, key: Key) -> None:
         """Record that a task is about to move from this ready list to another."""

@@ -1,0 +1,92 @@
+"""Enqueue on a database server without the queue lock, so that producers never wait for claims.
+
+A task with a partition or a limit changes more than its own row. It is therefore *appended*: it is stored as due, and
+the next holder of the lock promotes it before anything else (queue_state.py). promotion.py keeps that delay from
+affecting claims and listings.
+
+Tasks are appended only while the namespace has a live worker, whose maintenance promotes them within about a second.
+Without one, there is no claim to wait for, and the producer takes the lock. So does a large batch, and any batch while
+many tasks await promotion, because batches can be appended faster than they are promoted.
+
+The lock is also needed for ``max_queued``, a handler's first task, and a key that has expired or that a claim releases.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from taskmq.message import Message, available_at
+from taskmq.transport.base import Receipt
+from taskmq.transport.debouncing import UNTIL_STARTED, held_until_started
+from taskmq.transport.sql.constants import SHARED_BATCH
+from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.operations.idempotency import check_batch, expired_keys, holders_of, wanted_keys
+from taskmq.transport.sql.operations.publish import accepts_without_lock, add_unlocked, handler_of, is_plain
+from taskmq.transport.sql.operations.queue_state import known_handlers
+from taskmq.transport.sql.rows import QueueRow
+from taskmq.transport.sql.session import Expected, Session
+from taskmq.transport.sql.statements.fragments import APPENDED_AFTER_OFFSET, exists
+
+MAX_APPENDED = 100
+"""The largest batch that is appended."""
+MAX_UNPROMOTED = SHARED_BATCH // 2
+"""The number of a queue's appended tasks above which batches take the lock."""
+
+HAS_WORKER = exists("taskmq_workers w WHERE w.namespace=:namespace AND w.expires_at>:now")
+_LAST_WORKER_EXPIRY = "SELECT coalesce(max(expires_at), 0) FROM taskmq_workers WHERE namespace=:namespace"
+_EXPIRY_FOR_BATCH = f"""{_LAST_WORKER_EXPIRY} AND NOT EXISTS (SELECT 1 FROM taskmq_queues q
+  WHERE q.namespace=:namespace AND q.name IN @names AND {APPENDED_AFTER_OFFSET} IS NOT NULL)"""
+"""The same time, or 0 if one of the queues has too many appended tasks."""
+
+
+def may_append(messages: Sequence[Message]) -> bool:
+    """Return whether these messages can be appended if the state of their queues allows it."""
+    return len(messages) <= MAX_APPENDED and not any(
+        held_until_started(message) or message.origin is not None for message in messages
+    )
+
+
+def publish_unlocked(session: Session, messages: Sequence[Message]) -> list[Receipt] | None:
+    """Store messages that pass ``are_plain`` or ``may_append``. Return None, storing nothing, if they need the lock."""
+    statements = session.unlocked_statements
+    assert statements is not None
+    names = sorted({message.queue for message in messages})
+    statements.keep_queues(names)
+    expiry_rows = None if all(map(is_plain, messages)) else _ask_for_expiry(session, names, len(messages))
+    session.expect(Expected(messages=messages))
+    rows, existing_ids = statements.read_queues_unlocked(names, [message.id for message in messages])
+    queues = {row.name: row for row in rows}
+    if len(rows) < len(names) or not all(_is_registered_and_unbounded(message, queues) for message in messages):
+        return None
+    now = session.now()
+    needs_promotion = any(_needs_promotion(message, now) for message in messages)
+    if needs_promotion or not all(accepts_without_lock(row, now) for row in rows):
+        expiry_rows = expiry_rows or _ask_for_expiry(session, names, len(messages))
+        if len(messages) > MAX_APPENDED or expiry_rows()[0][0] <= now:
+            return None
+        # Plain tasks need not follow the due tasks. If they did, a busy queue would never be without due tasks again.
+        for row in rows:
+            row.due_at = row.unblock_at = None
+    queue_ids = {row.name: row.queue_id for row in rows}
+    keys = session.find_keys(wanted_keys(messages, queue_ids))
+    if keys and (expired_keys(keys, now) or any(key.expires_at == UNTIL_STARTED for key in keys)):
+        return None
+    batch = check_batch(messages, queue_ids, existing_ids, holders_of(keys, now), now)
+    session.write_keys(batch.keys)
+    add_unlocked(statements, batch.accepted, queues, now)
+    return batch.receipts
+
+
+def _is_registered_and_unbounded(message: Message, queues: Mapping[str, QueueRow]) -> bool:
+    row = queues[message.queue]
+    return row.max_queued is None and handler_of(message) in known_handlers(row.handlers)
+
+
+def _needs_promotion(message: Message, now: int) -> bool:
+    return (message.partition is not None or message.limit is not None) and available_at(message, now) <= now
+
+
+def _ask_for_expiry(session: Session, names: Sequence[str], task_count: int) -> Promise[Sequence[Sequence[int]]]:
+    """Request the time until which this many tasks may be appended to these queues."""
+    statement = _LAST_WORKER_EXPIRY if task_count == 1 else _EXPIRY_FOR_BATCH
+    return session.query_later(statement, names=names, offset=MAX_UNPROMOTED)

@@ -1,0 +1,281 @@
+"""Let one worker settle and claim for the workers that wait behind it, so that more workers make larger batches.
+
+Workers whose claims differ only in size are a *group*, which has a separate lock. A worker that finds this lock taken
+*posts* its next calls in ``taskmq_calls`` before it waits for the lock. When it gets the lock, there are two cases:
+
+* Its call has no response. It is then the *leader*: it runs the general path once for all posted calls, as one worker
+  with many slots would, and stores their responses in the same transaction.
+* Its call has a response. The server passes the lock on without a round trip, and the worker is a *follower*.
+
+The leader *assigns* tasks to a follower, which makes them running without a ``batch``. Their expired leases therefore
+consume no attempt (leases.py) until the follower *confirms* them, in the round trip in which it reads them. A response
+has only numbers and queue names. A request has outcomes, so it is erased as soon as it is answered.
+
+The queue's lock and the rules are those of any other claim, so workers that do not share calls can run alongside.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from taskmq._utils.envelope import parent_field_of
+from taskmq._utils.randomness import system_random
+from taskmq.errors import OutcomeUnknown, TaskMQError
+from taskmq.outcome import Leave, WithLimit
+from taskmq.transport.base import Reserve, Reserved, Settlement
+from taskmq.transport.reconnect import LockTimeout, ServerUnreachable
+from taskmq.transport.sql.engine import Engine, Writer
+from taskmq.transport.sql.fast_session import CallStatements, Promise
+from taskmq.transport.sql.operations.ending_records import has_table
+from taskmq.transport.sql.operations.reserve import Followers, Share, delivery, read_next_due
+from taskmq.transport.sql.rows import CallKey
+from taskmq.transport.sql.schema.calls import TABLE
+from taskmq.transport.sql.session import Session
+
+FORMAT = 1
+"""Part of a group's id. Increase it when the fields or the meaning of a request or a response change."""
+MAX_FOLLOWERS, MAX_SETTLEMENTS, MAX_REQUEST_BYTES = 63, 32, 60_000
+"""The most calls that a leader answers, and the largest call that is posted. A larger one is already a batch."""
+POSTED_CALLS = 3
+"""How many calls are posted after one that has met another worker. The first call of a store is posted too."""
+LOOK_BACK, MAX_AGE = 250_000, 20_000_000
+"""In microseconds: how long before its own call a leader looks for others, and when a call counts as abandoned."""
+RECHECK_INTERVAL = 10.0
+"""Seconds after which a store checks again whether the database lets it share calls."""
+
+_HAS_KEY = "posted_at=:posted_at AND call_id=:call_id"
+POST = f"INSERT INTO {TABLE}(posted_at, call_id, group_id, request) VALUES (:posted_at, :call_id, :group_id, :request)"
+READ_RESPONSE = f"SELECT response FROM {TABLE} WHERE {_HAS_KEY}"
+OTHER_CALLS = f"""
+SELECT posted_at, call_id, request FROM {TABLE}
+WHERE posted_at>:posted_at-{LOOK_BACK} AND group_id=:group_id AND call_id<>:call_id AND request IS NOT NULL
+  AND (SELECT response IS NULL FROM {TABLE} own_call WHERE {_HAS_KEY}) ORDER BY posted_at LIMIT {MAX_FOLLOWERS}"""
+WRITE_RESPONSE = f"UPDATE {TABLE} SET request=NULL, response=:response WHERE {_HAS_KEY}"
+DELETE_CALL = f"DELETE FROM {TABLE} WHERE {_HAS_KEY}"
+WITHDRAW = f"{DELETE_CALL} AND response IS NULL"
+ERASE_REQUEST = f"UPDATE {TABLE} SET request=NULL WHERE {_HAS_KEY}"
+UNANSWERED_CALLS = f"SELECT posted_at, call_id FROM {TABLE} WHERE request IS NOT NULL"
+OLD_CALLS = f"SELECT posted_at, call_id FROM {TABLE} WHERE posted_at>=:since AND posted_at<:until"
+
+Result = tuple[list[bool], Promise[Reserved]]
+Exchange = Callable[[Session, Sequence[Settlement], Reserve, Followers | None], Result]
+"""Settles and claims on the general path."""
+
+
+class _Request(NamedTuple):
+    items: Sequence[Settlement]
+    worker: str
+    limit: int
+    reap_until: int | None
+
+
+class _Response(NamedTuple):
+    accepted_flags: list[bool]
+    share: Share
+
+
+_decode_request, _decode_response = msgspec.json.Decoder(_Request).decode, msgspec.json.Decoder(_Response).decode
+
+
+class SharedCalls:
+    """Decides which calls of one store are posted. ``rated_queues`` receives the queues whose keys have timers."""
+
+    def __init__(self, engine: Engine, rated_queues: set[str]) -> None:
+        self._engine = engine
+        self._rated_queues = rated_queues
+        self.queues: set[str] = set()
+        """The queues that have had partitions or limits. Claims from other queues hold the lock only briefly."""
+        self._calls_to_post = 1
+        self._is_usable, self._check_at = False, 0.0
+        self._deleted_until = 0
+
+    def applies_to(self, claim: Reserve) -> bool:
+        """Return whether this claim belongs to a group. A run must not be divided among workers."""
+        if self.queues.isdisjoint(claim.queues) or claim.runs or claim.batches or claim.reservation:
+            return False
+        return self._is_available()
+
+    def run(self, items: Sequence[Settlement], claim: Reserve, write: Writer, exchange: Exchange) -> Result:
+        """Settle and claim, alone or together with other workers."""
+        group_id = self._group_id(claim)
+        if self._calls_to_post and (request := _encode_request(items, claim)):
+            key = CallKey(self._engine.clock.now(), 1 + system_random.getrandbits(61), group_id)
+            if result := self._run_posted(_PostedCall(key, request, items, claim, exchange), write):
+                return result
+
+        def run_alone(session: Session) -> Result:
+            has_lock = _statements(session).try_group_lock(group_id)
+            result = exchange(session, items, claim, None)
+            self._count(has_met_others=not has_lock())
+            return result
+
+        return write(run_alone)
+
+    def _group_id(self, claim: Reserve) -> int:
+        terms = (FORMAT, self._engine.scope, replace(claim, worker="", limit=0, reap_until=None))
+        return int.from_bytes(hashlib.blake2b(msgspec.json.encode(terms), digest_size=8).digest(), signed=True)
+
+    def _count(self, *, has_met_others: bool) -> None:
+        self._calls_to_post = POSTED_CALLS if has_met_others else max(0, self._calls_to_post - 1)
+
+    def _run_posted(self, call: _PostedCall, write: Writer) -> Result | None:
+        """Return the call's result, or None if it must run alone because another call may have made it fail."""
+        try:
+            result = write(call.run)
+        except TaskMQError as error:
+            if not call.is_posted or isinstance(error, OutcomeUnknown):
+                raise
+            if not error.retryable and not call.has_waited:  # the table or a privilege is missing
+                self._is_usable, self._check_at = False, time.monotonic() + RECHECK_INTERVAL
+            if isinstance(error, ServerUnreachable) or not self._withdraw(call.key):
+                raise OutcomeUnknown(f"another worker may have completed this call: {error}") from error
+            if error.retryable:
+                raise
+            return None
+        self._rated_queues.update(call.rated_queues)
+        self._count(has_met_others=call.has_met_others)
+        return result
+
+    def _withdraw(self, key: CallKey) -> bool:
+        """Delete a call unless it has a response. Return whether it is certain that no leader has run it."""
+        with suppress(TaskMQError):
+            return self._engine.write(lambda session: session.count(WITHDRAW, **key._asdict())) > 0
+        return False
+
+    def _is_available(self) -> bool:
+        if not self._is_usable and self._engine.publishes_unlocked and time.monotonic() >= self._check_at:
+            try:
+                self._is_usable = self._engine.write(_supports_calls)
+            except TaskMQError as error:
+                if error.retryable:
+                    raise
+            self._check_at = time.monotonic() + RECHECK_INTERVAL
+        return self._is_usable
+
+    # ── the calls of workers that have died ──
+
+    def delete_abandoned(self) -> None:
+        """Delete old calls. Each period is read only once, because it may have many dead rows."""
+        until = self._engine.clock.now() - MAX_AGE
+        if abs(until - self._deleted_until) >= MAX_AGE // 4:
+            self._change_each(DELETE_CALL, OLD_CALLS, since=self._deleted_until, until=until)
+            self._deleted_until = until
+
+    def erase_requests(self) -> None:
+        """Erase the outcomes in all posted calls. A worker that is alive then runs its call itself."""
+        self._change_each(ERASE_REQUEST, UNANSWERED_CALLS)
+
+    def _change_each(self, statement: str, query: str, **parameters: int) -> None:
+        def change(session: Session, posted_at: int, call_id: int) -> None:
+            session.execute(statement, posted_at=posted_at, call_id=call_id)
+
+        if self._engine.publishes_unlocked and self._engine.read(lambda queries: has_table(queries, TABLE)):
+            for posted_at, call_id in self._engine.read(lambda queries: queries.query(query, **parameters)):
+                self._engine.write(partial(change, posted_at=posted_at, call_id=call_id))
+
+
+class _PostedCall:
+    """One call. The engine repeats ``run`` after a conflict or a lost connection, but it is posted only once."""
+
+    def __init__(
+        self, key: CallKey, request: str, items: Sequence[Settlement], claim: Reserve, exchange: Exchange
+    ) -> None:
+        self.key = key
+        self._request, self._items, self._claim, self._exchange = request, items, claim, exchange
+        self.is_posted = self.has_waited = self.has_met_others = False
+        self.rated_queues: Sequence[str] = ()
+
+    def run(self, session: Session) -> Result:
+        """Post the call, wait for the group's lock, and continue as a follower or as the leader."""
+        statements, key = _statements(session), self.key._asdict()
+        if not self.is_posted:
+            self.is_posted = True
+            session.execute(POST, request=self._request, **key)
+            statements.commit_and_begin()
+        is_in_time = statements.await_response(self.key)
+        read_other_calls = session.query_later(OTHER_CALLS + session.dialect.skip, **key)
+        own_rows = session.query(READ_RESPONSE + session.dialect.lock, **key)
+        self.has_waited = True
+        if not own_rows:
+            raise OutcomeUnknown("this call was interrupted, and another worker may have completed it; try again")
+        response = own_rows[0][0]
+        if response is None and not is_in_time():
+            raise LockTimeout("another worker has held the queue's lock for too long; nothing was stored, try again")
+        self.has_met_others = bool(response or read_other_calls())
+        session.execute(DELETE_CALL, **key)
+        return (
+            self._follow(session, _decode_response(response)) if response else self._lead(session, read_other_calls())
+        )
+
+    def _lead(self, session: Session, rows: Sequence[Sequence[Any]]) -> Result:
+        """Run this call and the other calls as one, and store their responses."""
+        requests, claim = [_decode_request(request) for _, _, request in rows], self._claim
+        followers = Followers(claim.limit, [(request.worker, request.limit) for request in requests])
+        reap_times = [claim.reap_until, *(request.reap_until for request in requests)]
+        combined_claim = replace(
+            claim,
+            limit=claim.limit + sum(request.limit for request in requests),
+            reap_until=min((until for until in reap_times if until is not None), default=None),
+        )
+        items = [*self._items, *(item for request in requests for item in request.items)]
+        all_flags, reserved = self._exchange(session, items, combined_claim, followers)
+        flags = iter(all_flags)
+        own_flags = list(islice(flags, len(self._items)))
+        for (posted_at, call_id, _), request, share in zip(rows, requests, followers.shares, strict=True):
+            response = msgspec.json.encode(_Response(list(islice(flags, len(request.items))), share)).decode()
+            session.execute(WRITE_RESPONSE, posted_at=posted_at, call_id=call_id, response=response)
+        return own_flags, reserved
+
+    def _follow(self, session: Session, response: _Response) -> Result:
+        """Confirm and read the assigned tasks. A task that has been reaped meanwhile is omitted."""
+        statements, share, batch = _statements(session), response.share, self.key.call_id
+        self.rated_queues = share.rated_queues
+        read_tasks = statements.confirm([task.row for task in share.tasks], batch) if share.tasks else None
+        will_wait = len(share.tasks) < self._claim.limit and not share.has_more
+        next_due = read_next_due(session, self._claim.queues, share.rated_queues, share.now) if will_wait else None
+
+        def read_result() -> Reserved:
+            tasks = {task.seq: task for task in read_tasks()} if read_tasks else {}
+            deliveries = [
+                delivery(tasks[row.seq], queue, is_aging, row.due_at, row.due_at - share.now)
+                for row, queue, is_aging in share.tasks
+                if row.seq in tasks
+            ]
+            has_more = share.has_more or len(deliveries) < len(share.tasks)
+            return Reserved(deliveries=deliveries, more=has_more, next_due=next_due() if next_due else None)
+
+        return response.accepted_flags, read_result
+
+
+def _statements(session: Session) -> CallStatements:
+    assert session.call_statements is not None
+    return session.call_statements
+
+
+def _supports_calls(session: Session) -> bool:
+    _statements(session).try_group_lock(0)  # some MySQL clusters reject such locks
+    return has_table(session, TABLE)
+
+
+def _encode_request(items: Sequence[Settlement], claim: Reserve) -> str | None:
+    """Return a call without its tasks' arguments, or None if it is too large or has no JSON form."""
+    if len(items) > MAX_SETTLEMENTS or any(isinstance(item.outcome, Leave | WithLimit) for item in items):
+        return None
+    items = [replace(item, delivery=replace(item.delivery, body=parent_field_of(item.delivery.body))) for item in items]
+    request = msgspec.json.encode(_Request(items, claim.worker, claim.limit, claim.reap_until))
+    if len(request) > MAX_REQUEST_BYTES:
+        return None
+    try:
+        _decode_request(request)  # a value of an unexpected type must not make a leader fail
+    except msgspec.ValidationError:
+        return None
+    return request.decode()

@@ -1,0 +1,63 @@
+"""PostgreSQL's statements for shared calls (operations/shared_calls.py). The lock of a group is an advisory lock."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from taskmq.transport.sql.constants import READY, RUNNING
+from taskmq.transport.sql.fast_session import Promise
+from taskmq.transport.sql.networked.large_bodies import claimed_columns
+from taskmq.transport.sql.networked.read_ahead import ReadAhead
+from taskmq.transport.sql.postgresql.dialect import integers
+from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
+from taskmq.transport.sql.postgresql.statements import given_tasks, records, update_all
+from taskmq.transport.sql.postgresql.variants import STAMP
+from taskmq.transport.sql.rows import Assignment, CallKey, ClaimedTask
+
+TRY_GROUP_LOCK = "SELECT pg_try_advisory_xact_lock(%s)"
+AWAIT_RESPONSE = "SELECT taskmq_await_response(%s, %s, %s)"
+ASSIGN = update_all(
+    given_tasks(records(Assignment), f" AND g.state+0={READY}"),
+    f"""UPDATE taskmq_tasks t SET {STAMP} state={RUNNING}, due_at=r.due_at, epoch=epoch+1, worker=r.worker, batch=NULL,
+  position=r.position, started=0, run_lane=NULL, progress=NULL FROM r WHERE t.ctid=r.place""",
+)
+CONFIRM = f"""
+UPDATE taskmq_tasks t SET batch=%s
+WHERE seq = ANY(%s::bigint[]) AND state+0={RUNNING} AND batch IS NULL AND worker=%s AND due_at+0 = ANY(%s::bigint[])
+RETURNING {claimed_columns("%s")}
+"""
+
+
+class PgCallStatements:
+    """A session mixin that implements ``CallStatements``."""
+
+    _begin_statements: Sequence[str]
+    _cache: ReadAhead
+    _claims: tuple[Sent, ...]
+
+    def _defer(self, statement: str, parameters: Parameters = ()) -> Sent:
+        raise NotImplementedError
+
+    def commit_and_begin(self) -> None:
+        for statement in ("COMMIT", *self._begin_statements):
+            self._defer(statement)
+
+    def try_group_lock(self, group_id: int) -> Promise[bool]:
+        sent = self._defer(TRY_GROUP_LOCK, (group_id,))
+        return lambda: bool(sent.rows[0][0])
+
+    def await_response(self, key: CallKey) -> Promise[bool]:
+        self._defer(AWAIT_RESPONSE, key)
+        return lambda: True  # a timeout is an error of the statement
+
+    def assign(self, rows: Sequence[Assignment]) -> None:
+        self._cache.clear()
+        self._defer(ASSIGN, (msgspec.json.encode(rows).decode(),))
+
+    def confirm(self, rows: Sequence[Assignment], batch: int) -> Promise[list[ClaimedTask]]:
+        seqs, lease_ends = integers(row.seq for row in rows), integers({row.due_at for row in rows})
+        confirmed = self._defer(CONFIRM, (batch, seqs, rows[0].worker, lease_ends, len(rows)))
+        self._claims += (confirmed,)
+        return lambda: [ClaimedTask(*row) for row in confirmed.rows]

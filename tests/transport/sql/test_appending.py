@@ -1,0 +1,138 @@
+"""Enqueueing without the queue lock on database servers, and the claims and listings that follow it."""
+
+import pytest
+
+from taskmq import App, IdempotencyConflict, Limit, QueueFull
+from taskmq.queue import QueueConfig
+from taskmq.state import TaskState
+from taskmq.transport.base import Line, Maintain, Publish, Reserve, Settle
+from taskmq.transport.sql.networked.session import NetworkedSession
+from taskmq.transport.sql.operations import appending, promotion
+from tests.transport.sql.fleet_kit import add_live_worker, query, while_locked
+from tests.transport.sql.helpers import claim, publish_all, work_off
+
+TASK = App("memory://").ref("h", queue="q")
+ORDER = {"partition": "acme", "ordered_by": "order", "limit": Limit("acme", 2)}
+CLAIM = Reserve(queues=["q"], limit=2, worker="w")
+
+
+def enqueue(store, *arguments, **options):
+    return store.publish(Publish(messages=[TASK.using(**options).message(*arguments)]))[0]
+
+
+def count_appended(store):
+    return query(store, "SELECT count(*) FROM taskmq_tasks WHERE due_at=0")[0][0]
+
+
+@pytest.fixture
+def producer(open_process):
+    """Return a store with a live worker and registered handlers, which waits for a lock for only two seconds."""
+    store = open_process(read_timeout="3")
+    publish_all(store, TASK.message(), TASK.using(**ORDER).message())
+    work_off(store)
+    return add_live_worker(store)
+
+
+def test_enqueues_do_not_wait_for_the_lock(producer, open_process):
+    enqueue(producer, partition="other")
+    producer.maintain(Maintain())
+    kinds = [{}, {}, {"partition": 1}, {"ordered_by": 1}, {"limit": Limit("api", rate="9/s")}, ORDER]
+
+    def enqueue_each_kind():
+        for number, options in enumerate(kinds):
+            enqueue(producer, **options)
+            publish_all(producer, *(TASK.using(**options).message() for _ in range(2)))
+            receipt = enqueue(producer, key=f"k{number}", **options)
+            duplicate = enqueue(producer, key=f"k{number}", **options)
+            assert (duplicate.id, duplicate.duplicate, receipt.duplicate) == (receipt.id, True, False)
+            with pytest.raises(IdempotencyConflict):
+                enqueue(producer, "other argument", key=f"k{number}", **options)
+
+    while_locked(open_process(read_timeout="120"), enqueue_each_kind)
+    assert count_appended(producer) == 4 * len(kinds)
+
+
+def test_nothing_is_appended_without_a_live_worker(open_process):
+    store = open_process()
+    for _ in range(3):
+        enqueue(store, **ORDER)
+        assert count_appended(store) == 0
+
+
+def test_max_queued_counts_appended_tasks(producer):
+    enqueue(producer, **ORDER)
+    producer.configure_queues({"q": QueueConfig(max_queued=2)}, overwrite=True)
+    enqueue(producer, **ORDER)
+    with pytest.raises(QueueFull):
+        enqueue(producer, **ORDER)
+
+
+def test_plain_task_is_ready_although_another_task_is_due(producer):
+    enqueue(producer, delay=1)
+    producer._clock.advance(2)
+    for _ in range(3):
+        enqueue(producer)
+    assert count_appended(producer) == 0
+
+
+def test_listings_of_another_process_show_appended_tasks(producer, open_process):
+    reader = open_process()
+    first = enqueue(producer, partition="a", limit=Limit("api", 1))
+    assert [partition.code for partition in reader.partitions("q")] == ["a"]
+    second = enqueue(producer, partition="b")
+    assert [(stats.ready, stats.scheduled, stats.partitions) for stats in reader.stats()] == [(2, 0, 2)]
+    urgent = enqueue(producer, partition="c", priority=9)
+    tasks = reader.line(Line(queue="q", state=TaskState.QUEUED)).tasks
+    assert [task.id for task in tasks] == [urgent.id, first.id, second.id]
+    claim(producer)
+    enqueue(producer, limit=Limit("api", 1))
+    assert [limit.parked for limit in reader.limits()] == [1]
+
+
+def test_listing_works_while_the_lock_is_held(producer, open_process, monkeypatch):
+    monkeypatch.setattr(promotion, "MAX_READ_DELAY", 0.05)
+    receipt = enqueue(producer, **ORDER)
+    page = while_locked(open_process(), lambda: producer.line(Line(queue="q", state=TaskState.QUEUED)))
+    assert [task.id for task in page.tasks] == [receipt.id]
+
+
+@pytest.fixture
+def flooded_store(producer, monkeypatch):
+    """Return a store in which four batches of one customer's tasks await promotion."""
+    monkeypatch.setattr(NetworkedSession, "batch", 5)
+    publish_all(producer, *(TASK.using(partition="large").message() for _ in range(20)))
+    assert count_appended(producer) == 20
+    return producer
+
+
+@pytest.mark.parametrize("options", [{"partition": "small"}, {"partition": "large", "priority": 9}])
+def test_first_claim_takes_a_task_from_behind_a_flood(flooded_store, options):
+    receipt = enqueue(flooded_store, **options)
+    assert receipt.id in [delivery.id for delivery in claim(flooded_store, 2)]
+
+
+def count_claimed_in_one_transaction(store):
+    return len(store.settle_and_reserve(Settle(items=()), CLAIM)[1].deliveries)
+
+
+def test_endless_flood_does_not_stop_claims(flooded_store):
+    task_counts = []
+    for _ in range(5):
+        task_counts.append(count_claimed_in_one_transaction(flooded_store))
+        flooded_store._clock.advance(0.1)
+        publish_all(flooded_store, *(TASK.using(partition="large").message() for _ in range(6)))
+    assert task_counts == [0, 0, 0, 0, 2]
+
+
+def test_flood_delays_claims_for_a_limited_time(flooded_store):
+    assert count_claimed_in_one_transaction(flooded_store) == 0
+    flooded_store._clock.advance(promotion.MAX_CLAIM_DELAY / 1e6)
+    assert [count_claimed_in_one_transaction(flooded_store) for _ in range(2)] == [2, 2]
+
+
+def test_batches_promote_a_backlog_instead_of_extending_it(producer):
+    counts = []
+    for _ in range(4):
+        publish_all(producer, *(TASK.using(partition=1).message() for _ in range(appending.MAX_APPENDED)))
+        counts.append(count_appended(producer))
+    assert counts == [100, 200, 300, 0]
