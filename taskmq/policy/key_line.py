@@ -19,6 +19,7 @@ Grants
     never parked still goes first. A front returns without a grant if its partition cannot start, or is hidden from the
     claim because an earlier task has a handler that the claim cannot run. A partition can also become hidden after its
     turn, so every grant expires, and a list that waits behind grants becomes due when the first of them expires.
+    If lists are due at many keys, due_keys.py chooses the keys that a claim serves.
 
     A task leaves room for a more urgent front by that front's own ``n``, so a backlog with a larger ``n`` cannot keep
     the front waiting. At the same priority, a list whose own ``n`` is reached is passed over.
@@ -48,6 +49,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from taskmq.policy import key_rate
 from taskmq.policy.budget import IN_THE_PAST
+from taskmq.policy.due_keys import BAND_WIDTH, LAST_BAND, UNRANKED, due_rank
 from taskmq.policy.key_usage import NEVER, NOW, KeyUsage
 from taskmq.policy.limits import MAX_PARKED, UNTIL_RESUMED
 from taskmq.policy.parked_lists import (
@@ -135,7 +137,7 @@ class KeyLine:
         self.lists[parked_list.id.name] = parked_list
         if parked_list.id.name not in self.state.waiters:
             self.state.waiters[parked_list.id.name] = Waiter(parked_list.id.queue, parked_list.id.handler)
-            parked_list.is_due = True
+            parked_list.is_due, parked_list.due_rank = True, UNRANKED
 
     def assign(self, name: str, queue: str) -> None:
         """Record the queue of a stored list that had no waiter, in a store whose lists do not name their queues."""
@@ -176,18 +178,30 @@ class KeyLine:
 
     # ── events that may make lists due ──
 
+    def _rank_now(self, name: str) -> int:
+        """Return the due rank of a list that becomes due now. An unread front may have the highest priority."""
+        priority = self.state.waiters[name].priority
+        return due_rank(0 if priority == UNKNOWN else 9 - priority, self.usage.now)
+
+    def _make_due(self, parked_list: ParkedList) -> None:
+        """Make a list due. A list that is already due keeps its rank, unless its band has improved."""
+        rank = self._rank_now(parked_list.id.name)
+        parked_list.due_rank = min(rank, parked_list.due_rank) if parked_list.is_due else rank
+        parked_list.is_due = True
+
     def _refresh(self, except_queue: str | None = None) -> None:
         """After a change, make the lists due whose fronts fit, or may be saving room for a task that has left."""
         for name, parked_list in self.lists.items():
             waiter = self.state.waiters[name]
             if waiter.queue != except_queue:
                 waiter.deferred_until = 0
-                if not parked_list.is_due:
-                    limit = self.limit_of(parked_list.id)
-                    saves_room = limit.budget is not None or (waiter.priority > 0 and len(self.lists) > 1)
-                    parked_list.is_due = (waiter.is_stale and saves_room) or self.usage.room_at(
-                        limit, 1, waiter.cost
-                    ) == NOW
+                limit = self.limit_of(parked_list.id)
+                saves_room = limit.budget is not None or (waiter.priority > 0 and len(self.lists) > 1)
+                stays_due = parked_list.is_due and parked_list.due_rank < LAST_BAND * BAND_WIDTH
+                if stays_due or (waiter.is_stale and saves_room) or self.usage.room_at(limit, 1, waiter.cost) == NOW:
+                    self._make_due(parked_list)
+                else:
+                    parked_list.is_due = False
 
     def release(self) -> None:
         """Free a slot."""
@@ -216,7 +230,8 @@ class KeyLine:
             waiter = self.state.waiters[name]
             if waiter.queue == queue and (self.opens_at(parked_list) or NEVER) <= now:
                 self.resume()
-                parked_list.is_due, waiter.deferred_until = True, 0
+                waiter.deferred_until = 0
+                self._make_due(parked_list)
 
     def follow_rules(self, refill_time: int) -> None:
         """Make all lists due, because their current limits may have changed.
@@ -226,7 +241,8 @@ class KeyLine:
         """
         for name, parked_list in self.lists.items():
             waiter, rate = self.state.waiters[name], self.limit_of(parked_list.id).pace
-            waiter.is_stale, waiter.deferred_until, parked_list.is_due = True, 0, True
+            waiter.is_stale, waiter.deferred_until = True, 0
+            self._make_due(parked_list)
             refill_time = max(refill_time, key_rate.refill_time(rate) if rate else 0)
         if refill_time:
             self.usage.booked_until = min(self.usage.booked_until, self.usage.now + refill_time)
@@ -236,7 +252,8 @@ class KeyLine:
         for name, parked_list in self.lists.items():
             waiter = self.state.waiters[name]
             if waiter.queue == queue and self.limit_of(parked_list.id).budget is not None:
-                waiter.is_stale = parked_list.is_due = True
+                waiter.is_stale = True
+                self._make_due(parked_list)
 
     def revoke(self, list_id: ListId, task: WaitingTask) -> None:
         """Give up a grant of a ready task's lane, because the task cannot start or has been removed."""
@@ -538,6 +555,14 @@ class KeyLine:
             waiter.demand = 0
         if waiters:
             self._refresh(except_queue=queue)
+        self._renew_ranks(queue)
+
+    def _renew_ranks(self, queue: str) -> None:
+        """Move the lists of a queue that stay due behind the lists of other keys."""
+        for name, parked_list in self.lists.items():
+            if parked_list.is_due and parked_list.id.queue == queue:
+                is_left_due = name in self._left_due
+                parked_list.due_rank = due_rank(LAST_BAND, self.usage.now) if is_left_due else self._rank_now(name)
 
     def serve(self, queue: str, queue_weight: float, is_own: IsOwn, tasks: ParkedTasks, maximum: int) -> int:
         """Return up to ``maximum`` tasks from the due lists of a queue to their ready lists.
@@ -593,6 +618,7 @@ class KeyLine:
                 and waiters[name].grants
             ):
                 waiters[name].is_stale = True  # the granted tasks may fill the front's partition
+        self._renew_ranks(queue)
         return returned_count
 
     def _record_front(self, waiter: Waiter, front: Front) -> bool:

@@ -28,7 +28,7 @@ HandlerT = TypeVar("HandlerT")
 MAX_SCANNED = 100
 """How many tasks of a stopped partition are scanned for limits."""
 MAX_PARKED = 100
-"""The maximum number of tasks that one claim parks, and that it returns to the ready lists of one queue."""
+"""The maximum number of tasks that one claim parks. After as many returns in a queue, each key returns only one."""
 UNTIL_RESUMED = 2**52
 """The end of a pause that only an operator ends."""
 

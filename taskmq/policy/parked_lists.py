@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
+from taskmq.policy.due_keys import UNRANKED
 from taskmq.policy.limits import MAX_PARKED
 from taskmq.queue import Limit
 
@@ -170,12 +171,18 @@ class LineState(msgspec.Struct, array_like=True):
 
 
 class ParkedList:
-    """A list that has parked tasks. ``last_tag`` is the largest tag that has had a turn."""
+    """A list that has parked tasks. ``last_tag`` is the largest tag that has had a turn.
 
-    __slots__ = ("id", "is_due", "last_tag", "parked")
+    ``due_rank`` (due_keys.py) applies only while the list is due.
+    """
 
-    def __init__(self, list_id: ListId, parked: int = 0, is_due: bool = False, last_tag: int = 0) -> None:
+    __slots__ = ("due_rank", "id", "is_due", "last_tag", "parked")
+
+    def __init__(
+        self, list_id: ListId, parked: int = 0, is_due: bool = False, last_tag: int = 0, due_rank: int = UNRANKED
+    ) -> None:
         self.id = list_id
         self.parked = parked
         self.is_due = is_due
         self.last_tag = last_tag
+        self.due_rank = due_rank

@@ -10,8 +10,9 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import islice, takewhile
 
-from sortedcontainers import SortedDict, SortedList, SortedSet
+from sortedcontainers import SortedDict, SortedList
 
+from taskmq.policy.due_keys import first_keys
 from taskmq.policy.key_line import KeyLine
 from taskmq.policy.key_usage import KeyUsage
 from taskmq.policy.limits import MAX_PARKED, list_limit
@@ -110,12 +111,12 @@ class Limits:
         self.definitions = StoredDefinitions()
         self._keys: SortedDict[str, KeyLine] = SortedDict()
         self.parked_tasks: dict[ListId, ParkedTasks] = {}
-        self._due_keys: dict[str, SortedSet[str]] = defaultdict(SortedSet)
-        """For each queue, the keys at which it has a list that is due."""
+        self._due_lists: dict[str, SortedList[tuple[int, str]]] = defaultdict(SortedList)
+        """For each queue, (due rank, key) of the lists that are due."""
         self._timers: dict[str, SortedList[tuple[int, str, str]]] = defaultdict(SortedList)
         """For each queue, (time, key, name) of the lists that become due at some time."""
-        self._indexed: dict[str, list[tuple[ListId, bool, int | None]]] = {}
-        """For each key, its lists as they are in the two indexes: whether each is due, and when it becomes due."""
+        self._indexed: dict[str, list[tuple[ListId, int | None, int | None]]] = {}
+        """For each key, its lists as they are in the two indexes: the due rank of each, and when it becomes due."""
         self._idle_keys: SortedDict[tuple[int, str], None] = SortedDict()
         """(kept until, key) for keys that may be kept only for their past starts."""
         self._claimed_keys: set[str] = set()
@@ -244,13 +245,16 @@ class Limits:
         """Return when the next list of this queue becomes due."""
         return self._timers[queue][0][0] if self._timers.get(queue) else None
 
-    def due_keys(self, queue: str) -> list[str]:
-        """Return the keys at which this queue has a list that is due, in order."""
-        return list(self._due_keys.get(queue, ()))
+    def due_keys(self, queue: str, count: int) -> dict[str, int]:
+        """Return the first keys at which this queue has a due list, with their bands, in serving order."""
+        return first_keys(self._due_lists.get(queue, ()), count)
 
     def reindex(self, key: str, line: KeyLine) -> None:
         """Update the indexes after a change to a key, and delete the key if it is unused."""
-        entries = [(parked.id, parked.is_due, line.opens_at(parked)) for parked in line.lists.values()]
+        entries = [
+            (parked.id, parked.due_rank if parked.is_due else None, line.opens_at(parked))
+            for parked in line.lists.values()
+        ]
         if entries != self._indexed.get(key, []):
             self._replace_entries(key, entries)
         if line.usage.running or line.lists or line.state.waiters or key in self._claimed_keys:
@@ -260,15 +264,15 @@ class Limits:
         else:
             self._keys.pop(key, None)
 
-    def _replace_entries(self, key: str, entries: list[tuple[ListId, bool, int | None]]) -> None:
-        for list_id, is_due, opens_at in self._indexed.pop(key, ()):
-            if is_due:
-                self._due_keys[list_id.queue].discard(key)
+    def _replace_entries(self, key: str, entries: list[tuple[ListId, int | None, int | None]]) -> None:
+        for list_id, due_rank, opens_at in self._indexed.pop(key, ()):
+            if due_rank is not None:
+                self._due_lists[list_id.queue].remove((due_rank, key))
             if opens_at is not None:
                 self._timers[list_id.queue].remove((opens_at, key, list_id.name))
-        for list_id, is_due, opens_at in entries:
-            if is_due:
-                self._due_keys[list_id.queue].add(key)
+        for list_id, due_rank, opens_at in entries:
+            if due_rank is not None:
+                self._due_lists[list_id.queue].add((due_rank, key))
             if opens_at is not None:
                 self._timers[list_id.queue].add((opens_at, key, list_id.name))
         if entries:

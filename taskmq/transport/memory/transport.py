@@ -26,7 +26,7 @@ from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery, Message
 from taskmq.policy import claim
-from taskmq.policy.limits import MAX_PARKED, Parking
+from taskmq.policy.limits import Parking
 from taskmq.policy.order import SEQ, Key
 from taskmq.policy.workflow import Ledger, next_review
 from taskmq.queue import QueueConfig
@@ -251,7 +251,7 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
                 return Reserved(deliveries=[], more=True)
             is_own = own_lists(params, queues)
             for queue in queues:
-                has_more |= queue.limited and return_parked(queue, is_own, MAX_PARKED) >= MAX_PARKED
+                has_more |= queue.limited and return_parked(queue, is_own, params.limit)
             parking = Parking()
             candidates = [
                 self._claim_view(queue, MemoryGate(queue, params, parking, is_own), now)
@@ -465,7 +465,9 @@ class MemoryTransport(MemoryEndings, MemoryTransfer, MemoryLimitControl):
             has_due_timer = any(timers and timers[0][0] <= now for timers in (queue.due, queue.leases))
             has_due_timer |= opens_at is not None and opens_at <= now
             ready_iterators = queue.unpartitioned.ready.walk(can_run), queue.turns.walk(can_run)
-            has_ready_tasks = any(next(ready, None) for ready in ready_iterators) or self._limits.due_keys(queue.name)
+            has_ready_tasks = any(next(ready, None) for ready in ready_iterators) or self._limits.due_keys(
+                queue.name, 1
+            )
             if has_due_timer or (has_ready_tasks and not queue.paused and queue.room(now) != 0):
                 return True
         return False

@@ -2,26 +2,29 @@
 
 from __future__ import annotations
 
+from taskmq.policy.due_keys import max_keys, max_returns, may_have_more
+from taskmq.policy.limits import MAX_PARKED
 from taskmq.policy.order import SEQ
 from taskmq.policy.parked_lists import Front, IsOwn, ListId, WaitingTask
 from taskmq.transport.memory.limits import handler_name
 from taskmq.transport.memory.records import QueueRecord, TaskRecord
 
 
-def return_parked(queue: QueueRecord, is_own: IsOwn, maximum: int) -> int:
-    """Serve the due lists of a queue, in the order of their keys.
-
-    Return the number of moved tasks, or the number of lists whose time has come if that is larger.
-    """
-    moved_count, opened_count = 0, queue.limits.open(queue.name, maximum)
-    for key in queue.limits.due_keys(queue.name):
+def return_parked(queue: QueueRecord, is_own: IsOwn, claim_limit: int) -> bool:
+    """Serve the due lists of a queue at its first keys, and return whether more lists may be waiting for that."""
+    moved_count, opened_count = 0, queue.limits.open(queue.name, MAX_PARKED)
+    key_count = max_keys(claim_limit)
+    bands = queue.limits.due_keys(queue.name, key_count)
+    for key in bands:
         with queue.limits.change_in_claim(key) as line:
             if queue.paused:
                 line.withdraw_queue(queue.name)
             else:
-                moved_count += line.serve(queue.name, queue.config.weight, is_own, Fronts(queue), maximum - moved_count)
+                moved_count += line.serve(
+                    queue.name, queue.config.weight, is_own, Fronts(queue), max_returns(moved_count)
+                )
     queue.finish_operation()  # an order may have been blocked
-    return max(moved_count, opened_count)
+    return max(moved_count, opened_count) >= MAX_PARKED or (not queue.paused and may_have_more(bands, key_count))
 
 
 class Fronts:

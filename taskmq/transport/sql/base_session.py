@@ -7,7 +7,7 @@ concern *parked lists*: the tasks of one handler that wait for one limit (policy
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, ClassVar
 
 from taskmq.message import Message
@@ -16,6 +16,7 @@ from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.rows import (
+    DueList,
     Entry,
     FirstOfLane,
     InsertTarget,
@@ -29,6 +30,7 @@ from taskmq.transport.sql.rows import (
     RateRow,
     ReadyPrefix,
     TaskRow,
+    at_first_keys,
 )
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
@@ -53,13 +55,12 @@ INSERT_LIMIT = """
 INSERT INTO taskmq_limits(namespace, limit_key, running, line) VALUES (:namespace, :key, :running, :line)
 """
 INSERT_PARKED = """
-INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j)
-VALUES (:namespace, :limit_key, :handler_id, :n, :parked, :owed, :v, :j)
+INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j, due_rank)
+VALUES (:namespace, :limit_key, :handler_id, :n, :parked, :owed, :v, :j, :due_rank)
 """
-# The queue's parked lists that are due.
-OWING = """
-SELECT h.handler_id, limit_key, n FROM taskmq_handlers h JOIN taskmq_parked p ON p.handler_id=h.handler_id AND owed>0
-WHERE h.queue_id=:queue ORDER BY h.name, h.version
+DUE_LISTS = """
+SELECT due_rank, limit_key, handler_id, n, owed FROM taskmq_parked WHERE handler_id=:handler AND owed>0 AND due_rank>=0
+ORDER BY due_rank, limit_key LIMIT :limit
 """
 _OF_LIST = f"handler_id=:handler AND limit_key=:key AND limit_n=:n AND state={PARKED}"
 FIRST_TURNS = (
@@ -81,10 +82,8 @@ INSERT_RATE = """
 INSERT INTO taskmq_rates(namespace, limit_key, n, moment, handler_id, terms, opens_at)
 VALUES (:namespace, :limit_key, :n, :moment, :handler_id, :terms, :opens_at)
 """
-# The keys of the queue's parked lists whose timers have ended.
-OPENING = """
-SELECT limit_key FROM taskmq_handlers h JOIN taskmq_rates r ON r.handler_id=h.handler_id
-WHERE h.queue_id=:queue AND opens_at<=:now ORDER BY opens_at, terms, limit_key, h.name, h.version LIMIT :limit
+ENDED_TIMERS = """
+SELECT opens_at, limit_key FROM taskmq_rates WHERE handler_id=:handler AND opens_at<=:now ORDER BY opens_at LIMIT :limit
 """
 
 
@@ -187,9 +186,9 @@ class BaseSession:
         for row in rows:
             self.execute(INSERT_PARKED, **row._asdict())
 
-    def parked_lists_with_returns_due(self, queue_id: int) -> Callable[[], list[tuple[int, str, int]]]:
-        rows = self.query_later(OWING, queue=queue_id)
-        return lambda: [(handler_id, key, n) for handler_id, key, n in rows()]
+    def due_lists(self, handler_ids: Collection[int], key_count: int) -> Callable[[], list[DueList]]:
+        results = [self.query_later(DUE_LISTS, handler=handler_id, limit=key_count) for handler_id in handler_ids]
+        return lambda: at_first_keys((DueList(*row) for rows in results for row in rows()), key_count)
 
     def load_rates(self, keys: Sequence[str]) -> list[RateRow]:
         return [RateRow(*row) for row in self.query(LOAD_RATES, keys=keys)]
@@ -200,8 +199,11 @@ class BaseSession:
         for row in rows:
             self.execute(INSERT_RATE, **row._asdict())
 
-    def keys_with_timers(self, queue_id: int, now: int, limit: int) -> list[str]:
-        return [key for (key,) in self.query(OPENING, queue=queue_id, now=now, limit=limit)]
+    def keys_with_timers(self, handler_ids: Collection[int], now: int, limit: int) -> list[str]:
+        results = [
+            self.query_later(ENDED_TIMERS, handler=handler_id, now=now, limit=limit) for handler_id in handler_ids
+        ]
+        return [key for _, key in sorted(tuple(row) for rows in results for row in rows())[:limit]]
 
     def parked_fronts(
         self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]

@@ -33,6 +33,7 @@ ADDED_COLUMNS = (
     "taskmq_flows.lent_seq",
     "taskmq_tasks.customer",
     "taskmq_history.customer",
+    "taskmq_parked.due_rank",
 )
 """Nullable columns that an older database lacks. This version needs them, and earlier versions ignore them."""
 ADDED_INDEXES = (
@@ -40,8 +41,9 @@ ADDED_INDEXES = (
     "ix_taskmq_flows_stopped",
     "ix_taskmq_tasks_again",
     "ix_taskmq_history_tagged",
+    "ix_taskmq_parked_due",
 )
-"""Listing indexes that an older database may lack, which only makes listings slower. Not every engine needs all."""
+"""Indexes that an older database may lack, which only makes listings or claims slower. Not every engine needs all."""
 SHORTLIST_INDEXES = ("ix_taskmq_tasks_urgent", "ix_taskmq_tasks_moment", "ix_taskmq_flows_moment")
 """Indexes for claims from many busy queues (statements/shortlist.py), which an older server database may lack."""
 

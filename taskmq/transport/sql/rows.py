@@ -19,12 +19,13 @@ Terms that all SQL modules use:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 
 from taskmq.policy import partition_settings
+from taskmq.policy.due_keys import first_keys
 from taskmq.policy.order import SEQ, Key, band_of
 from taskmq.policy.partition_fairness import ALL_ZERO, Clocks
 from taskmq.policy.queue_ranking import QueueRank
@@ -403,7 +404,8 @@ class ParkedRow(NamedTuple):
     """A list of parked tasks (policy/key_line.py), or the pause of its key.
 
     ``n`` is negative if a RateRow holds the limit's terms. ``owed`` is 0 unless the list is due. Versions up to 1.1
-    return that many tasks, and give new partitions tags after ``v`` and ``j``.
+    return that many tasks, and give new partitions tags after ``v`` and ``j``. ``due_rank`` is None unless the list is
+    due, but 0 in every row that a version up to 1.2 has written.
     """
 
     limit_key: str
@@ -413,6 +415,7 @@ class ParkedRow(NamedTuple):
     owed: int
     v: int
     j: int
+    due_rank: int | None = None
 
     @classmethod
     def for_pause(cls, key: str, *, until: int) -> ParkedRow:
@@ -423,6 +426,23 @@ class ParkedRow(NamedTuple):
     def paused_until(self) -> int | None:
         """The end of the pause, or None if the row is a list."""
         return self.v if self.handler_id == PAUSE_HANDLER else None
+
+
+class DueList(NamedTuple):
+    """The index entry of a parked list that is due. The fields are those of ``ParkedRow``."""
+
+    due_rank: int
+    limit_key: str
+    handler_id: int
+    n: int
+    owed: int
+
+
+def at_first_keys(due_lists: Iterable[DueList], key_count: int) -> list[DueList]:
+    """Return the lists of a queue whose keys are among its first ``key_count``."""
+    due_lists = sorted(due_lists)
+    keys = first_keys((due_list[:2] for due_list in due_lists), key_count)
+    return [due_list for due_list in due_lists if due_list.limit_key in keys]
 
 
 class FirstOfLane(NamedTuple):

@@ -14,7 +14,7 @@ To prevent deadlocks, locks are always taken in this order: quotas, schedules, `
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from taskmq.message import Message
@@ -26,6 +26,7 @@ from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
     DeltaRow,
+    DueList,
     DueTask,
     Ending,
     Entry,
@@ -342,8 +343,8 @@ class Session(Protocol):
         """Replace the state of these keys. Delete a key that has no running tasks, no line and no ``rows``."""
         ...
 
-    def parked_lists_with_returns_due(self, queue_id: int) -> Promise[list[tuple[int, str, int]]]:
-        """Request handler, key and n of the queue's parked lists that are due.
+    def due_lists(self, handler_ids: Collection[int], key_count: int) -> Promise[list[DueList]]:
+        """Request the due lists at the first ``key_count`` keys of the queue that has these handlers.
 
         Like ``keys_with_timers``, this may ignore the changes of this transaction.
         """
@@ -357,8 +358,8 @@ class Session(Protocol):
         """Replace the rate state of these keys."""
         ...
 
-    def keys_with_timers(self, queue_id: int, now: int, limit: int) -> list[str]:
-        """Return the key of each of the queue's parked lists that become due by ``now``, earliest first."""
+    def keys_with_timers(self, handler_ids: Collection[int], now: int, limit: int) -> list[str]:
+        """Return the key of each of these handlers' parked lists that become due by ``now``, earliest first."""
         ...
 
     def parked_fronts(

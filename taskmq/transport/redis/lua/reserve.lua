@@ -29,7 +29,7 @@ end
 
 -- Process the due timers of these queues. They share one batch of each kind, so that a backlog in one queue leaves room
 -- for the others. Returns whether there is more to do, and whether so many tasks expired that the claim is skipped.
-local function process_timers(names, reap_until)
+local function process_timers(names, claim_limit, reap_until)
   local has_more, skip_claim, due, budget = false, false, {}, BATCH
   for i = 1, #names do
     local queue = queues[names[i]]
@@ -57,8 +57,9 @@ local function process_timers(names, reap_until)
   budget = max(3, floor(budget / 4)) -- unpark a few even under a large backlog of timers
   for i = 1, #names do
     local queue = queues[names[i]]
-    if queue.limited then
-      budget = budget - return_parked(queue, budget)
+    if queue.limited and budget > 0 then
+      local moved_count, has_more_keys = return_parked(queue, claim_limit, budget)
+      budget, has_more = max(0, budget - moved_count), has_more or has_more_keys
       customers.lend_heads(queue) -- an order may have been blocked
       release_missed_slots(queue)
     end
@@ -125,7 +126,7 @@ for i = 1, #names do -- a claim does not create queues
   end
 end
 
-local has_more, skip_claim = process_timers(names, tonumber(ARGV[11]))
+local has_more, skip_claim = process_timers(names, n, tonumber(ARGV[11]))
 if skip_claim then
   commit()
   return {'1', ''}

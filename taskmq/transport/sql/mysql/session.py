@@ -14,13 +14,14 @@ ids. Enqueueing a hundred tasks therefore reaches half the rate of a bare INSERT
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, cast
 
 import msgspec
 from msgspec.structs import astuple
 
 from taskmq._utils.randomness import system_random
+from taskmq.policy.due_keys import max_keys
 from taskmq.transport.reconnect import KeyInUse
 from taskmq.transport.sql.base_session import LOAD_RATES
 from taskmq.transport.sql.constants import IMMEDIATELY, RATED
@@ -35,6 +36,7 @@ from taskmq.transport.sql.networked.large_bodies import Rows, add_large_bodies
 from taskmq.transport.sql.networked.read_ahead import Row
 from taskmq.transport.sql.networked.session import NetworkedSession, Statements
 from taskmq.transport.sql.operations.checkpoint_values import read_values
+from taskmq.transport.sql.operations.queue_state import known_handlers, limited_ids
 from taskmq.transport.sql.rows import (
     RARELY_SET,
     Assignment,
@@ -42,6 +44,7 @@ from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
     DeltaRow,
+    DueList,
     Ending,
     Entry,
     KeyRow,
@@ -95,7 +98,7 @@ class MysqlSession(NetworkedSession):
         super().__init__(namespace, [Sent(statement) for statement in begin], fixed_time)
         self._cursor = cursor
         self._key_locks: list[Sent] = []
-        self._due_lists: dict[int, Promise[list[tuple[int, str, int]]]] = {}
+        self._due_lists: dict[frozenset[int], Promise[list[DueList]]] = {}
         self._has_timers = False
         """Whether a locked queue has had timers, so that any of its limit keys may have rows in ``taskmq_rates``."""
         # The optional groups of statements (fast_session.py).
@@ -182,13 +185,13 @@ class MysqlSession(NetworkedSession):
     def _prefetch_claim(self, queues: Sequence[QueueRow], claim_limit: int) -> None:
         self._cache.add_settled_tasks(self._prefetched[1].rows if self._prefetched else ())
         prefetch = Prefetch(self._defer, self.send, self._cache, claim_limit)
-        limited_ids = [queue.queue_id for queue in queues if queue.limited]
-        self._due_lists = {queue_id: self.parked_lists_with_returns_due(queue_id) for queue_id in limited_ids}
+        handler_ids = [limited_ids(known_handlers(queue.handlers)) for queue in queues if queue.limited]
+        self._due_lists = {ids: self.due_lists(ids, max_keys(claim_limit)) for ids in handler_ids}
         prefetch.read_due_tasks_and_turns(queues, self.now())
         prefetch.read_partitions()
         prefetch.read_ready_lists(queues, takes_runs=self._expected.runs)
         order_heads = prefetch.ask_for_order_heads(self.namespace)
-        if keys := prefetch.limit_keys() | {key for rows in self._due_lists.values() for _, key, _ in rows()}:
+        if keys := prefetch.limit_keys() | {row.limit_key for rows in self._due_lists.values() for row in rows()}:
             self._read_limits(sorted(keys))
         if order_heads is not None:
             self.send()
@@ -494,8 +497,8 @@ class MysqlSession(NetworkedSession):
         if rows:
             self._defer_insert(statements.INSERT_PARKED, [(namespace, *row) for row in rows])
 
-    def parked_lists_with_returns_due(self, queue_id: int) -> Promise[list[tuple[int, str, int]]]:
-        return self._due_lists.pop(queue_id, None) or super().parked_lists_with_returns_due(queue_id)
+    def due_lists(self, handler_ids: Collection[int], key_count: int) -> Promise[list[DueList]]:
+        return self._due_lists.pop(frozenset(handler_ids), None) or super().due_lists(handler_ids, key_count)
 
     def parked_fronts(
         self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]

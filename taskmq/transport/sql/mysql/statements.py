@@ -251,7 +251,8 @@ SET t.batch=%s WHERE t.state={RUNNING} AND t.batch IS NULL AND t.worker=%s AND t
 LIMITS_OF = "SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq IN {} AND limit_key IS NOT NULL"
 LIMITS_RUNNING = "SELECT limit_key, running, line FROM taskmq_limits WHERE namespace=%s AND limit_key IN %s"
 LIMITS_PARKED = """
-SELECT limit_key, handler_id, n, parked, owed, v, j FROM taskmq_parked WHERE namespace=%s AND limit_key IN %s
+SELECT limit_key, handler_id, n, parked, owed, v, j, due_rank FROM taskmq_parked
+WHERE namespace=%s AND limit_key IN %s
 """
 WRITE_LIMITS = """
 INSERT INTO taskmq_limits(namespace, limit_key, running, line) VALUES {}
@@ -262,7 +263,7 @@ DELETE_LIMITS, DELETE_PARKED = (
 ON l.namespace=r.namespace AND l.limit_key=r.limit_key"""
     for table in ("limits", "parked")
 )
-INSERT_PARKED = "INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j) VALUES {}"
+INSERT_PARKED = "INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j, due_rank) VALUES {}"
 WRITE_TURNS = "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.rtag=r.tag"
 MOVE = "UPDATE {} STRAIGHT_JOIN taskmq_tasks t FORCE INDEX (PRIMARY) ON t.seq=r.seq SET t.state=%s"
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from taskmq.policy.due_keys import UNRANKED
 from taskmq.policy.key_line import KeyLine
 from taskmq.policy.key_usage import NEVER, KeyUsage
 from taskmq.policy.limits import list_limit
@@ -80,7 +81,7 @@ def add_lists(line: KeyLine, parked_rows: Sequence[ParkedRow], rate_rows: Sequen
         )
         if waiter := line.state.waiters.get(list_id.name):
             list_id = list_id._replace(queue=waiter.queue)
-        line.add_stored_list(ParkedList(list_id, row.parked, row.owed > 0, row.v))
+        line.add_stored_list(ParkedList(list_id, row.parked, row.owed > 0, row.v, row.due_rank or UNRANKED))
     line.prune()
 
 
@@ -102,9 +103,9 @@ def rows_of(key: str, line: KeyLine) -> KeyRows:
             number, text = -1 - len(timer_rows), short_terms(limit) or TIMER_TERMS
             timer_rows.append(RateRow(key, number, 0, handler_id, text, line.opens_at(parked_list)))
             n = number if limit._has_timers else n
-        owed = line.expected_turns(parked_list) if parked_list.is_due else 0
+        owed, due_rank = (line.expected_turns(parked_list), parked_list.due_rank) if parked_list.is_due else (0, None)
         last_tag = parked_list.last_tag
-        parked_rows.append(ParkedRow(key, handler_id, n, parked_list.parked, owed, v=last_tag, j=last_tag))
+        parked_rows.append(ParkedRow(key, handler_id, n, parked_list.parked, owed, last_tag, last_tag, due_rank))
     state = msgspec.json.encode(line.state).decode() if line.state.waiters else None
     return KeyRows(
         LimitRow(line.usage.running, state), parked_rows, _usage_rows(key, line, bool(timer_rows)) + timer_rows

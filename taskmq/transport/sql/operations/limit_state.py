@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
+from taskmq.policy.due_keys import first_keys, may_have_more
 from taskmq.policy.key_line import KeyLine
 from taskmq.policy.key_usage import NEVER
 from taskmq.policy.limits import MAX_PARKED, list_limit
@@ -164,9 +165,9 @@ class LimitState:
 
     # ── claims ──
 
-    def _load_timers(self, queue: QueueRow, until: int, maximum: int) -> int:
-        """Load the keys of the queue's first lists that become due by this time, and return the number of lists."""
-        keys = self._session.keys_with_timers(queue.queue_id, until, maximum)
+    def _load_timers(self, handler_ids: Collection[int], until: int) -> int:
+        """Load the keys of these handlers' first lists that become due by this time. Return the number of lists."""
+        keys = self._session.keys_with_timers(handler_ids, until, MAX_PARKED)
         self._load(set(keys), with_rates=keys)
         self._changed_keys.update(keys)
         return len(keys)
@@ -183,25 +184,28 @@ class LimitState:
         return lines
 
     def due_lines(
-        self, queue: QueueRow, handler_ids: Collection[int], maximum: int, *, has_timers: bool
-    ) -> tuple[list[KeyLine], int]:
-        """Return the keys at which the queue has a due list, in order, and how many timers have ended."""
-        read_due_lists = self._session.parked_lists_with_returns_due(queue.queue_id)
-        timer_count = self._load_timers(queue, self._session.now(), maximum) if has_timers else 0
+        self, queue: QueueRow, handler_ids: Collection[int], key_count: int, *, has_timers: bool
+    ) -> tuple[list[KeyLine], bool]:
+        """Return the first keys at which the queue has a due list, in serving order, and whether more may follow."""
+        read_due_lists = self._session.due_lists(handler_ids, key_count)
+        timer_count = self._load_timers(handler_ids, self._session.now()) if has_timers else 0
         rows = read_due_lists()
-        self._load({key for _, key, _ in rows}, with_rates={key for _, key, n in rows if n < 0})
-        due_lines = []
-        for key, line in sorted(self._lines_of(queue, handler_ids).items()):
+        self._load({row.limit_key for row in rows}, with_rates={row.limit_key for row in rows if row.n < 0})
+        due_lists = []
+        for key, line in self._lines_of(queue, handler_ids).items():
             line.open_lists(queue.name)
-            if any(parked_list.is_due and parked_list.id.queue == queue.name for parked_list in line.lists.values()):
-                due_lines.append(line)
-                self._changed_keys.add(key)
-                self._claimed_keys.add(key)
-        return due_lines, timer_count
+            for parked_list in line.lists.values():
+                if parked_list.is_due and parked_list.id.queue == queue.name:
+                    due_lists.append((parked_list.due_rank, key))
+                    self._changed_keys.add(key)
+        bands = first_keys(sorted(due_lists), key_count)
+        self._claimed_keys.update(bands)
+        has_more = timer_count >= MAX_PARKED or (not queue.paused and may_have_more(bands, key_count))
+        return [self._lines[key] for key in bands], has_more
 
     def recheck_fronts(self, queue: QueueRow, handler_ids: Collection[int]) -> None:
         """Let the next claim check whether the queue's lists save for tasks that cannot start."""
-        self._load_timers(queue, NEVER, MAX_PARKED)
+        self._load_timers(handler_ids, NEVER)
         for key, line in self._lines_of(queue, handler_ids).items():
             if any(parked.id.queue == queue.name and line.opens_at(parked) for parked in line.lists.values()):
                 self._changed_keys.add(key)

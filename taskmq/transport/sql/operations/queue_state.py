@@ -99,6 +99,11 @@ def known_handlers(text: str) -> Handlers:
     return {(name, version, bool(keyed)): handler_id for handler_id, name, version, keyed in msgspec.json.decode(text)}
 
 
+def limited_ids(handlers: Handlers) -> frozenset[int]:
+    """Return the ids of those of these handlers whose tasks have a limit."""
+    return frozenset(handler_id for (_, _, keyed), handler_id in handlers.items() if keyed)
+
+
 class _Head(NamedTuple):
     """What lending needs to know of a task in an order with customers."""
 
@@ -205,7 +210,7 @@ class QueueState:
 
     def limited_handler_ids(self) -> frozenset[int]:
         """Return the ids of the handlers whose tasks have a concurrency limit."""
-        return frozenset(handler_id for (_, _, keyed), handler_id in self.handlers.items() if keyed)
+        return limited_ids(self.handlers)
 
     def count(self, handler_id: int, priority: int, *, out: int | None = None, into: int | None = None) -> None:
         """Move one task between count kinds (constants.py). Omit ``out`` for a new task, ``into`` for a removed one."""

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from taskmq._utils.randomness import system_random
 from taskmq.message import Delivery
 from taskmq.policy import claim, queue_rate
-from taskmq.policy.limits import MAX_PARKED, Parking
+from taskmq.policy.limits import Parking
 from taskmq.policy.order import HANDLER_ID, SEQ, Key, priority_of
 from taskmq.policy.parked_lists import IsOwn
 from taskmq.policy.queue_ranking import QueueRank
@@ -133,7 +133,7 @@ def reserve(
         if not queue_state.row.paused:
             gates[queue_state.row.name] = SqlGate(queue_state, params, parking, is_own)
     for queue_state in queue_states:
-        has_more |= return_parked(queue_state, is_own, MAX_PARKED) >= MAX_PARKED
+        has_more |= return_parked(queue_state, is_own, params.limit)
     allowed = params.limit + claim.MAX_BATCH_FOLLOWERS if quota is None else _allowed_by_quota(quota, queue_states, now)
     limit = min(params.limit, allowed)
     candidates = [_queue_view(session, opened[name], gate, limit, now) for name, gate in gates.items() if limit > 0]

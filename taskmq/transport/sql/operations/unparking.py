@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
+from taskmq.policy.due_keys import max_keys, max_returns
 from taskmq.policy.key_line import KeyLine
 from taskmq.policy.key_usage import NOW
 from taskmq.policy.limits import MAX_PARKED
@@ -22,26 +23,23 @@ from taskmq.transport.sql.rows import ParkedFront, ParkedTurn, PartitionRow, Tas
 _POSTPONE = "UPDATE taskmq_tasks SET due_at=:due_at, retry_at=:until WHERE seq=:seq"
 
 
-def return_parked(queue_state: QueueState, is_own: IsOwn, maximum: int) -> int:
-    """Serve the due lists of a queue, in the order of their keys.
-
-    Return the number of moved tasks, or the number of lists whose time has come if that is larger.
-    """
+def return_parked(queue_state: QueueState, is_own: IsOwn, claim_limit: int) -> bool:
+    """Serve the due lists of a queue at its first keys, and return whether more lists may be waiting for that."""
     queue, limits = queue_state.row, queue_state.limits
     if not queue.limited:
-        return 0
+        return False
     handler_ids = queue_state.limited_handler_ids()
-    lines, timer_count = limits.due_lines(queue, handler_ids, maximum, has_timers=queue.limited == RATED)
+    lines, has_more = limits.due_lines(queue, handler_ids, max_keys(claim_limit), has_timers=queue.limited == RATED)
     if queue.paused:
         for line in lines:
             line.withdraw_queue(queue.name)
-        return timer_count
+        return has_more
     moved_count, fronts = 0, Fronts(queue_state, lines)
     for line in lines:
-        moved_count += line.serve(queue.name, queue.weight, is_own, fronts, maximum - moved_count)
+        moved_count += line.serve(queue.name, queue.weight, is_own, fronts, max_returns(moved_count))
     limits.flush_tags()
     queue_state.finish_operation()  # an order may have been blocked
-    return max(moved_count, timer_count)
+    return has_more or moved_count >= MAX_PARKED
 
 
 class _ListStart:

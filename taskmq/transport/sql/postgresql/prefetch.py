@@ -19,6 +19,7 @@ from typing import Any
 
 from taskmq.message import Message
 from taskmq.outcome import Dead, Retry
+from taskmq.policy.due_keys import max_keys
 from taskmq.policy.limits import MAX_PARKED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ
 from taskmq.queue import Limit
@@ -33,6 +34,7 @@ from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.rows import (
+    DueList,
     DueTask,
     FirstOfLane,
     ParkedFront,
@@ -41,6 +43,7 @@ from taskmq.transport.sql.rows import (
     ParkedTurn,
     QueueRow,
     TaskRow,
+    at_first_keys,
 )
 from taskmq.transport.sql.session import Expected
 
@@ -111,7 +114,10 @@ class Prefetch:
             "max_keys": self._claim_limit + 1,
             "max_partitions": self._claim_limit + len(self._settled_by_partition) + SPARE_PARTITIONS,
             "max_lists": MAX_PARKED,
+            "max_due_keys": max_keys(self._claim_limit),
         }
+        self.due_lists: list[DueList] | None = None
+        """The due lists at the first keys of each queue, if they have been read."""
         self._requested_lists: dict[ParkedList, int] = {}
         self._requested_lanes: list[ParkedLane] = []
 
@@ -135,7 +141,7 @@ class Prefetch:
         if self._claim_limit:
             self._request(queries.PARTITIONS_IN_TURN)
             if self._limited:
-                self._request(queries.LISTS_WITH_RETURNS_DUE)
+                self._request(queries.DUE_LISTS)
             if self._limited == RATED:
                 self._request(queries.LISTS_WITH_TOKENS)
         if may_have_due_timers:
@@ -196,6 +202,10 @@ class Prefetch:
             for queue_id, group in _group_rows(queue_ids, rows).items():
                 cache.blocked[queue_id] = [*filter(None, map(cache.add_partition, group))]
             self._fill_due(cache, queue_ids)
+        if (rows := self.rows(queries.DUE_LISTS)) is not None:
+            self.due_lists = []
+            for group in _group_rows(queue_ids, rows).values():
+                self.due_lists += at_first_keys((DueList(*row[1:]) for row in group), self._parameters["max_due_keys"])
 
     def _fill_due(self, cache: ReadAhead, queue_ids: Sequence[int]) -> None:
         cache.due = {queue_id: [] for queue_id in queue_ids}
@@ -216,8 +226,8 @@ class Prefetch:
         stored = cache.limits.values() if self._claim_limit else filter(None, map(cache.limits.get, changing))
         limits = [part(*limit) for limit in set(stored)]
         limits += [message.limit for message in self._expected.messages if message.limit is not None]
-        due_lists = [*(self.rows(queries.LISTS_WITH_RETURNS_DUE) or ()), *(self.rows(queries.LISTS_WITH_TOKENS) or ())]
-        keys = {limit.key for limit in limits} | {key for _, _, key, *_ in due_lists}
+        keys = {limit.key for limit in limits} | {due_list.limit_key for due_list in self.due_lists or ()}
+        keys.update(key for _, _, key, _ in self.rows(queries.LISTS_WITH_TOKENS) or ())
         if any(queue.limited == RATED for queue in queues):
             return keys, keys
         return keys, {limit.key for limit in limits if limit._has_timers}
@@ -229,7 +239,7 @@ class Prefetch:
             for task in cache.running.values()
             if task.limit and self._claim_limit
         )
-        for _, handler_id, key, n, returns_due in self.rows(queries.LISTS_WITH_RETURNS_DUE) or ():
+        for _, key, handler_id, n, returns_due in self.due_lists or ():
             if n > 0:
                 counts[handler_id, Limit(key, n)] += returns_due
         with_tokens = self.rows(queries.LISTS_WITH_TOKENS) or ()

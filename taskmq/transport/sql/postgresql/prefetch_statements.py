@@ -126,10 +126,11 @@ WHERE NOT EXISTS (SELECT FROM taskmq_tasks WHERE id = ANY(%(ids)s))
 
 # ── limits. A parked list has the tasks of one handler that wait for one limit. ──
 
-# The parked lists from which a task may return because a slot has been freed.
-LISTS_WITH_RETURNS_DUE = of_named_queues(f"""
-SELECT q.queue_id, h.handler_id, parked_list.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
-  SELECT limit_key, n, owed FROM taskmq_parked WHERE handler_id=h.handler_id AND owed>0 OFFSET 0) parked_list
+# The first due lists of each handler.
+DUE_LISTS = of_named_queues(f"""
+SELECT q.queue_id, parked_list.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
+  SELECT due_rank, limit_key, handler_id, n, owed FROM taskmq_parked WHERE handler_id=h.handler_id AND owed>0
+  ORDER BY due_rank, limit_key LIMIT %(max_due_keys)s) parked_list
 WHERE {_IS_NAMED_QUEUE} AND q.limited>0
 """)
 # The parked lists whose next rate token is available.

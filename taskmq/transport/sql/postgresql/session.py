@@ -62,6 +62,7 @@ from taskmq.transport.sql.rows import (
     ClaimedTask,
     CountRow,
     DeltaRow,
+    DueList,
     Ending,
     Entry,
     FirstOfLane,
@@ -465,17 +466,17 @@ class PgSession(PlainStatements, PgCallStatements, NetworkedSession):
         if rows:
             self._defer(statements.INSERT_RATES, (self.namespace, _json([row._asdict() for row in rows])))
 
-    def parked_lists_with_returns_due(self, queue_id: int) -> Callable[[], list[tuple[int, str, int]]]:
-        rows = self._prefetch.rows(prefetch_statements.LISTS_WITH_RETURNS_DUE) if self._prefetch else None
-        if rows is None:
-            return super().parked_lists_with_returns_due(queue_id)
-        return lambda: [row[1:4] for row in rows if row[0] == queue_id]
+    def due_lists(self, handler_ids: Collection[int], key_count: int) -> Callable[[], list[DueList]]:
+        due_lists = self._prefetch.due_lists if self._prefetch else None
+        if due_lists is None:
+            return super().due_lists(handler_ids, key_count)
+        return lambda: [due_list for due_list in due_lists if due_list.handler_id in handler_ids]
 
-    def keys_with_timers(self, queue_id: int, now: int, limit: int) -> list[str]:
+    def keys_with_timers(self, handler_ids: Collection[int], now: int, limit: int) -> list[str]:
         rows = self._prefetch.rows(prefetch_statements.LISTS_WITH_TOKENS) if self._prefetch else None
         if rows is None or len(rows) >= MAX_PARKED or now > self.now():
-            return super().keys_with_timers(queue_id, now, limit)
-        return [row[2] for row in rows if row[0] == queue_id]
+            return super().keys_with_timers(handler_ids, now, limit)
+        return [row[2] for row in rows if row[1] in handler_ids]
 
     def parked_fronts(
         self, counts: Mapping[ParkedList, int], load_lanes: Callable[[list[int]], None]

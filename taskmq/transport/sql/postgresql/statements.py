@@ -352,7 +352,7 @@ LIMITS_RUNNING = f"""
 SELECT k.* FROM unnest(%s::text[]) r(key)
 CROSS JOIN LATERAL {row_of("taskmq_limits", "limit_key, running, line", _LIMIT_KEY)} k
 """
-LIMITS_PARKED = _of_limits("limit_key, handler_id, n, parked, owed, v, j", "parked")
+LIMITS_PARKED = _of_limits("limit_key, handler_id, n, parked, owed, v, j, due_rank", "parked")
 LIMITS_RATES = _of_limits("limit_key, n, moment, handler_id, terms, opens_at", "rates")
 WRITE_TURNS = update_all(
     given_tasks("unnest(%s::bigint[], %s::bigint[]) r(seq, tag)"),
@@ -381,8 +381,9 @@ FROM r WHERE place IS NULL AND is_active AND {_skips_no_row("updated", "deleted"
 DELETE_IDLE_LIMITS = f"DELETE FROM taskmq_limits l WHERE namespace=%s AND NOT {IS_ACTIVE_KEY}"
 """Needs ``LOCK_LIMITS``."""
 INSERT_PARKED = """
-INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j) SELECT %s, * FROM json_to_recordset(
-  %s::json) r(limit_key text, handler_id bigint, n bigint, parked bigint, owed bigint, v bigint, j bigint)
+INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j, due_rank) SELECT %s, *
+FROM json_to_recordset(%s::json)
+  r(limit_key text, handler_id bigint, n bigint, parked bigint, owed bigint, v bigint, j bigint, due_rank bigint)
 """
 INSERT_RATES = """
 INSERT INTO taskmq_rates(namespace, limit_key, n, moment, handler_id, terms, opens_at) SELECT %s, *

@@ -136,7 +136,10 @@ INDEXES = {
         "INDEX ix_taskmq_tasks_urgent (s2, due_at, s1, queue_id)",
         "INDEX ix_taskmq_tasks_moment (s2, expires_at, queue_id)",
     ),
-    "taskmq_parked": ("INDEX ix_taskmq_parked_owed (handler_id, owed)",),
+    "taskmq_parked": (
+        "INDEX ix_taskmq_parked_owed (handler_id, owed)",
+        "INDEX ix_taskmq_parked_due (handler_id, due_rank, limit_key)",
+    ),
     "taskmq_history": (
         "INDEX ix_taskmq_history_delete (delete_at)",
         "INDEX ix_taskmq_history_dead (queue_id, state, id)",

@@ -73,8 +73,10 @@ CREATE TABLE IF NOT EXISTS taskmq_parked (
     owed INTEGER NOT NULL COMMENT 'number due to return to their ready lists',
     v BIGINT NOT NULL COMMENT 'virtual time for fairness between partitions',
     j BIGINT NOT NULL COMMENT 'join counter of their partitions',
+    due_rank BIGINT COMMENT 'position among the due lists (policy/due_keys.py)' DEFAULT '0',
     PRIMARY KEY (namespace, limit_key, handler_id, n),
-    INDEX ix_taskmq_parked_owed (handler_id, owed)
+    INDEX ix_taskmq_parked_owed (handler_id, owed),
+    INDEX ix_taskmq_parked_due (handler_id, due_rank, limit_key)
 ) COMMENT='parked tasks by key, handler of a queue and limit (policy/limits.py)' ENGINE=InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE {collation};
 
 CREATE TABLE IF NOT EXISTS taskmq_flows (

@@ -115,6 +115,7 @@ CREATE TABLE IF NOT EXISTS taskmq_parked (
     owed INTEGER NOT NULL,
     v BIGINT NOT NULL,
     j BIGINT NOT NULL,
+    due_rank BIGINT DEFAULT '0',
     PRIMARY KEY (namespace, limit_key, handler_id, n)
 );
 COMMENT ON TABLE taskmq_parked IS 'parked tasks by key, handler of a queue and limit (policy/limits.py)';
@@ -123,6 +124,8 @@ COMMENT ON COLUMN taskmq_parked.parked IS 'how many tasks are parked';
 COMMENT ON COLUMN taskmq_parked.owed IS 'number due to return to their ready lists';
 COMMENT ON COLUMN taskmq_parked.v IS 'virtual time for fairness between partitions';
 COMMENT ON COLUMN taskmq_parked.j IS 'join counter of their partitions';
+COMMENT ON COLUMN taskmq_parked.due_rank IS 'position among the due lists (policy/due_keys.py)';
+CREATE INDEX IF NOT EXISTS ix_taskmq_parked_due ON taskmq_parked (handler_id, due_rank, limit_key) WHERE owed>0;
 CREATE INDEX IF NOT EXISTS ix_taskmq_parked_owed ON taskmq_parked (handler_id) WHERE owed>0;
 
 CREATE TABLE IF NOT EXISTS taskmq_flows (

@@ -78,8 +78,10 @@ CREATE TABLE IF NOT EXISTS taskmq_parked (
     owed INTEGER NOT NULL,  -- number due to return to their ready lists
     v INTEGER NOT NULL,  -- virtual time for fairness between partitions
     j INTEGER NOT NULL,  -- join counter of their partitions
+    due_rank INTEGER DEFAULT '0',  -- position among the due lists (policy/due_keys.py)
     PRIMARY KEY (namespace, limit_key, handler_id, n)
 ) WITHOUT ROWID, STRICT;
+CREATE INDEX IF NOT EXISTS ix_taskmq_parked_due ON taskmq_parked (handler_id, due_rank, limit_key) WHERE owed>0;
 CREATE INDEX IF NOT EXISTS ix_taskmq_parked_owed ON taskmq_parked (handler_id) WHERE owed>0;
 
 -- partitions that are blocked or have ready, running or retrying tasks

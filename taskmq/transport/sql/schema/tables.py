@@ -222,11 +222,13 @@ parked = Table(
     Column("owed", Integer, nullable=False, comment="number due to return to their ready lists"),
     Column("v", _Big, nullable=False, comment="virtual time for fairness between partitions"),
     Column("j", _Big, nullable=False, comment="join counter of their partitions"),
+    Column("due_rank", _Big, server_default="0", comment="position among the due lists (policy/due_keys.py)"),
     comment="parked tasks by key, handler of a queue and limit (policy/limits.py)",
     sqlite_strict=True,
     sqlite_with_rowid=False,
 )
 _index("ix_taskmq_parked_owed", parked.c.handler_id, condition="owed>0")
+_index("ix_taskmq_parked_due", parked.c.handler_id, parked.c.due_rank, parked.c.limit_key, condition="owed>0")
 
 flows = Table(
     "taskmq_flows",

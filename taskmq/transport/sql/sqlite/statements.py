@@ -243,7 +243,7 @@ SELECT json_group_array(json_array(limit_key, running, line)) FROM taskmq_limits
 WHERE namespace=? AND limit_key IN (SELECT value FROM json_each(?))
 """
 LIMITS_PARKED = """
-SELECT json_group_array(json_array(limit_key, handler_id, n, parked, owed, v, j)) FROM taskmq_parked
+SELECT json_group_array(json_array(limit_key, handler_id, n, parked, owed, v, j, due_rank)) FROM taskmq_parked
 WHERE namespace=? AND limit_key IN (SELECT value FROM json_each(?))
 """
 WRITE_TURNS = """

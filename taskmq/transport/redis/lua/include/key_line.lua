@@ -3,7 +3,7 @@
 --
 -- In addition to its usage (key_usage.lua), a key has these fields:
 --   paused_until  0 unless it is paused, or its lists have not been resumed since the pause ended
---   lists         its parked lists by name, each with name, queue, spec, terms, parked, is_due and last_tag.
+--   lists         its parked lists by name, each with name, queue, spec, terms, parked, is_due, due_rank and last_tag.
 --                 `terms` is the current limit (limit_rules.lua)
 --   waiters       the Waiter of each list that has parked tasks or grants, by the same name
 --   turns         the clock and the service of each queue at each priority
@@ -12,6 +12,7 @@
 
 limits.line = {
   MAX_PARKED = 100, UNTIL_RESUMED = 2 ^ 52,
+  BAND_WIDTH = 2 ^ 48, LAST_BAND = 10, UNRANKED = 0, -- policy/due_keys.py
   UNKNOWN = -1 -- the priority of a front that has not been read, and the demand of a queue that has not claimed yet
 }
 do
@@ -110,6 +111,27 @@ end
 -- Return how many tasks a list will probably return when it is served, but at least 1.
 function line.expected_turns(key, list)
   return max(1, usage.estimate_starts(key, list.terms, key.waiters[list.name].cost, min(list.parked, MAX_PARKED)))
+end
+
+-- Return the rank at the end of a band, by default that of a list's front. An unread front may have any priority.
+local function rank_now(key, list, band)
+  local priority = key.waiters[list.name].priority
+  return (band or priority == UNKNOWN and 0 or 9 - priority) * line.BAND_WIDTH + floor(now / 1000)
+end
+
+-- Make a list due. A list that is already due keeps its rank, unless its band has improved.
+local function make_due(key, list)
+  local rank = rank_now(key, list)
+  list.is_due, list.due_rank = true, list.is_due and min(rank, list.due_rank) or rank
+end
+
+-- Move the lists of a queue that stay due behind the lists of other keys.
+local function renew_ranks(key, queue_name)
+  for name, list in pairs(key.lists) do
+    if list.is_due and list.queue == queue_name then
+      list.due_rank = rank_now(key, list, key.left_due[name] and line.LAST_BAND)
+    end
+  end
 end
 
 -- ── turns ──
@@ -273,8 +295,12 @@ local function refresh(key, except_queue)
     if waiter.queue ~= except_queue then
       waiter.deferred_until = 0
       local saves_room = list.terms.budget ~= nil or (waiter.priority > 0 and has_several_lists(key))
-      list.is_due = list.is_due or (waiter.is_stale and saves_room)
-        or usage.room_at(key, list.terms, 1, waiter.cost) == NOW
+      local stays_due = list.is_due and list.due_rank < line.LAST_BAND * line.BAND_WIDTH
+      if stays_due or (waiter.is_stale and saves_room) or usage.room_at(key, list.terms, 1, waiter.cost) == NOW then
+        make_due(key, list)
+      else
+        list.is_due = false
+      end
     end
   end
 end
@@ -298,7 +324,8 @@ function line.open_lists(key, queue_name)
   for name, list in pairs(key.lists) do
     if list.queue == queue_name and (line.opens_at(key, list) or NEVER) <= now then
       line.resume(key)
-      list.is_due, key.waiters[name].deferred_until = true, 0
+      key.waiters[name].deferred_until = 0
+      make_due(key, list)
     end
   end
 end
@@ -307,7 +334,8 @@ end
 function line.follow_rules(key, refill_time)
   for name, list in pairs(key.lists) do
     local waiter, rate = key.waiters[name], list.terms.rate
-    waiter.is_stale, waiter.deferred_until, list.is_due = true, 0, true
+    waiter.is_stale, waiter.deferred_until = true, 0
+    make_due(key, list)
     refill_time = max(refill_time, rate and rate.burst * rate.interval or 0)
   end
   if refill_time > 0 then key.booked = min(key.booked, now + refill_time) end
@@ -316,7 +344,10 @@ end
 -- Make the lists of a queue due that save for a task, because a partition of the queue has stopped.
 function line.recheck_fronts(key, queue_name)
   for name, list in pairs(key.lists) do
-    if list.queue == queue_name and list.terms.budget then list.is_due, key.waiters[name].is_stale = true, true end
+    if list.queue == queue_name and list.terms.budget then
+      key.waiters[name].is_stale = true
+      make_due(key, list)
+    end
   end
 end
 
@@ -452,6 +483,7 @@ function line.withdraw_queue(key, queue_name)
     if waiter.queue == queue_name and waiter.demand ~= 0 then waiter.demand, is_changed = 0, true end
   end
   if is_changed then refresh(key, queue_name) end
+  renew_ranks(key, queue_name)
 end
 
 -- Store a list's front. Returns whether it was stale or different, so that the lists must be ranked again.
@@ -569,6 +601,7 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
       key.waiters[name].is_stale = true -- the granted tasks may fill the front's partition
     end
   end
+  renew_ranks(key, queue.name)
   return returned_count
 end
 

@@ -23,9 +23,9 @@
 -- tags:<…>         with the same suffix: ZSET of those tasks' seqs by tag, which only versions up to 1.1 read
 --
 -- Each queue has two indexes of its lists, with one pair of sorted sets for each kind of list:
--- owing:<q>        ZSET of the due lists that are not rated, each as "key\0n\0spec"
+-- owing:<q>        ZSET of the due lists that are not rated, by due rank (policy/due_keys.py), each as "key\0n\0spec"
 -- resuming:<q>     ZSET of such lists by the time when they become due
--- returning:<q>    ZSET of the due lists that are rated, each as "terms\0key\0spec"
+-- returning:<q>    ZSET of the due lists that are rated, by due rank, each as "terms\0key\0spec"
 -- opening:<q>      ZSET of such lists by the time when they become due
 --
 -- While a queue waits for a key, its tags grow by at most one turn in each round and stay far below 2^53. Once they
@@ -35,6 +35,7 @@ local wake, wakes, limit_states
 do
 
 local line, usage = limits.line, limits.usage
+local SPARE_KEYS = 16 -- policy/due_keys.py
 local claimed_keys -- the keys that the current claim has examined
 limits.UNTIL_RESUMED = line.UNTIL_RESUMED
 limit_states = {}
@@ -66,11 +67,23 @@ local function list_of(key, queue_name, spec, encoded_terms)
     list = {
       name = name, key = key.name, queue = queue_name, spec = spec, copy = copy, terms = current_terms(key, copy),
       is_rated = type(encoded_terms) == 'string', parked = 0, is_due = false, last_tag = 0,
-      is_in_due_index = false, may_have_timer = false
+      due_rank = line.UNRANKED, indexed_rank = false, may_have_timer = false
     }
     key.known_lists[name] = list
   end
   return list
+end
+
+local DUE_INDEXES, TIMER_INDEXES = {'owing', 'returning'}, {'resuming', 'opening'} -- not rated, rated
+
+local function index_of(list, kinds) return zset(queue_key(kinds[list.is_rated and 2 or 1], list.queue)) end
+
+-- Return the member that stands for a list in its queue's indexes.
+local function index_member(list)
+  list.member = list.member
+    or (list.is_rated and list.terms.label .. '\0' .. list.key or list.key .. '\0' .. format('%07.0f', list.copy.n))
+      .. '\0' .. format('%04.0f', list.spec)
+  return list.member
 end
 
 -- Add the waiters, grants and clocks in waiters:<key>.
@@ -121,8 +134,9 @@ local function parse_lists(key, text, is_rated)
   for queue_name, spec, terms, parked, owed, last_tag in gmatch(text, LIST) do
     local list = list_of(key, queue_name, tonumber(spec), is_rated and terms or tonumber(terms))
     local waiter = key.waiters[list.name]
-    list.parked, list.last_tag, list.is_in_due_index = tonumber(parked), tonumber(last_tag), owed ~= '0'
-    list.is_due = list.is_in_due_index or not waiter
+    list.parked, list.last_tag, list.is_due = tonumber(parked), tonumber(last_tag), owed ~= '0' or not waiter
+    list.indexed_rank = owed ~= '0' and zscore(index_of(list, DUE_INDEXES), index_member(list))
+    list.due_rank = waiter and list.indexed_rank or line.UNRANKED
     list.may_have_timer = is_rated or key.has_budget_key or list.terms.rate ~= nil or not waiter
       or waiter.deferred_until > 0
     key.lists[list.name], key.waiters[list.name] = list, waiter or line.new_waiter(list)
@@ -205,18 +219,6 @@ end
 
 -- ── the indexes of a queue's lists ──
 
-local DUE_INDEXES, TIMER_INDEXES = {'owing', 'returning'}, {'resuming', 'opening'} -- not rated, rated
-
-local function index_of(list, kinds) return zset(queue_key(kinds[list.is_rated and 2 or 1], list.queue)) end
-
--- Return the member that stands for a list in its queue's indexes.
-local function index_member(list)
-  list.member = list.member
-    or (list.is_rated and list.terms.label .. '\0' .. list.key or list.key .. '\0' .. format('%07.0f', list.copy.n))
-      .. '\0' .. format('%04.0f', list.spec)
-  return list.member
-end
-
 -- Return the list that a member of one of a queue's indexes refers to, and its key.
 local function list_of_member(queue, member, is_rated)
   local name, terms, spec
@@ -233,11 +235,13 @@ end
 local function reindex(key)
   key.dirty = true
   for name, list in pairs(key.known_lists) do
-    if list.is_due and not list.is_in_due_index then
-      zadd(index_of(list, DUE_INDEXES), index_member(list), 0)
+    if list.is_due and list.due_rank ~= list.indexed_rank then
+      zadd(index_of(list, DUE_INDEXES), index_member(list), list.due_rank)
+    end
+    if list.is_due and not list.indexed_rank then
       mark_live(load_queue(list.queue))
       wake(list.queue, 1)
-    elseif list.is_in_due_index and not list.is_due then
+    elseif list.indexed_rank and not list.is_due then
       zrem(index_of(list, DUE_INDEXES), index_member(list))
     end
     local opens_at = key.lists[name] and line.opens_at(key, list)
@@ -247,7 +251,7 @@ local function reindex(key)
     elseif list.may_have_timer then
       zrem(index_of(list, TIMER_INDEXES), index_member(list))
     end
-    list.is_in_due_index, list.may_have_timer = list.is_due, opens_at and true or false
+    list.indexed_rank, list.may_have_timer = list.is_due and list.due_rank, opens_at and true or false
   end
 end
 
@@ -285,18 +289,21 @@ function limits.recheck_fronts(queue, partition)
   end
 end
 
--- Return the keys at which a queue has a due list, in order.
-local function due_keys(queue)
-  local keys, is_listed = {}, {}
-  for i = 1, 2 do
-    for member in walk({zset(queue_key(DUE_INDEXES[i], queue.name))}, 10, BATCH) do
-      local list, key = list_of_member(queue, member, i == 2)
-      list.is_in_due_index = true
-      if not is_listed[key.name] then keys[#keys + 1], is_listed[key.name] = key, true end
-    end
+-- Return the keys of a queue that a claim serves, in order, and whether a further key may return a task.
+local function due_keys(queue, claim_limit)
+  local count, keys, bands, band = min(line.MAX_PARKED, claim_limit + SPARE_KEYS), {}, {}, nil
+  local indexes = {zset(queue_key(DUE_INDEXES[1], queue.name)), zset(queue_key(DUE_INDEXES[2], queue.name))}
+  for member, rank, index in walk(indexes, count, count) do
+    local list, key = list_of_member(queue, member, index == indexes[2])
+    list.indexed_rank, band = rank, floor(rank / line.BAND_WIDTH)
+    if not bands[key] then keys[#keys + 1], bands[key] = key, band end
+    if #keys == count then break end
   end
-  table.sort(keys, function(first, second) return bytes_precede(first.name, second.name) end)
-  return keys
+  table.sort(keys, function(first, second)
+    if bands[first] ~= bands[second] then return bands[first] < bands[second] end
+    return bytes_precede(first.name, second.name)
+  end)
+  return keys, #keys == count and band < line.LAST_BAND
 end
 
 -- ── tasks ──
@@ -470,11 +477,12 @@ function limits.advance_lane(queue, task, weight, removed)
   reindex(key)
 end
 
--- Serve the due lists of a queue, and return how many tasks have left them. `describe(task)` returns the weight of a
--- parked task's partition, whether the task could start, whether the partition has a max_running, and the spec of the
--- partition's first ready task if that task is ahead.
+-- Serve the due lists of a queue at its first keys. After `maximum` tasks, each key returns only one. Returns how many
+-- tasks have left the lists, and whether a further key may return a task.
+-- `describe(task)` returns the weight of a parked task's partition, whether the task could start, whether the partition
+-- has a max_running, and the spec of the partition's first ready task if that task is ahead.
 -- `move(task)` moves it to its ready list, and `move(task, time)` delays it.
-function limits.serve(queue, maximum, describe, move)
+function limits.serve(queue, claim_limit, maximum, describe, move)
   local parked_tasks, moved_count = {set_tag = set_tag}, 0
   function parked_tasks.front(list)
     local entry = parked_task(queue, list, (zfirst(parked_set(list), 2)))
@@ -489,16 +497,17 @@ function limits.serve(queue, maximum, describe, move)
     move(load_task(id_in(front.task.member)), postponed_until)
     return queue.aging == 0 and first_of_lane(queue, list, front.task.lane) or nil
   end
-  for _, key in ipairs(due_keys(queue)) do
+  local keys, has_more = due_keys(queue, claim_limit)
+  for _, key in ipairs(keys) do
     note_claimed(key)
     if queue.paused then
       line.withdraw_queue(key, queue.name)
     else
-      moved_count = moved_count + line.serve(key, queue, is_own, parked_tasks, maximum - moved_count)
+      moved_count = moved_count + line.serve(key, queue, is_own, parked_tasks, max(1, maximum - moved_count))
     end
     reindex(key)
   end
-  return moved_count
+  return moved_count, has_more and not queue.paused
 end
 
 -- Sort a list's tasks by the queue's new order, and reset their tags to 0.

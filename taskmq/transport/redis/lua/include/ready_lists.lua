@@ -264,8 +264,9 @@ local function postpone(queue, task, partition, time)
   end
 end
 
--- Serve the due lists of a queue. Returns the number of moved tasks, or of lists whose time has come if that is larger.
-function return_parked(queue, maximum)
+-- Serve the due lists of a queue. Returns the number of moved tasks, or of lists whose time has come if that is larger,
+-- and whether a further key may return a task.
+function return_parked(queue, claim_limit, maximum)
   if not queue.limited then return 0 end
   local function describe(task)
     local partition = get_partition(queue, partition_code(task))
@@ -283,7 +284,8 @@ function return_parked(queue, maximum)
     update_eligibility(queue, partition)
   end
   local opened_count = limits.open(queue, maximum)
-  return max(limits.serve(queue, maximum, describe, move), opened_count)
+  local moved_count, has_more = limits.serve(queue, claim_limit, maximum, describe, move)
+  return max(moved_count, opened_count), has_more
 end
 
 end
