@@ -332,7 +332,7 @@ class Session(Protocol):
         ...
 
     def limit_rules(self) -> str:
-        """Take the lock of ``load_limits``, and return the namespace's limit rules."""
+        """Return the namespace's limit rules. Lock all keys, unless ``load_limits`` has locked some."""
         ...
 
     def delete_unused_names(self) -> None:

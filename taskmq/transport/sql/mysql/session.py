@@ -4,7 +4,7 @@ These things differ:
 
 * There are no transaction-scoped advisory locks, so each queue has a row in ``taskmq_guards``. Enqueueing without the
   queue lock takes a shared lock on that row, and ``delete_queue`` takes an exclusive one. The row with an empty name is
-  the lock for all limits. user_transaction.py uses one more guard.
+  the lock for all limits, and ``#7`` is that of a bucket of limit keys. user_transaction.py uses one more guard.
 * MySQL has no sequences, so seqs come from the AUTO_INCREMENT of a table that is always empty.
 * Round trips are saved by sending several statements in one packet, and by reading ahead (prefetch.py).
 
@@ -469,12 +469,19 @@ class MysqlSession(NetworkedSession):
 
     # ── concurrency limits ──
 
-    def _lock_limits(self) -> None:
+    def _lock_all_limits(self) -> None:
         self._defer(statements.NEW_GUARD, (self.namespace, LIMITS_GUARD))
         self._defer(statements.GUARD, (self.namespace, [LIMITS_GUARD]))
 
+    def _lock_buckets(self, buckets: Sequence[int], *, is_first: bool) -> None:
+        if is_first:
+            self.add_guards([LIMITS_GUARD])
+            self._defer(statements.GUARD_SHARED, (self.namespace, [LIMITS_GUARD]))
+        # Later calls may wait too, because InnoDB detects a deadlock immediately.
+        self._defer_insert(statements.LOCK_BUCKETS, [(self.namespace, f"#{bucket}") for bucket in buckets])
+
     def _read_limits(self, keys: Sequence[str]) -> None:
-        self._ask_for_limit_rules()
+        self._ask_for_limit_rules(keys)
         parameters = (self.namespace, list(keys))
         # A database of the first release has no table of rates, so only queues with timers read it ahead.
         read_rates = self.query_later(LOAD_RATES, keys=keys) if self._has_timers else None

@@ -71,6 +71,7 @@ WHERE q.{_NAMED_QUEUES.replace("AND name", "AND q.name")} ORDER BY h.handler_id
 """
 NEW_QUEUE = "INSERT INTO taskmq_queues(namespace, name) VALUES (%s, %s) ON DUPLICATE KEY UPDATE name=name"
 NEW_GUARD = "INSERT INTO taskmq_guards(namespace, name) VALUES (%s, %s) ON DUPLICATE KEY UPDATE name=name"
+LOCK_BUCKETS = "INSERT INTO taskmq_guards(namespace, name) VALUES {} ON DUPLICATE KEY UPDATE name=name"
 NEW_SHARED_GUARD = "INSERT IGNORE INTO taskmq_guards(namespace, name) VALUES (%s, %s)"
 """If the row exists, this does not wait for holders of a shared lock."""
 WRITE_QUEUE = """

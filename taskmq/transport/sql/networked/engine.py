@@ -55,6 +55,8 @@ class Transaction(Session, Protocol):
 
     committing: bool
     """Whether COMMIT may have reached the server."""
+    may_lock_buckets: bool
+    """Whether single limit keys may be locked (limit_locks.py)."""
 
     def commit(self) -> None:
         """Commit."""
@@ -262,7 +264,7 @@ class ServerEngine(ABC, Generic[C]):
         while True:
             self._check()
             try:
-                return self._attempt(self._renewers if renewal else self._writers, work, long)
+                return self._attempt(self._renewers if renewal else self._writers, work, long, is_first=not conflicts)
             except KeyInUse:
                 if not wait_for_keys or time.monotonic() > end:
                     raise
@@ -273,10 +275,11 @@ class ServerEngine(ABC, Generic[C]):
             time.sleep(delay * system_random.uniform(0.5, 1.5))
             delay = min(2 * delay, MAX_KEY_POLL_INTERVAL)
 
-    def _attempt(self, pool: Pool[C], work: Callable[[Session], T], long: bool) -> T:
+    def _attempt(self, pool: Pool[C], work: Callable[[Session], T], long: bool, *, is_first: bool) -> T:
         with pool.connection() as connection:
             self._allow(connection, self._read_timeout * (LONG_TIMEOUT_FACTOR if long else 1))
             session = self._transaction(connection)
+            session.may_lock_buckets = is_first
             try:
                 result = work(session)
                 session.commit()

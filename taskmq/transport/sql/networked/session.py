@@ -16,6 +16,7 @@ from taskmq.transport.sql.base_session import LIMIT_RULES, BaseSession
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.networked.clock import DeferredResult, ServerTime
+from taskmq.transport.sql.networked.limit_locks import LimitLocks
 from taskmq.transport.sql.networked.read_ahead import ReadAhead, Row
 from taskmq.transport.sql.rows import (
     DueTask,
@@ -58,7 +59,7 @@ class Statements(Protocol):
     WRITE_QUEUE: str
 
 
-class NetworkedSession(ServerTime, BaseSession):
+class NetworkedSession(ServerTime, LimitLocks, BaseSession):
     """One transaction whose writes are deferred and sent with the next query or with COMMIT.
 
     ``begin`` has the deferred statements that open it, and ``fixed_time`` overrides its time in tests.
@@ -122,14 +123,10 @@ class NetworkedSession(ServerTime, BaseSession):
 
         return rows
 
-    def _lock_limits(self) -> None:
-        """Defer the statements that lock the namespace's limit keys."""
-        raise NotImplementedError
-
-    def _ask_for_limit_rules(self) -> Promise[Sequence[Sequence[Any]]]:
-        """Lock the limit keys and request their rules, unless this transaction has done so."""
+    def _ask_for_limit_rules(self, keys: Iterable[str] = ()) -> Promise[Sequence[Sequence[Any]]]:
+        """Lock these limit keys and request the rules, unless this transaction has done so."""
+        self._lock_limit_keys(keys)
         if self._limit_rules is None:
-            self._lock_limits()
             self._limit_rules = self.query_later(LIMIT_RULES)
         return self._limit_rules
 

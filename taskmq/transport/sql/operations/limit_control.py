@@ -233,7 +233,7 @@ def _read_definitions(query: Query) -> StoredDefinitions:
 
 
 def _define(session: Session, definitions: StoredDefinitions, seen_revision: int) -> bool:
-    session.limit_rules()  # takes the lock of the limits
+    session.limit_rules()  # locks all limit keys
     if _read_definitions(session.query).revision != seen_revision:
         return False
     session.execute(_DELETE_DEFINITIONS)

@@ -2,9 +2,8 @@
 
 *Locks.* Every operation that makes a decision first locks its queues' rows in id order, and holds them until it
 commits. The holder of a queue's row has exclusive access to its tasks, partitions and counts, as SQLite's writer has to
-its file, so both engines share the same operations. Queues may share concurrency limits. A claim discovers limit keys
-while it reads heads and so cannot lock them in order. It takes a single lock for all limits of the namespace instead,
-after its queues.
+its file, so both engines share the same operations. Queues may share limit keys, which have their own locks
+(networked/limit_locks.py).
 
 *Snapshots.* Under READ COMMITTED, each statement sees what was committed when it began. A statement that waits for a
 lock therefore reads stale data from all other rows. The lock is a separate statement, and the next statement in the
@@ -29,7 +28,7 @@ a row is missing. Writing methods update or clear that cache. ../session.py docu
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
 import msgspec
@@ -125,6 +124,7 @@ class PgSession(PlainStatements, PgCallStatements, NetworkedSession):
         self._key_writes: list[Sent] = []
         self._notice: Notice | None = None
         self.hints = hints or QueueHints()
+        self._tried_buckets: Sent | None = None
         self._prefetch: Prefetch | None = None
         self._locked_names: Sequence[str] = ()
         self._enqueue_rows: dict[str, list[Row] | None] = {}
@@ -429,11 +429,23 @@ class PgSession(PlainStatements, PgCallStatements, NetworkedSession):
         self._cache_limits(keys, running.rows, parked.rows)
         self._cache_rates(rate_keys, rates.rows if rates else ())
 
-    def _lock_limits(self) -> None:
+    def _lock_all_limits(self) -> None:
         self._defer(statements.LOCK_LIMITS, (self.namespace,))
 
+    def _lock_buckets(self, buckets: Sequence[int], *, is_first: bool) -> None:
+        if is_first:
+            self._defer(statements.SHARE_LIMITS, (self.namespace,))
+            self._defer(statements.LOCK_BUCKETS, (self.namespace, integers(buckets)))
+        else:  # waiting could cause a deadlock, which PostgreSQL detects only after a second
+            self._tried_buckets = self._defer(statements.TRY_BUCKETS, (self.namespace, integers(buckets)))
+
+    def _cache_limits(self, keys: Iterable[str], limit_rows: Sequence[Row], parked_rows: Sequence[Row]) -> None:
+        if self._tried_buckets is not None and not self._tried_buckets.rows[0][0]:
+            raise psycopg.errors.SerializationFailure("another transaction has locked a limit key; try again")
+        super()._cache_limits(keys, limit_rows, parked_rows)
+
     def _ask_for_limits(self, keys: Collection[str]) -> tuple[Sent, Sent]:
-        self._ask_for_limit_rules()
+        self._ask_for_limit_rules(keys)
         parameters = (list(keys), self.namespace)
         return self._defer(statements.LIMITS_RUNNING, parameters), self._defer(statements.LIMITS_PARKED, parameters)
 
@@ -443,7 +455,7 @@ class PgSession(PlainStatements, PgCallStatements, NetworkedSession):
         self._cache_limits(keys, running.rows, parked.rows)
 
     def delete_unused_names(self) -> None:
-        self._lock_limits()
+        self._lock_all_limits()
         self._defer(statements.DELETE_IDLE_LIMITS, (self.namespace,))
         self._defer(DELETE_RECORDS)
 

@@ -334,6 +334,9 @@ FINISH = _into_history(
 # ── concurrency limits ──
 
 LOCK_LIMITS = "SELECT pg_advisory_xact_lock(hashtextextended(%s, 1))"
+SHARE_LIMITS = "SELECT pg_advisory_xact_lock_shared(hashtextextended(%s, 1))"
+LOCK_BUCKETS = "SELECT count(pg_advisory_xact_lock(hashtextextended(%s, 2+n))) FROM unnest(%s::int[]) n"
+TRY_BUCKETS = "SELECT bool_and(pg_try_advisory_xact_lock(hashtextextended(%s, 2+n))) FROM unnest(%s::int[]) n"
 LIMITS_OF = """
 SELECT seq, limit_key, limit_n FROM taskmq_tasks WHERE seq = ANY(%s::bigint[]) AND limit_key IS NOT NULL
 """
