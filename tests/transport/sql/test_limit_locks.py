@@ -35,6 +35,7 @@ def hold_lock(store, lock):
     is_locked, may_commit = threading.Event(), threading.Event()
 
     def hold(session):
+        assert not is_locked.is_set(), "the transaction was ended because it blocked another"
         lock(session)
         is_locked.set()
         assert may_commit.wait(TIMEOUT)
