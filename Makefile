@@ -16,10 +16,8 @@ MARKS :=
 unexport PYTHONDONTWRITEBYTECODE
 
 SOURCES := taskmq tests bench hatch_build.py $(wildcard docs/*.py) $(wildcard examples)
-QUICK   := $(wildcard tests/test_*.py) $(addprefix tests/,config handlers importer policy testing utils) \
-	$(addprefix tests/worker/test_,executor.py local_queue.py outcome_buffer.py prefetch.py) \
-	$(addprefix tests/conformance/test_,memory.py sqlite.py suite.py) \
-	-k "not (redis or postgresql or mariadb or pytest_plugin or crowd)"
+QUICK   := -k "not (redis or postgresql or mariadb or amqp or server or crowd or simulation)"
+LAST_RELEASE := a4d504f4
 
 .DEFAULT_GOAL := help
 .PHONY: help demo quick test test-extended test-all test-releases test-windows types-win32 types-darwin lint packages servers torture simulate planted-faults test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
@@ -33,13 +31,15 @@ demo: $(VENV)/demo-ready  ## run a small sample shop that enqueues and processes
 quick: lint  ## lint and run the fast tests that need no server (under a minute)
 	$(BIN)/pytest -q -n auto -m "not extended" $(QUICK) $(ARGS)
 
-test:  ## run before each commit: check and the test suite
+test:  ## run before each commit: check and the core tests, with every store
 	@$(MAKE) --no-print-directory --jobs=2 packages $(VENV)/ready
 	@$(MAKE) --no-print-directory --jobs=2 check $(VENV)/compiled
 	@$(MAKE) --no-print-directory pytest MARKS="$(if $(TASKMQ_TEST_ALL),,not extended)"
 
 test-extended: packages $(VENV)/ready  ## run the checks that do not fit into make test; CI runs both
 	@$(MAKE) --no-print-directory planted-faults ARGS=
+	@$(MAKE) --no-print-directory test-releases ARGS="$(LAST_RELEASE) manual examples"
+	-$(BIN)/pytest --collect-only >/dev/null  # compiles the tests once for all processes
 	@$(MAKE) --no-print-directory pytest MARKS=extended
 
 # Each platform has its own cache.
@@ -132,8 +132,8 @@ $(VENV)/ready: pyproject.toml | $(VENV)/created
 	$(INSTALL) --editable '.[dev]'
 	@touch $@ $(VENV)/demo-ready
 
-# Compile the tests and their imports once. Otherwise, all test processes would do so at the same time.
+# Compile the core tests and their imports once. Otherwise, all test processes would do so at the same time.
 # The test run reports any error in collecting them.
 $(VENV)/compiled: $(VENV)/ready
-	-$(BIN)/pytest --collect-only >/dev/null
+	-$(BIN)/pytest --collect-only -m "not extended" >/dev/null
 	@touch $@

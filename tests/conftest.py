@@ -12,11 +12,12 @@ import sys
 import zlib
 from collections import Counter
 from collections.abc import Generator, Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.simulation.patches import simulate
-from tests.sizes import SAMPLE, TEST_ALL, omitted_tests
+from tests.sizes import CORE_FILES, SAMPLE, TEST_ALL, extended, omitted_tests
 
 _REAL_TIME_CASE = re.compile(r"^[^@]*(processes|postgresql|mariadb|redis|rabbitmq)")
 """The cases of a simulated test that need real processes or servers, as they appear in the id of a case."""
@@ -35,6 +36,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         deselected = dict.fromkeys(omitted_tests(items))
         config.hook.pytest_deselected(items=list(deselected))
         items[:] = [item for item in items if item not in deselected]
+    for item in items:
+        if item.path not in CORE_FILES:
+            item.add_marker(extended)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Save ``make test`` the import of the files in which it runs no test."""
+    is_extended_file = collection_path.match("test_*.py") and collection_path not in CORE_FILES
+    return True if is_extended_file and config.getoption("markexpr") == "not extended" else None
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,7 +1,7 @@
 """Test sizes and samples.
 
-``make test`` uses the small sizes and a sample that the commit chooses, so that successive commits run every case.
-``make test-extended`` adds the checks that do not fit its time.
+CI uses the small sizes and a sample that the commit chooses, so that successive commits run every case.
+``make test`` runs the files in ``CORE_FILES``, except for their extended tests. ``make test-extended`` runs the rest.
 ``make test-all`` sets TASKMQ_TEST_ALL and runs everything.
 """
 
@@ -32,6 +32,30 @@ def _current_commit() -> str:
 TEST_ALL = bool(os.environ.get("TASKMQ_TEST_ALL"))
 SAMPLE = os.environ["TEST_SAMPLE"] = os.environ.get("TEST_SAMPLE") or _current_commit()
 """The seed of every sample. All processes of a test run inherit it."""
+
+_CORE_PATTERNS = (
+    *(f"{folder}/test_*.py" for folder in ("config", "importer", "policy", "utils")),
+    *(f"conformance/test_{store}.py" for store in ("memory", "sqlite", "postgresql", "mariadb", "redis")),
+    *(f"conformance/test_{store}.py" for store in ("redis_cluster", "amqp", "server")),
+    *(f"docs/test_{name}.py" for name in ("claims", "readme", "rules")),
+    *(f"handlers/test_{name}.py" for name in ("context", "conversion", "long_tasks", "signature")),
+    *(
+        f"test_{name}.py"
+        for name in ("app", "bad_inputs", "handle", "orders_within_customers", "public_surface", "task")
+    ),
+    *(
+        f"worker/test_{name}.py"
+        for name in ("executor", "leases", "local_queue", "order", "outcome_buffer", "prefetch")
+    ),
+    "celery/test_tasks.py",
+    "server/test_http.py",
+    "simulation/test_simulation.py",
+    "testing/test_sandbox.py",
+    "web/test_pages.py",
+    "workflows/test_builder.py",
+)
+CORE_FILES = frozenset(path for pattern in _CORE_PATTERNS for path in Path(__file__).parent.glob(pattern))
+"""The files of ``make test``. All tests in other files are extended."""
 
 extended = pytest.mark.extended
 """Marks a check that does not fit into ``make test``. ``make test-extended`` runs it, and so does CI."""

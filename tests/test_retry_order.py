@@ -50,7 +50,6 @@ def run_tasks(store, ending, count=TASKS):
     return task_ids
 
 
-@pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize(
     "factory",
     [
@@ -58,15 +57,16 @@ def run_tasks(store, ending, count=TASKS):
         *(pytest.param(factory, marks=GROUP) for factory in (rabbitmq, rabbitmq_with_state)),
     ],
 )
-def test_retried_tasks_run_in_their_original_order(factory, route, tmp_path, monkeypatch):
+def test_retried_tasks_run_in_their_original_order(factory, tmp_path, monkeypatch):
     monkeypatch.setattr(control, "PAGE", 20)
     folder = tmp_path / uuid.uuid4().hex
     folder.mkdir()
     with closing(App("memory://")) as app:
         app._store = store = factory(SystemClock(), folder)
         task_ids = [app.ref("send").using(ordered_by="order-7").enqueue().id for _ in range(TASKS)]
-        assert run_tasks(store, FAILURE) == task_ids
-        assert ROUTES[route](app) == TASKS
+        for retry in ROUTES.values():
+            assert run_tasks(store, FAILURE) == task_ids
+            assert retry(app) == TASKS
         assert run_tasks(store, outcome.Ack()) == task_ids
         store.flush()
 

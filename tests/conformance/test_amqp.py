@@ -2,9 +2,12 @@
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.amqp.limitations import BROKER_ONLY
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import extended
 from tests.stores import rabbitmq
 from tests.support.rabbitmq_server import GROUP
 
 pytestmark = GROUP
 
-globals().update(conformance(rabbitmq, limited=BROKER_ONLY))
+tests = conformance(rabbitmq, limited=BROKER_ONLY)
+globals().update(sample_each_family(tests, 8, others=extended))

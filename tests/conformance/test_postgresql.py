@@ -5,4 +5,4 @@ from tests.conformance.sampling import sample_each_family
 from tests.sizes import extended
 from tests.stores import STORES
 
-globals().update(sample_each_family(conformance(STORES["postgresql"]), 3, others=extended))
+globals().update(sample_each_family(conformance(STORES["postgresql"]), 16, others=extended))

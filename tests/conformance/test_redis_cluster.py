@@ -7,4 +7,4 @@ from tests.sizes import extended
 from tests.stores import STORES
 
 tests = conformance(STORES["redis-cluster"], limited=RedisClusterTransport.limitations)
-globals().update(sample_each_family(tests, 3, others=extended))
+globals().update(sample_each_family(tests, 16, others=extended))

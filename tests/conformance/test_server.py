@@ -7,7 +7,7 @@ from tests.server.suite import SteeredStore, stop_server
 from tests.sizes import extended
 
 TESTS = conformance(SteeredStore, lacks=("budgets",), limited=LIMITATIONS)
-globals().update(sample_each_family(TESTS, 6, others=extended))
+globals().update(sample_each_family(TESTS, 8, others=extended))
 
 
 def teardown_module() -> None:

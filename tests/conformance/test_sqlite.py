@@ -2,5 +2,8 @@
 
 from taskmq.testing.conformance import conformance
 from taskmq.transport.registry import open_store
+from tests.conformance.sampling import sample_each_family
+from tests.sizes import extended
 
-globals().update(conformance(lambda clock, folder: open_store(f"sqlite:///{folder}/q.db?synchronous=off", clock=clock)))
+tests = conformance(lambda clock, folder: open_store(f"sqlite:///{folder}/q.db?synchronous=off", clock=clock))
+globals().update(sample_each_family(tests, 4, others=extended))

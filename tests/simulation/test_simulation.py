@@ -46,7 +46,12 @@ def simulate(store: str, *arguments: str) -> str:
     return process.stdout
 
 
-@pytest.mark.parametrize("seeds", [*_groups(100, 25), ",".join(map(str, REGRESSION_SEEDS))])
+def test_promises_hold_for_the_first_seeds() -> None:
+    simulate("memory", "--seeds", "0-19")
+
+
+@pytest.mark.parametrize("seeds", [*_groups(100, 20)[1:], ",".join(map(str, REGRESSION_SEEDS))])
+@extended
 def test_promises_hold(seeds: str) -> None:
     simulate("memory", "--seeds", seeds)
 
