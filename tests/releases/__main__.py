@@ -23,7 +23,7 @@ import traceback
 from pathlib import Path
 
 from tests.releases.long_tasks import check_encrypted_upgrade, check_rollback
-from tests.releases.prune import drop_unchanged_tests, prune_folder
+from tests.releases.prune import SIMULATED_TIME, drop_unchanged_tests, prune_folder
 from tests.releases.upgrade import RELEASES, ROLLBACK_RELEASES, ROOT, STORES, check_budget, check_upgrade, extract
 
 PARTS = ("tests", "examples", "manual", "store", "upgrade")
@@ -37,7 +37,8 @@ NEEDS_SERVER = re.compile(
     "redis|valkey|postgres|pgbouncer|maria|mysql|amqp|rabbit|nginx|browser|strangers|server_probe|other_languages"
 )
 ABOUT_THE_CHECKOUT = re.compile(
-    r"tests/(conformance|torture|packaging|platforms|sql|transport|support|typing|releases)/"
+    r"tests/(conformance|torture|packaging|planted_faults|platforms|simulation|sql|transport|support|typing|releases)/"
+    r"|docs/test_rules\.py"
     r"|test_(package|container|public_surface|benchmarks_page|bench|rolling|random_programs|partition_programs)\.py"
 )
 """Tests of stores, which the parts ``store`` and ``upgrade`` replace, and tests of the repository itself."""
@@ -101,6 +102,9 @@ def _unpack(release: str, folder: Path) -> None:
             drop_unchanged_tests(path, ROOT / relative_path)
     prune_folder(project)
     _provide_test_servers(project)
+    for name in SIMULATED_TIME:
+        if (project / name).exists():
+            shutil.copy(ROOT / name, project / name)
     shutil.copy(Path(__file__).with_name("plugin.py"), project / "release_plugin.py")
     shutil.copy(Path(__file__).with_name("expected_failures.txt"), project)
     (project / "released_store").mkdir()

@@ -29,6 +29,10 @@ WORDING_PARAMETERS = (
     "expected_text",
 )
 """The names under which parametrized tests receive the expected wording."""
+SIMULATED_TIME = ("tests/simulation/patches.py", "tests/simulation/runtime.py")
+"""The modules that a release gets from the checkout, so that its tests keep their simulated time."""
+_started_paths: set[Path] = set()
+"""Ends the cycle in which a conftest.py imports a test module."""
 _SENTENCE = re.compile(r"[A-Za-z]{2}[,:;]? [a-z0-9]+[,:;]? \S|^[a-z]+ [a-z]+$| [a-z]+ $")
 
 
@@ -65,8 +69,9 @@ def prune_folder(root: Path) -> None:
 @cache
 def _prune(root: Path, path: Path) -> frozenset[str]:
     """Rewrite one module, and return the names that were removed from it."""
-    if not path.exists():
+    if not path.exists() or path in _started_paths or path.relative_to(root).as_posix() in SIMULATED_TIME:
         return frozenset()
+    _started_paths.add(path)
     tree = _WithoutWording().visit(ast.parse(path.read_text()))
     removed = {"site"} if path.name == "test_manual.py" else set()  # the fixture that builds the manual
     if path.name.startswith("test_"):
