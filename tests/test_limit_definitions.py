@@ -333,6 +333,7 @@ def test_key_whose_tasks_cost_more_than_its_budget_is_listed(deploy: Deploy, opt
     "source",
     [
         "@functools.cache\ndef limit(): return {}",
+        "PLANS = [dataclasses.make_dataclass('Plan', ['slots'])({})]\ndef limit(): return PLANS[0].slots",
         "class Plan: SLOTS = {}\ndef limit(): return Plan.SLOTS",
         "plans = types.ModuleType('plans')\nplans.slots = lambda: {}\ndef limit(): return plans.slots()",
     ],
@@ -340,7 +341,7 @@ def test_key_whose_tasks_cost_more_than_its_budget_is_listed(deploy: Deploy, opt
 def test_code_digest_covers_cached_functions_and_attributes_of_modules_and_classes(source):
     def digest(slots):
         namespace = {}
-        exec(f"import functools, types\n{source.format(slots)}", namespace)
+        exec(f"import dataclasses, functools, types\n{source.format(slots)}", namespace)
         return code_digest(namespace["limit"])
 
     assert digest(1) == digest(1) != digest(5)

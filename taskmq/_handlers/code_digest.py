@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import fields, is_dataclass
 from functools import cache, partial
 from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, cast
 from zlib import crc32
 
 from taskmq.queue import Limit, Rate
@@ -26,7 +28,7 @@ def _describe(value: object, visited_ids: set[int], depth: int) -> str:
         return repr(value)
     if id(value) in visited_ids or depth > _MAX_DEPTH:
         return ""
-    if type(value) in (list, dict, FunctionType):
+    if type(value) in (list, dict, FunctionType) or is_dataclass(type(value)):
         visited_ids.add(id(value))
     parts = [_describe(part, visited_ids, depth + 1) for part in _parts_of(value)]
     return f"({','.join(sorted(parts) if type(value) in (set, frozenset, dict) else parts)})"
@@ -51,6 +53,9 @@ def _parts_of(value: object) -> Iterator[object]:
         yield from tuple(value)
     elif type(value) is _CACHED_FUNCTION_TYPE:
         yield vars(value)["__wrapped__"]
+    elif is_dataclass(type(value)):
+        yield from (getattr(value, field.name, None) for field in fields(cast(Any, value)))
+        yield vars(type(value)).get("__call__")
     elif type(method := vars(type(value)).get("__call__")) is FunctionType:
         yield method
 
