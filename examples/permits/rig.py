@@ -165,23 +165,32 @@ class Rig:
         self._workers.start("A1")
         first = self._workers.processes["A1"].pid
         self._wait(
-            lambda: self._is_at_work(first), LOOK_EVERY
+            lambda: self._all_handled() or self._is_at_work(first), LOOK_EVERY
         )  # or the other one may do all before this one can be killed
         self._workers.start("B1")
         kills = self._settings.kills
         for number in range(1, kills + 1):
-            self._kill_after(self._settings.events * number // (kills + 1), f"A{number}")
+            if not self._kill_after(self._settings.events * number // (kills + 1), f"A{number}"):
+                self._tell(f"all events were handled after {number - 1} of {kills} kills: raise --work for more")
+                break
             self._workers.start(f"A{number + 1}")
         self._wait(self._all_ended, ASK_EVERY)
 
-    def _kill_after(self, events: int, worker: str) -> None:
+    def _kill_after(self, events: int, worker: str) -> bool:
+        """Kill a worker during a task, after this many events. Return False if no event is left for the worker."""
         pid = self._workers.processes[worker].pid
-        self._wait(lambda: len(self._done) >= events and self._is_at_work(pid), LOOK_EVERY)
+        self._wait(lambda: self._all_handled() or (len(self._done) >= events and self._is_at_work(pid)), LOOK_EVERY)
+        if not self._is_at_work(pid):
+            return False
         self._workers.kill(worker)
         at = _now()
         held = [task for task in self._app.tasks(queue=QUEUE, state=TaskState.RUNNING) if task.worker == worker]
         self._kills.append(Kill(worker, pid, at, len(held)))
         self._tell(f"worker {worker} killed after {len(self._done):,} events: it held {len(held)} deliveries")
+        return True
+
+    def _all_handled(self) -> bool:
+        return len(self._done) >= self._settings.events
 
     def _is_at_work(self, pid: int) -> bool:
         return any(entry.pid == pid for entry in self._at_work.values())

@@ -97,6 +97,13 @@ def check_page(page: str) -> None:
         assert word not in page
 
 
+def test_example_ends_if_no_event_is_left_for_a_kill(tmp_path: Path) -> None:
+    options = ["--out", str(tmp_path), "--kills", "1", "--work", "0", "--timeout", "120"]
+    script = "from examples.permits import __main__, rig; rig.Rig._is_at_work = lambda *_: False; __main__.main()"
+    process = subprocess.run([sys.executable, "-c", script, *options], capture_output=True, text=True, check=False)
+    assert "all events were handled after 0 of 1 kills" in process.stdout + process.stderr
+
+
 def test_invalid_file_prints_one_line_error(tmp_path: Path) -> None:
     wrong = tmp_path / "wrong.csv"
     wrong.write_text("a,b\n1,2\n")
