@@ -43,7 +43,7 @@ def main(words: list[str] | None = None) -> int:
         timeout=asked.timeout,
     )
     try:
-        found = figures(events, Rig(settings, tell=print).run())
+        found = figures(events, Rig(settings, tell=print).run(), asked.kills)
     except RunFailed as error:
         print(f"the run failed: {error}", file=sys.stderr)
         return 1

@@ -65,7 +65,7 @@ class Figures:
     sequence_of_case: dict[str, list[str]]
 
 
-def figures(events: Sequence[Event], run: Run) -> Figures:
+def figures(events: Sequence[Event], run: Run, kills_wanted: int) -> Figures:
     """Judge a run and count."""
     case_of = {event.event: event.case for event in events}
     activity_of = {event.event: event.activity for event in events}
@@ -88,7 +88,7 @@ def figures(events: Sequence[Event], run: Run) -> Figures:
         fingerprint_of_file=fingerprint(expected, activity_of),
         fingerprint_of_handled=fingerprint(handled, activity_of),
         equal_sequences=sum(handled.get(case) == wanted for case, wanted in expected.items()),
-        faults=[*verify(events, run.entries, run.tasks), *_faults_of_rig(run, effects)],
+        faults=[*verify(events, run.entries, run.tasks), *_faults_of_rig(run, effects, kills_wanted)],
         kills=effects,
         waits_by_priority=_waits(events, run),
         events_by_resource=_by_resource(events, order),
@@ -97,10 +97,12 @@ def figures(events: Sequence[Event], run: Run) -> Figures:
     )
 
 
-def _faults_of_rig(run: Run, effects: Sequence[KillEffect]) -> list[str]:
+def _faults_of_rig(run: Run, effects: Sequence[KillEffect], kills_wanted: int) -> list[str]:
     """A run that has not tested what it claims to test is no success."""
     faults = [f"worker {name} ended with code {code}" for name, code in run.exit_codes.items() if code]
     faults += [f"worker {effect.worker} was killed with nothing in hand" for effect in effects if not effect.held]
+    if kills_wanted and not effects:
+        faults.append("no worker was killed: raise --work")
     return faults
 
 

@@ -139,6 +139,7 @@ class Rig:
             try:
                 self._work()
                 ended_at = _now()
+                self._wait(self._all_started, ASK_EVERY)  # SIGTERM would kill a worker that is still starting
                 self._workers.stop()
             finally:
                 self._workers.end()
@@ -188,6 +189,9 @@ class Rig:
         self._kills.append(Kill(worker, pid, at, len(held)))
         self._tell(f"worker {worker} killed after {len(self._done):,} events: it held {len(held)} deliveries")
         return True
+
+    def _all_started(self) -> bool:
+        return self._workers.processes.keys() <= {worker.id for worker in self._app.store.workers()}
 
     def _all_handled(self) -> bool:
         return len(self._done) >= self._settings.events
