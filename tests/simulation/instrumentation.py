@@ -67,11 +67,6 @@ def _compile_with_preemption(source: str, path: str) -> CodeType:
     return code
 
 
-def _preempt() -> None:
-    if World.active is not None:
-        World.active.preempt()
-
-
 def install() -> None:
     """Instrument the worker's modules when they are imported."""
     assert "taskmq" not in sys.modules, "taskmq has been imported already"
@@ -82,5 +77,5 @@ def install() -> None:
             return _compile_with_preemption(Path(loader.path).read_text(encoding="utf-8"), loader.path)
         return get_code(loader, name)
 
-    builtins._preempt = _preempt
+    builtins._preempt = World.preempt
     SourceFileLoader.get_code = get_instrumented_code

@@ -17,6 +17,8 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -107,6 +109,12 @@ _, _START_THREAD = _replace(threading.Thread.start, _start_thread)
 _, _SEED = _replace(random.Random.seed, _seed)
 
 
+@cache
+def _names_to_replace(module: ModuleType, name_count: int) -> list[str]:
+    """Return the module's names for the replaced primitives. ``name_count`` renews the result when it gains a name."""
+    return [name for name, value in vars(module).items() if id(value) in _REPLACEMENTS]
+
+
 @contextmanager
 def simulate(seed: int, **options: Any) -> Iterator[World]:
     """Run a block as the main thread of a new world. Create apps, locks and threads inside the block."""
@@ -114,11 +122,10 @@ def simulate(seed: int, **options: Any) -> Iterator[World]:
     own_modules = [module for name, module in list(sys.modules.items()) if name.startswith(PATCHED_PACKAGES)]
     with pytest.MonkeyPatch.context() as patch:
         for module in (*PATCHED_MODULES, *own_modules):
-            if _REPLACEMENTS.keys().isdisjoint(map(id, vars(module).values())):
-                continue
-            for name, value in list(vars(module).items()):
-                if id(value) in _REPLACEMENTS:
-                    patch.setitem(vars(module), name, _REPLACEMENTS[id(value)])
+            namespace = vars(module)
+            for name in _names_to_replace(module, len(namespace)):
+                if replacement := _REPLACEMENTS.get(id(namespace.get(name))):
+                    patch.setitem(namespace, name, replacement)
         patch.setattr(threading.Thread, "start", _START_THREAD)
         patch.setattr(random.Random, "seed", _SEED)
         patch.setattr(sys, "_current_frames", world.current_frames)

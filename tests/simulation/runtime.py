@@ -97,6 +97,7 @@ class World:
             thread.is_finished = True
             thread.joiners.wake_all()
             del self._threads[thread.ident]
+            self._select_next_thread()
 
         thread = SimulatedThread(greenlet(run, self._scheduler), process or self.current.process, next(self._sequence))
         self._threads[thread.ident] = thread
@@ -117,7 +118,9 @@ class World:
         thread = self.current
         if seconds is not None:
             self.wake(thread, thread.wake_count, max(0.0, seconds))
-        _switch_to(self._scheduler)
+        if (next_thread := self._select_next_thread()) is not thread:
+            # A greenlet inherits the stack depth of the one that starts it, so only the scheduler starts threads.
+            _switch_to(next_thread.greenlet or self._scheduler)
         if self._stall is not None:
             stall, self._stall = self._stall, None
             raise SimulationStalled(stall)
@@ -131,12 +134,14 @@ class World:
             thread.pending_error = error_class
             self.wake(thread, thread.wake_count)
 
-    def preempt(self) -> None:
-        """Count a statement, and sometimes let other threads run."""
-        self._statements_left -= 1
-        if self._statements_left <= 0 and not self.atomic_depth:
-            self._statements_left = self._random.expovariate(1 / self._preempt_every)
-            self.sleep(self._random.choice(PREEMPTION_TIMES))
+    @staticmethod
+    def preempt() -> None:
+        """Count a statement in the active world, and sometimes let other threads run."""
+        if (world := World.active) is not None:
+            world._statements_left -= 1.0
+            if world._statements_left <= 0.0 and not world.atomic_depth:
+                world._statements_left = world._random.expovariate(1 / world._preempt_every)
+                world.sleep(world._random.choice(PREEMPTION_TIMES))
 
     def kill_current_process(self) -> None:
         """Kill the calling thread's process. The call never returns."""
@@ -166,8 +171,9 @@ class World:
         return threads
 
     def _schedule(self) -> None:
+        """Run the selected thread when it is new, or when its predecessor has ended."""
         while True:
-            self._select_next_thread().greenlet.switch()
+            self.current.greenlet.switch()
 
     def _select_next_thread(self) -> SimulatedThread:
         while self._wakeups:
@@ -203,7 +209,10 @@ def _first_foreign_frame(frame: FrameType) -> FrameType:
 def _switch_to(coroutine: greenlet) -> None:
     """Switch to another greenlet. asyncio keeps its running loop and task for each real thread, so both are saved."""
     loop = asyncio._get_running_loop()
-    task = None if loop is None else asyncio.current_task(loop)
+    if loop is None:
+        coroutine.switch()
+        return
+    task = asyncio.current_task(loop)
     if task is not None:
         asyncio._leave_task(loop, task)
     asyncio._set_running_loop(None)

@@ -73,6 +73,8 @@ def preload(store: str) -> None:
         *_CELERY_MODULES,
     ):
         importlib.import_module(name)
+    with simulate(0):  # fills the caches of the patches and of the project's settings
+        taskmq.App("memory://")
     gc.freeze()
     gc.enable()
 
