@@ -18,7 +18,7 @@ from taskmq.celery.worker import load
 from taskmq.cli.move import command
 from tests.celery.project import Project, define
 from tests.sizes import extended
-from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.servers import redis_server
 from tests.support.waiting import until
 
@@ -30,7 +30,7 @@ class Killed(BaseException):
     pass
 
 
-@pytest.fixture(params=["redis", "rabbitmq"])
+@pytest.fixture(params=["redis", pytest.param("rabbitmq", marks=GROUP)])
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
     """Return a Celery app on a real broker, whose default queue is its own."""
     url = f"redis+socket://{redis_server().socket}?virtual_host=3" if request.param == "redis" else None

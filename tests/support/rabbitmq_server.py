@@ -1,7 +1,7 @@
 """A real RabbitMQ for tests, started on first use and stopped when the process exits.
 
 It listens only on loopback and has its own ports, Erlang name server, cookie and folder. It takes 10 to 45 seconds to
-start, so the tests that need it run in one process (see ``GROUP``).
+start, so most tests that need it run in one process (see ``GROUP``).
 """
 
 from __future__ import annotations
@@ -196,6 +196,15 @@ class RabbitServer:
         assert done.returncode == 0, f"rabbitmqctl {arguments}: {done.stdout}{done.stderr}"
         return done.stdout
 
+    def evaluate(self, expressions: str) -> None:
+        """Run Erlang expressions in the broker. Unlike ``rabbitmqctl eval``, this starts no virtual machine."""
+        program = Path(shutil.which("erl", path=self._path) or "erl").resolve().with_name("erl_call")
+        command = [str(program), "-address", f"127.0.0.1:{self._link}", "-e"]
+        process = subprocess.run(
+            command, input=f"{expressions}, ok.\n", env=self._environment(), capture_output=True, text=True, check=False
+        )
+        assert process.stdout == "{ok, ok}", f"{expressions}: {process.stdout}{process.stderr}"
+
     # ── settings ──
 
     def _configure(self) -> None:
@@ -249,7 +258,7 @@ class RabbitServer:
             "RABBITMQ_CONF_ENV_FILE": "/dev/null",
             "RABBITMQ_PID_FILE": f"{folder}/pid",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": f"{loopback} {_QUIET}",
-            "RABBITMQ_CTL_ERL_ARGS": loopback,
+            "RABBITMQ_CTL_ERL_ARGS": f"{loopback} {_QUIET}",
             "RUNNING_UNDER_SYSTEMD": "true",  # the process that is started is the node itself, not a shell around it
         }
 
@@ -288,7 +297,7 @@ def suspend_queues(*names: str) -> Iterator[None]:
     """Suspend the processes of these broker queues, which then behave like queues without a leader."""
 
     def send(action: str) -> None:
-        rabbitmq_server().control("eval", ", ".join(f"sys:{action}('%2F_{name}')" for name in names) + ".")
+        rabbitmq_server().evaluate(", ".join(f"sys:{action}('%2F_{name}')" for name in names))
 
     send("suspend")
     try:

@@ -19,6 +19,7 @@ from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Se
 from taskmq.worker.core.failure import after_shutdown
 from taskmq.worker.services.aborted import AbortedReporter
 from tests.stores import STORES, rabbitmq_with_state
+from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 
 NAMES = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster"]
@@ -41,7 +42,7 @@ def claim(app: App) -> Any:
     return delivery
 
 
-@pytest.mark.parametrize("app", [*NAMES, "rabbitmq"], indirect=True)
+@pytest.mark.parametrize("app", [*NAMES, pytest.param("rabbitmq", marks=GROUP)], indirect=True)
 def test_retry_with_new_arguments_keeps_id_and_position(app: App) -> None:
     seen: list[tuple[str, int, str | None]] = []
 
@@ -186,6 +187,7 @@ def test_two_workers_call_the_aborted_hook_once_for_each_task(app: App) -> None:
     assert sorted(seen) == list(range(50))
 
 
+@GROUP
 @pytest.mark.parametrize("app", ["rabbitmq"], indirect=True)
 def test_worker_rejects_the_aborted_hook_on_rabbitmq(app: App) -> None:
     app.on("aborted")(print)

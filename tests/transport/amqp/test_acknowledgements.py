@@ -94,11 +94,11 @@ def slow_disk():
         "fun Loop() -> sys:suspend(ra_log_wal), timer:sleep(100), sys:resume(ra_log_wal), "
         "receive stop -> ok after 0 -> Loop() end end"
     )
-    rabbitmq_server().control("eval", f"register(slow_disk, spawn({loop})).")
+    rabbitmq_server().evaluate(f"register(slow_disk, spawn({loop}))")
     try:
         yield
     finally:
-        rabbitmq_server().control("eval", "slow_disk ! stop.")
+        rabbitmq_server().evaluate("slow_disk ! stop")
 
 
 def assert_no_task_returns(open_app):

@@ -18,11 +18,11 @@ from taskmq.transport.amqp.shards import CONSUME_TIMEOUT, PREFETCH_LIMIT, Shard
 from taskmq.transport.amqp.topology import SHARDS, ReadyList, shard_of
 from taskmq.transport.base import IncompleteClaim, Reserve
 from tests.sizes import extended
-from tests.support.rabbitmq_server import GROUP, rabbitmq_server, suspend_queues
+from tests.support.rabbitmq_server import rabbitmq_server, suspend_queues
 from tests.support.waiting import until
 from tests.transport.sql.helpers import claim
 
-pytestmark = [GROUP, extended]
+pytestmark = extended  # not in the shared broker's group, which these tests would prolong by minutes of waiting
 
 
 @pytest.fixture

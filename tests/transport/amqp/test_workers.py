@@ -139,7 +139,7 @@ def test_task_can_exceed_broker_consumer_timeout(two: tuple[App, App], caplog: p
             is_finished.wait(4)
 
     handler = two[0].task(name="work", queue="q")(work)
-    server.control("eval", "application:set_env(rabbit, consumer_timeout, 1000).")
+    server.evaluate("application:set_env(rabbit, consumer_timeout, 1000)")
     try:
         handler.enqueue("long")
         with two[0].worker():
@@ -152,7 +152,7 @@ def test_task_can_exceed_broker_consumer_timeout(two: tuple[App, App], caplog: p
             handler.enqueue("next")
             until(lambda: "next" in ran)
     finally:
-        server.control("eval", "application:set_env(rabbit, consumer_timeout, 1800000).")
+        server.evaluate("application:set_env(rabbit, consumer_timeout, 1800000)")
     old = store._work_link.release < (3, 12)
     assert ran.count("long") == (2 if old else 1)
     assert any(finding.check == "consumer-timeout" for finding in store.checkup()) is old
