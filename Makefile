@@ -20,7 +20,7 @@ QUICK   := -k "not (redis or postgresql or mariadb or amqp or server or crowd or
 LAST_RELEASE := a4d504f4
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-extended test-all test-releases test-windows types-win32 types-darwin lint packages servers torture simulate planted-faults test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
+.PHONY: help demo quick test test-extended core-tests last-release compile-tests test-all test-releases test-windows types-win32 types-darwin lint packages servers torture simulate planted-faults test-redis-cluster redis-cluster-up redis-cluster-down pytest check schema format bench docs dist changelog clean
 
 help:  ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -33,14 +33,21 @@ quick: lint  ## lint and run the fast tests that need no server (under a minute)
 
 test:  ## run before each commit: check and the core tests, with every store
 	@$(MAKE) --no-print-directory --jobs=2 packages $(VENV)/ready
-	@$(MAKE) --no-print-directory --jobs=2 check $(VENV)/compiled
-	@$(MAKE) --no-print-directory pytest MARKS="$(if $(TASKMQ_TEST_ALL),,not extended)"
+	@$(MAKE) --no-print-directory --jobs=2 check core-tests
 
 test-extended: packages $(VENV)/ready  ## run the checks that do not fit into make test; CI runs both
-	@$(MAKE) --no-print-directory planted-faults ARGS=
-	@$(MAKE) --no-print-directory test-releases ARGS="$(LAST_RELEASE) manual examples"
-	-$(BIN)/pytest --collect-only >/dev/null  # compiles the tests once for all processes
+	@$(MAKE) --no-print-directory --jobs=2 last-release compile-tests planted-faults ARGS=
 	@$(MAKE) --no-print-directory pytest MARKS=extended
+
+# Parts of test and test-extended. Two run at a time, because most of them would leave a core idle.
+core-tests: $(VENV)/compiled
+	@$(MAKE) --no-print-directory pytest MARKS="$(if $(TASKMQ_TEST_ALL),,not extended)"
+
+last-release:
+	$(BIN)/python -m tests.releases $(LAST_RELEASE) manual examples
+
+compile-tests:
+	-$(BIN)/pytest --collect-only >/dev/null  # compiles the tests once for all processes
 
 # Each platform has its own cache.
 types-win32 types-darwin: types-%: $(VENV)/ready

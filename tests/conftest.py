@@ -21,6 +21,8 @@ from tests.sizes import CORE_FILES, SAMPLE, TEST_ALL, extended, omitted_tests
 
 _REAL_TIME_CASE = re.compile(r"^[^@]*(processes|postgresql|mariadb|redis|rabbitmq)")
 """The cases of a simulated test that need real processes or servers, as they appear in the id of a case."""
+_UNGROUPED_FILE = Path(__file__).parent / "simulation/test_simulation.py"
+"""xdist starts the smallest groups last, so this file's tests keep every core busy while the last groups end."""
 
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -30,7 +32,7 @@ if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Keep each file in one process, so that its fixtures are built once, and deselect the tests of longer runs."""
     for item in items:
-        if not item.get_closest_marker("xdist_group"):
+        if item.path != _UNGROUPED_FILE and not item.get_closest_marker("xdist_group"):
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition(".py")[0].replace("/", "-")))
     if not TEST_ALL:
         deselected = dict.fromkeys(omitted_tests(items))

@@ -177,7 +177,7 @@ FAULTS = {
         "transport/memory/core.py",
         "if reports_death and state is TaskState.FAILED:",
         "if False:",
-        tests("test_endings.py", "memory"),
+        tests("test_endings.py", "failed_attempt_reaches_the_hook_of_its_record and memory"),
     ),
     "endings: a lost attempt writes Celery's result": PlantedFault(
         "celery/fencing.py",
