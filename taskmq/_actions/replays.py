@@ -42,7 +42,7 @@ def replay(
 ) -> list[bool]:
     """Replay dead letters as ``Store.replay`` does, after discarding the values that the options name."""
     _check_options(start_over, from_checkpoint, try_again)
-    if from_checkpoint is not None or try_again or (start_over and has_checkpoints(store)):
+    if _discards_values(store, start_over, from_checkpoint, try_again):
         discard(store, task_ids, from_checkpoint, try_again)
     return retry_tasks(store, task_ids, queue)
 
@@ -57,8 +57,12 @@ def check_replay(
 ) -> None:
     """Raise the InvalidArgument that ``replay`` would raise, without changing the store."""
     _check_options(start_over, from_checkpoint, try_again)
-    if from_checkpoint is not None or try_again or start_over:
+    if _discards_values(store, start_over, from_checkpoint, try_again):
         _values_to_keep(store, task_ids, from_checkpoint, try_again)
+
+
+def _discards_values(store: Store, start_over: bool, from_checkpoint: str | None, try_again: Sequence[str]) -> bool:
+    return from_checkpoint is not None or bool(try_again) or (start_over and has_checkpoints(store))
 
 
 def _check_options(start_over: bool, from_checkpoint: str | None, try_again: Sequence[str]) -> None:
