@@ -154,7 +154,7 @@ LIMITS = """\
   default. Claim in batches."""
 
 OTHER_BENCHMARKS = {
-    "fleet": "many workers and producers with a thousand customers, beside plain tasks and other libraries",
+    "fleet": "many workers and producers with a thousand customers, compared with plain tasks and other libraries",
     "sizes": "every store operation among 10,000 queues and two million tasks",
     "crowds": "claims by a worker of 2,000 queues",
     "import_rows": "`taskmq enqueue --from` with a large file",

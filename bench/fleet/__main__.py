@@ -23,7 +23,7 @@ from bench.instructions import checkout_of
 from bench.peers import HOME, PEERS
 from bench.stores import STORES, new_url, read_words, redis_of, server_of
 
-HERE = Path(__file__).resolve().parent
+FOLDER = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")
 FLEETS = {
     "plain": ("plain tasks, 250/s offered", Fleet(shape="plain")),
@@ -38,7 +38,7 @@ PARTS = (*FLEETS, "idle", "peers")
 
 def taskmq_program(name: str, checkout: Path) -> Program:
     """Return the program that uses the package in this folder."""
-    return Program(name, [sys.executable, str(HERE / "with_taskmq.py")], {"PYTHONPATH": str(checkout)})
+    return Program(name, [sys.executable, str(FOLDER / "with_taskmq.py")], {"PYTHONPATH": str(checkout)})
 
 
 def node_program(name: str) -> Program:
@@ -48,7 +48,7 @@ def node_program(name: str) -> Program:
         folder.mkdir(parents=True, exist_ok=True)
         options = ["--silent", "--no-fund", "--no-audit", "--ignore-scripts", "--prefix", str(folder)]
         subprocess.run(["npm", "install", *options, *NODE_PACKAGES], check=True)
-    return Program(name, ["node", str(HERE / "with_node.js"), name], {"NODE_PATH": str(folder / "node_modules")})
+    return Program(name, ["node", str(FOLDER / "with_node.js"), name], {"NODE_PATH": str(folder / "node_modules")})
 
 
 def peer_programs(store: str) -> list[Program]:
@@ -56,7 +56,7 @@ def peer_programs(store: str) -> list[Program]:
     if store != "postgresql":
         return [node_program("groupmq")] if store == "redis" else []
     python = next(peer for peer in PEERS[store] if peer.name == "procrastinate").python()
-    procrastinate = Program("procrastinate", [python, str(HERE / "with_procrastinate.py")], {})
+    procrastinate = Program("procrastinate", [python, str(FOLDER / "with_procrastinate.py")], {})
     return [node_program("graphile-worker"), procrastinate]
 
 
@@ -93,9 +93,9 @@ class Benchmark:
         if self.store != "sqlite":
             measures.append(("round_trips_per_task", "round trips", "{:.1f} a task".format))
         for field, label, format_figure in measures:
-            ours, *others = (Median([getattr(run, field) for run in runs]) for runs in zip(*rounds, strict=True))
+            ours, *peer_medians = (Median([getattr(run, field) for run in runs]) for runs in zip(*rounds, strict=True))
             report(f"{title}: {label}", STORES[self.store], ours, format_figure)
-            for program, theirs in zip(programs[1:], others, strict=True):
+            for program, theirs in zip(programs[1:], peer_medians, strict=True):
                 ratio = ours.over(theirs) if all(theirs.rounds) else None
                 report(f"{title}: {label}, {program.name}", STORES[self.store], theirs, format_figure, ratio)
 
@@ -129,7 +129,7 @@ def main() -> None:
     stores, milliseconds = read_words(arguments.words, 5000, STORES)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the running fleet is stopped too
     with ExitStack() as stack:
-        programs = [taskmq_program("taskmq", HERE.parent.parent)]
+        programs = [taskmq_program("taskmq", FOLDER.parent.parent)]
         if arguments.against:
             programs.append(taskmq_program(arguments.against, stack.enter_context(checkout_of(arguments.against))))
         for store in stores:

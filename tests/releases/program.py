@@ -1,4 +1,4 @@
-"""An application that works on the first release. ``upgrade.py`` runs it with several releases at once."""
+"""An application that works on the first release. ``upgrade.py`` runs it with several releases together."""
 
 from __future__ import annotations
 
