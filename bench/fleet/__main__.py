@@ -1,8 +1,10 @@
 """Measure a fleet that serves a thousand customers with orders and limits, and check both.
 
-python -m bench.fleet [STORE…] [MILLISECONDS] [--parts PART…] [--against REV] [--rounds N]
+python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rounds N]
 
-MILLISECONDS is the measured time of each run. With ``--against``, ratios are relative to that git revision.
+The parts are customers, backlog, overload, idle and peers. MILLISECONDS is the measured time of each run. With
+``--against``, that git revision runs too. The ratio in a row that names a revision or a library is the working tree's
+figure divided by that row's.
 """
 
 from __future__ import annotations
@@ -23,22 +25,26 @@ from bench.instructions import checkout_of
 from bench.peers import HOME, PEERS
 from bench.stores import STORES, new_url, read_words, redis_of, server_of
 
-FOLDER = Path(__file__).resolve().parent
+HERE = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")
-FLEETS = {
-    "plain": ("plain tasks, 250/s offered", Fleet(shape="plain")),
-    "customers": ("customers, 250/s offered", Fleet()),
-    "overload": ("customers, 1,000/s offered", Fleet(rate=1000)),
-    "few": ("backlog, 4 workers at 5 ms", Fleet(workers=4, slots=4, producers=0, backlog=3000, round_trip=0.005)),
-    "many": ("backlog, 32 workers at 5 ms", Fleet(workers=32, slots=4, producers=0, backlog=9000, round_trip=0.005)),
-    "groups": ("ordered groups, 250/s offered", Fleet(shape="groups")),
+PARTS = ("customers", "backlog", "overload", "idle", "peers")
+MEASURES: dict[str, tuple[str, Format]] = {
+    "throughput": ("throughput", rate),
+    "enqueue_time": ("enqueue", duration),
+    "round_trips_per_task": ("round trips per task", "{:.1f}".format),
 }
-PARTS = (*FLEETS, "idle", "peers")
+"""The label and the format of each reported field of ``Figures``."""
+RATE_STEP, MAX_RATE_STEPS, KEPT_UP_SHARE = 1.3, 5, 0.9
+"""The search for the highest throughput changes the offered rate by this factor, until the workers start or stop
+running this share of it."""
+OVERLOAD_TIME = 10.0
+
+Runs = Sequence[Figures]
 
 
 def taskmq_program(name: str, checkout: Path) -> Program:
     """Return the program that uses the package in this folder."""
-    return Program(name, [sys.executable, str(FOLDER / "with_taskmq.py")], {"PYTHONPATH": str(checkout)})
+    return Program(name, [sys.executable, str(HERE / "with_taskmq.py")], {"PYTHONPATH": str(checkout)})
 
 
 def node_program(name: str) -> Program:
@@ -48,7 +54,7 @@ def node_program(name: str) -> Program:
         folder.mkdir(parents=True, exist_ok=True)
         options = ["--silent", "--no-fund", "--no-audit", "--ignore-scripts", "--prefix", str(folder)]
         subprocess.run(["npm", "install", *options, *NODE_PACKAGES], check=True)
-    return Program(name, ["node", str(FOLDER / "with_node.js"), name], {"NODE_PATH": str(folder / "node_modules")})
+    return Program(name, ["node", str(HERE / "with_node.js"), name], {"NODE_PATH": str(folder / "node_modules")})
 
 
 def peer_programs(store: str) -> list[Program]:
@@ -56,7 +62,7 @@ def peer_programs(store: str) -> list[Program]:
     if store != "postgresql":
         return [node_program("groupmq")] if store == "redis" else []
     python = next(peer for peer in PEERS[store] if peer.name == "procrastinate").python()
-    procrastinate = Program("procrastinate", [python, str(FOLDER / "with_procrastinate.py")], {})
+    procrastinate = Program("procrastinate", [python, str(HERE / "with_procrastinate.py")], {})
     return [node_program("graphile-worker"), procrastinate]
 
 
@@ -84,57 +90,97 @@ class Benchmark:
         url = new_url(self.store) if program in self.programs else peer_url(self.store)
         return run_fleet(program, url, fleet, self.seconds)
 
-    def compare(self, title: str, fleet: Fleet, programs: Sequence[Program]) -> None:
+    def alternate(self, sides: Sequence[tuple[Program, Fleet]]) -> list[Runs]:
+        """Run the sides in turn, and return the runs of each."""
+        return list(zip(*([self.run(*side) for side in sides] for _ in range(self.rounds)), strict=True))
+
+    def report(self, row: str, field: str, runs: Runs, ratio_of: tuple[Runs, Runs] | None = None) -> None:
+        """Report a field of these runs, and its ratio between two series. ``{}`` in ``row`` is the field's label."""
+        label, format_figure = MEASURES[field]
+        figure, *sides = (Median([getattr(run, field) for run in series]) for series in (runs, *(ratio_of or ())))
+        if any(figure.rounds) or field == "throughput":  # SQLite has no round trips
+            ratio = sides[0].over(sides[1]) if sides and all(sides[1].rounds) else None
+            report(row.format(label), STORES[self.store], figure, format_figure, ratio)
+
+    def compare(self, title: str, fleet: Fleet, programs: Sequence[Program], fields: Sequence[str]) -> None:
         """Report each program's figures. A ratio is the working tree's figure divided by that program's."""
-        rounds = [[self.run(program, fleet) for program in programs] for _ in range(self.rounds)]
-        measures: list[tuple[str, str, Format]] = [("throughput", "throughput", rate)]
-        if fleet.producers:
-            measures.append(("enqueue_time", "enqueue", duration))
-        if self.store != "sqlite":
-            measures.append(("round_trips_per_task", "round trips", "{:.1f} a task".format))
-        for field, label, format_figure in measures:
-            ours, *peer_medians = (Median([getattr(run, field) for run in runs]) for runs in zip(*rounds, strict=True))
-            report(f"{title}: {label}", STORES[self.store], ours, format_figure)
-            for program, theirs in zip(programs[1:], peer_medians, strict=True):
-                ratio = ours.over(theirs) if all(theirs.rounds) else None
-                report(f"{title}: {label}, {program.name}", STORES[self.store], theirs, format_figure, ratio)
+        own_runs, *other_runs = self.alternate([(program, fleet) for program in programs])
+        for field in fields:
+            self.report(f"{title}: {{}}", field, own_runs)
+            for program, runs in zip(programs[1:], other_runs, strict=True):
+                self.report(f"{title}: {{}}, {program.name}", field, runs, (own_runs, runs))
 
-    def count_idle_claims(self, program: Program) -> float:
-        """Return the claims that one enqueue adds to those of an idle fleet."""
+    def measure_customers(self) -> None:
+        """Compare the tasks of customers with plain tasks, and with those of the other revision."""
+        sides = [(self.programs[0], Fleet(shape="plain")), *((program, Fleet()) for program in self.programs)]
+        plain_runs, own_runs, *other_runs = self.alternate(sides)
+        for field in MEASURES:
+            self.report("plain tasks: {}", field, plain_runs)
+            self.report("customers, relative to plain tasks: {}", field, own_runs, (own_runs, plain_runs))
+            for program, runs in zip(self.programs[1:], other_runs, strict=True):
+                self.report(f"customers: {{}}, {program.name}", field, runs, (own_runs, runs))
+
+    def measure_backlog(self) -> None:
+        """Measure few and many workers on a backlog, across a slower network."""
+        for workers, backlog in ((4, 3000), (32, 9000)) if self.store != "sqlite" else ():
+            fleet = Fleet(workers=workers, slots=4, producers=0, backlog=backlog, round_trip=0.005)
+            self.compare(f"{workers} workers on a backlog at 5 ms", fleet, self.programs, ["throughput"])
+
+    def find_maximum(self) -> Figures:
+        """Return the run with the highest throughput among several offered rates."""
+        fleet, runs, has_kept_up = Fleet(), list[Figures](), set[bool]()
+        while len(has_kept_up) < 2 and len(runs) < MAX_RATE_STEPS:
+            runs.append(self.run(self.programs[0], fleet))
+            keeps_up = runs[-1].throughput >= KEPT_UP_SHARE * fleet.rate
+            has_kept_up.add(keeps_up)
+            fleet = fleet._replace(rate=round(fleet.rate * RATE_STEP if keeps_up else fleet.rate / RATE_STEP))
+        return max(runs, key=lambda run: run.throughput)
+
+    def measure_overload(self) -> None:
+        """Measure the throughput while twice the maximum is offered, and directly afterwards."""
+        best_run = self.find_maximum()
+        maximum = round(best_run.throughput)
+        overload = Fleet(rate=2 * maximum, warm_up_time=OVERLOAD_TIME)
+        recovery = overload._replace(warm_up_rate=overload.rate, rate=maximum // 2)
+        self.report("customers: highest {}", "throughput", [best_run])
+        all_runs = self.alternate([(self.programs[0], fleet) for fleet in (overload, recovery)])
+        for title, runs in zip(("twice that rate offered", "half of it offered afterwards"), all_runs, strict=True):
+            self.report(f"{title}: {{}}", "throughput", runs, (runs, [best_run] * self.rounds))
+
+    def measure_idle(self) -> None:
+        """Count the claims that one enqueue adds to those of an idle fleet."""
         fleet = Fleet(shape="groups", producers=1, rate=10, backlog=1)
-        idle, active = self.run(program, fleet._replace(producers=0)), self.run(program, fleet)
-        return max(0, active.claim_rate - idle.claim_rate) / (active.enqueue_rate or fleet.rate)
+        for program in self.programs:
+            idle_runs, active_runs = self.alternate([(program, fleet._replace(producers=0)), (program, fleet)])
+            pairs = zip(idle_runs, active_runs, strict=True)
+            claims = Median([max(0, run.claim_rate - idle.claim_rate) / run.enqueue_rate for idle, run in pairs])
+            suffix = "" if program is self.programs[0] else f", {program.name}"
+            report(f"claims per enqueue among 16 idle workers{suffix}", STORES[self.store], claims, "{:.1f}".format)
 
-    def measure(self, part: str) -> None:
-        """Run and report one of ``PARTS``."""
-        if part in FLEETS:
-            self.compare(*FLEETS[part], self.programs)
-        elif part == "idle":
-            for program in self.programs:
-                claims = Median([self.count_idle_claims(program) for _ in range(self.rounds)])
-                row = f"16 idle workers: claims per enqueue, {program.name}"
-                report(row, STORES[self.store], claims, "{:.1f}".format)
-        elif peers := peer_programs(self.store):
-            self.compare(*FLEETS["groups"], [self.programs[0], *peers])
+    def measure_peers(self) -> None:
+        """Compare ordered groups with those of the other libraries."""
+        if peers := peer_programs(self.store):
+            programs = [self.programs[0], *peers]
+            self.compare("ordered groups", Fleet(shape="groups"), programs, ["throughput", "enqueue_time"])
 
 
 def main() -> None:
     """Measure the named stores, or all."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*", metavar="STORE")
-    parser.add_argument("--parts", nargs="+", choices=PARTS, default=[part for part in PARTS if part != "groups"])
+    parser.add_argument("words", nargs="*", metavar="WORD")
     parser.add_argument("--against", metavar="REV", help="a commit to compare this tree with")
     parser.add_argument("--rounds", type=int, default=1)
     arguments = parser.parse_args()
-    stores, milliseconds = read_words(arguments.words, 5000, STORES)
+    parts = [word for word in arguments.words if word in PARTS] or PARTS
+    stores, milliseconds = read_words([word for word in arguments.words if word not in PARTS], 5000, STORES)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the running fleet is stopped too
     with ExitStack() as stack:
-        programs = [taskmq_program("taskmq", FOLDER.parent.parent)]
+        programs = [taskmq_program("taskmq", HERE.parent.parent)]
         if arguments.against:
             programs.append(taskmq_program(arguments.against, stack.enter_context(checkout_of(arguments.against))))
         for store in stores:
-            for part in arguments.parts:
-                Benchmark(store, programs, milliseconds / 1000, arguments.rounds).measure(part)
+            for part in parts:
+                getattr(Benchmark(store, programs, milliseconds / 1000, arguments.rounds), f"measure_{part}")()
 
 
 if __name__ == "__main__":

@@ -15,13 +15,16 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.counting_proxy import CountingProxy
+from bench.fleet.network import Network
 
-START_TIMEOUT, WARM_UP_TIME = 120.0, 3.0
+START_TIMEOUT = 120.0
 
 
 class Fleet(NamedTuple):
-    """A workload. ``rate`` is the tasks that all producers offer each second, and ``limit`` is that of a customer."""
+    """A workload. ``rate`` is the tasks that all producers offer each second, and ``limit`` is that of a customer.
+
+    The first ``warm_up_time`` seconds are not measured. ``warm_up_rate`` replaces ``rate`` during that time.
+    """
 
     shape: str = "customers"
     workers: int = 16
@@ -31,6 +34,8 @@ class Fleet(NamedTuple):
     backlog: int = 150
     round_trip: float = 0.001
     limit: int = 2
+    warm_up_time: float = 5.0
+    warm_up_rate: int | None = None
 
 
 class Program(NamedTuple):
@@ -56,21 +61,19 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float) -> Figur
     with ExitStack() as stack:
         log = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskmq-fleet-"))) / "events"
         log.touch()
-        proxy = None if url.startswith("sqlite") else stack.enter_context(closing(CountingProxy(url, exact=False)))
-        settings = json.dumps({**fleet._asdict(), "url": proxy.url if proxy else url, "log": str(log)})
+        network = None if url.startswith("sqlite") else stack.enter_context(closing(Network(url)))
+        settings = json.dumps({**fleet._asdict(), "url": network.url if network else url, "log": str(log)})
         environment = {**os.environ, **program.environment}
         subprocess.run([*program.command, "fill", settings], env=environment, check=True)
-        with subprocess.Popen([*program.command, "run", settings], env=environment, process_group=0) as process:
+        with subprocess.Popen([*program.command, "run", settings], env=environment, start_new_session=True) as process:
             try:
                 _wait_for_events(process, log, "ready", fleet.workers + fleet.producers)
                 _wait_for_events(process, log, "end", min(fleet.backlog, fleet.workers * fleet.slots))
-                if proxy:
-                    proxy.delay = fleet.round_trip
+                if network:
+                    network.delay = fleet.round_trip
                 log.with_suffix(".start").touch()
-                time.sleep(WARM_UP_TIME)
-                began = time.time()
-                round_trips = proxy.count(lambda: time.sleep(seconds)) if proxy else 0
-                time.sleep(max(0, began + seconds - time.time()))
+                time.sleep(fleet.warm_up_time)
+                began, round_trips = time.time(), _count_round_trips(network, seconds)
                 if process.poll() is not None:
                     raise RuntimeError(f"a process of {program.name} has failed; see its output above")
             finally:
@@ -79,6 +82,12 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float) -> Figur
     if violations := count_violations(events, fleet):
         raise RuntimeError(f"{program.name} has run tasks wrongly: {dict(violations)}")
     return _figures([event for event in events if 0 <= float(event[1]) - began < seconds], seconds, round_trips)
+
+
+def _count_round_trips(network: Network | None, seconds: float) -> int:
+    before = network.round_trips if network else 0
+    time.sleep(seconds)
+    return network.round_trips - before if network else 0
 
 
 def _wait_for_events(process: subprocess.Popen[bytes], log: Path, event: str, count: int) -> None:

@@ -6,17 +6,20 @@ Each customer has orders of three steps. In the shape "groups", each customer ha
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import itertools
 import json
 import os
 import random
+import signal
 import sys
 import time
 import traceback
 from collections.abc import Callable, Iterator
 
 CUSTOMERS, STEPS_PER_ORDER = 1000, 3
+PR_SET_PDEATHSIG = 1
 MAX_LAG = 0.5
 """The seconds by which a producer may fall behind before it omits enqueues."""
 SETTINGS = json.loads(sys.argv[2])
@@ -55,13 +58,25 @@ def produce(number: int, enqueue: Callable[[str, int], object]) -> None:
     while not os.path.exists(f"{SETTINGS['log']}.start"):
         time.sleep(0.1)
     enqueue_at = time.monotonic()
+    warm_up_end = enqueue_at + SETTINGS["warm_up_time"]
     for order, step in steps:
-        enqueue_at += random.expovariate(SETTINGS["rate"] / SETTINGS["producers"])
+        rate = (time.monotonic() < warm_up_end and SETTINGS["warm_up_rate"]) or SETTINGS["rate"]
+        enqueue_at += random.expovariate(rate / SETTINGS["producers"])
         time.sleep(max(0, enqueue_at - time.monotonic()))
         began = time.monotonic()
         enqueue(order, step)
         record("enqueue", time.monotonic() - began)
         enqueue_at = max(enqueue_at, began - MAX_LAG)
+
+
+def _begin_session() -> None:
+    """Move this process to a new session, and let it die with its parent.
+
+    Linux may divide the CPU time equally among sessions, and each backend of PostgreSQL is one. In a single session,
+    the whole fleet would get the share of one backend.
+    """
+    os.setsid()
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def run_processes(run_worker: Callable[[int], None], run_producer: Callable[[int], None]) -> None:
@@ -71,6 +86,7 @@ def run_processes(run_worker: Callable[[int], None], run_producer: Callable[[int
         for number in range(count):
             if not os.fork():
                 try:
+                    _begin_session()
                     run(number)
                 finally:
                     traceback.print_exc()

@@ -42,6 +42,19 @@ def _is_closed_by_peer(connection: socket.socket) -> bool:
     return bool(poller.poll(0))
 
 
+def proxied_url(url: str, port: int) -> tuple[str, str]:
+    """Return a store's URL through a proxy on this loopback port, and the path of the store's Unix socket."""
+    parts = urlsplit(url)
+    options = {name: values[0] for name, values in parse_qs(parts.query).items()}
+    if parts.scheme == "unix":
+        return f"redis://127.0.0.1:{port}/0?{urlencode(options)}", parts.path
+    if parts.scheme == "postgresql":
+        socket_path, options["sslmode"] = f"{options.pop('host')}/.s.PGSQL.5432", "disable"
+    else:
+        socket_path = options.pop("unix_socket")
+    return f"{parts.scheme}://{parts.username}@127.0.0.1:{port}{parts.path}?{urlencode(options)}", socket_path
+
+
 class CountingProxy:
     """Forwards a loopback port to the Unix socket in a store's URL. ``url`` leads to the same store through it.
 
@@ -55,22 +68,9 @@ class CountingProxy:
         self._clients: set[socket.socket] = set()
         self._mutex = threading.Lock()
         self._listener = socket.create_server(("127.0.0.1", 0))
-        parts = urlsplit(url)
-        options = {name: values[0] for name, values in parse_qs(parts.query).items()}
-        address = f"127.0.0.1:{self._listener.getsockname()[1]}"
-        self._parser: Callable[[Callable[[], None]], Parser] | None = None
-        if parts.scheme == "unix":
-            self._socket, base = parts.path, f"redis://{address}/0"
-        else:
-            base = f"{parts.scheme}://{parts.username}@{address}{parts.path}"
-            if parts.scheme == "postgresql":
-                self._socket, self._parser = f"{options.pop('host')}/.s.PGSQL.5432", _postgresql
-                options["sslmode"] = "disable"
-            else:
-                self._socket, self._parser = options.pop("unix_socket"), _mysql
-        if not exact:
-            self._parser = None
-        self.url = f"{base}?{urlencode(options)}"
+        self.url, self._socket = proxied_url(url, self._listener.getsockname()[1])
+        parsers = {"unix": None, "postgresql": _postgresql}
+        self._parser = parsers.get(urlsplit(url).scheme, _mysql) if exact else None
         threading.Thread(target=self._accept, name="counting-proxy", daemon=True).start()
 
     def close(self) -> None:
