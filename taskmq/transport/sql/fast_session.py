@@ -38,6 +38,14 @@ class UnlockedStatements(Protocol):
         """Prevent deletion of these queues until the transaction ends."""
         ...
 
+    def publish_unlocked(self, messages: Sequence[Message], *, appends: bool) -> Promise[bool]:
+        """Store tasks with distinct ids and keys, if their queues meet the conditions in operations/appending.py.
+
+        Without ``appends``, the tasks must be plain. The result is False, and nothing is stored, if the conditions fail
+        or a task id or key exists. An engine without ``FastStatements`` accepts only what passes ``is_simple_append``.
+        """
+        ...
+
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         """Return the queues' rows without locking them, and which of these task ids exist."""
         ...
@@ -57,14 +65,6 @@ class UnlockedStatements(Protocol):
 
 class FastStatements(Protocol):
     """Statements that check their own conditions, using the server's current time (see operations/fast_path.py)."""
-
-    def publish_unlocked(self, messages: Sequence[Message], *, appends: bool) -> Promise[bool]:
-        """Store tasks with distinct ids and keys, if their queues meet the conditions in operations/appending.py.
-
-        Without ``appends``, the tasks must be plain. The result is False, and nothing is stored, if the conditions fail
-        or a task id or key exists.
-        """
-        ...
 
     def extend_distinct(self, items: Sequence[Renewal]) -> Promise[list[Renewed]]:
         """Renew the leases of distinct tasks, as operations/leases.py does."""

@@ -52,7 +52,7 @@ def lost_during(side, location, call, *, in_request, mark=MARK):
         with App(f"{url}read_timeout=3&timeout=0.1") as app:
             app.store._engine.restart = 0  # a lost process does not repeat its call
             if not isinstance(side, Mariadb):
-                app.store._engine._stalled_sessions.check_in_background = lambda: None
+                app.store._engine._stalled_sessions.check_in_background = lambda _: None
 
             def call_and_fail():
                 with suppress(TaskMQError):

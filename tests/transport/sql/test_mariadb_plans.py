@@ -95,6 +95,20 @@ def test_operations_read_bounded_rows_in_large_table(filled: tuple[MariadbServer
         assert sum(read.values()) > rounds * batch, "nothing was counted"
 
 
+def test_heads_of_many_lists_read_only_their_first_rows(filled: tuple[MariadbServer, str, Store]) -> None:
+    server, database, _ = filled
+    long_lanes = [-handler_id for (handler_id,) in server.execute("SELECT handler_id FROM taskmq_handlers", database)]
+    depths = dict.fromkeys(long_lanes, 3) | dict.fromkeys(range(1_005_000, 1_005_010), 2)
+    separate_rows = [row for lane in depths for row in server.execute(statements.heads({lane: depths[lane]}), database)]
+    rows: list[Any] = []
+
+    def read_heads(store: Any) -> None:
+        rows.extend(store._engine.read(lambda queries: queries.query(statements.heads(depths))))
+
+    assert sum(rows_read(server, database, read_heads).values()) < 200
+    assert sorted(rows) == sorted(separate_rows) != []
+
+
 SEQS, KEYS = seq_table((1001, 1002)), records(("seq", "position", "run"), [(1001, 0, 0), (1002, 1, 0)])
 NAMES = {"namespace": "default", "names": ["plain"], "now": 0}
 ONE_HEAD = statements.heads({77: 10}).replace("77", "%s")

@@ -1,7 +1,7 @@
 """The MySQL and MariaDB engine. The base class is in ``networked``.
 
-There are no notifications between processes. An idle worker polls every 40 ms, which costs the server 0.1 ms each time.
-Enqueueing in the worker's own process wakes it immediately.
+There are no notifications between processes. An idle worker polls every 40 ms. Enqueueing in the worker's own process
+wakes it immediately.
 """
 
 from __future__ import annotations
@@ -59,8 +59,10 @@ SETUP = (
     "SET SESSION net_read_timeout={still}, net_write_timeout={still}",  # for a client that stops within a packet
 )
 # A poll is a few index lookups, but materialized as a temporary table it would scan all ready tasks.
+# The cache of a subquery is another temporary table, and no subquery here is repeated with the same values.
 MARIADB = (
-    "SET SESSION optimizer_switch='exists_to_in=off,materialization=off,semijoin=off', idle_transaction_timeout={still}"
+    "SET SESSION optimizer_switch='exists_to_in=off,materialization=off,semijoin=off,subquery_cache=off', "
+    "idle_transaction_timeout={still}"
 )
 IDLE_SESSION_TIMEOUT = 30
 MYSQL = f"SET SESSION optimizer_switch='materialization=off,semijoin=off', wait_timeout={IDLE_SESSION_TIMEOUT}"

@@ -18,7 +18,7 @@ from typing import Any
 
 from taskmq.policy.order import SEQ
 from taskmq.transport.limit_encoding import plain_key
-from taskmq.transport.sql.constants import KEYS_PER_READ, SHARED_BATCH
+from taskmq.transport.sql.constants import KEYS_PER_READ
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import numbers
 from taskmq.transport.sql.mysql.packet import Sent
@@ -40,12 +40,12 @@ class Prefetch:
         self._codes: dict[int, str] = {}
         """The partitions from which the claim may take tasks, by id."""
 
-    def read_due_tasks_and_turns(self, queues: Sequence[QueueRow], now: int) -> None:
+    def read_due_tasks_and_turns(self, queues: Sequence[QueueRow], now: int, max_due: int) -> None:
         """Run the first round trip."""
         cache = self._cache
         size = self._claim_limit + len({task.lane for task in cache.running.values()}) + SPARE_PARTITIONS
         due_ids = [queue.queue_id for queue in queues if queue.due_at is not None and queue.due_at <= now]
-        due = {queue_id: self._defer(statements.DUE_TASKS, (queue_id, now, SHARED_BATCH)) for queue_id in due_ids}
+        due = {queue_id: self._defer(statements.DUE_TASKS, (queue_id, now, max_due)) for queue_id in due_ids}
         active_ids = [queue.queue_id for queue in queues if queue.flows and not queue.paused]
         turns = {queue_id: self._defer(statements.PARTITIONS_IN_TURN, (queue_id, size, 0)) for queue_id in active_ids}
         self._send()

@@ -15,16 +15,17 @@ ids. Enqueueing a hundred tasks therefore reaches half the rate of a bare INSERT
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar, Self, cast
 
 import msgspec
 from msgspec.structs import astuple
 
 from taskmq._utils.randomness import system_random
+from taskmq.message import Message
 from taskmq.policy.due_keys import max_keys
 from taskmq.transport.reconnect import KeyInUse
 from taskmq.transport.sql.base_session import LOAD_RATES
-from taskmq.transport.sql.constants import IMMEDIATELY, RATED
+from taskmq.transport.sql.constants import DUE, IMMEDIATELY, RATED
 from taskmq.transport.sql.fast_session import CallStatements, FastStatements, Promise, UnlockedStatements
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, numbers, records, seq_table
@@ -36,6 +37,7 @@ from taskmq.transport.sql.networked.large_bodies import Rows, add_large_bodies
 from taskmq.transport.sql.networked.read_ahead import Row
 from taskmq.transport.sql.networked.session import NetworkedSession, Statements
 from taskmq.transport.sql.operations.checkpoint_values import read_values
+from taskmq.transport.sql.operations.publish import handler_of, new_task
 from taskmq.transport.sql.operations.queue_state import known_handlers, limited_ids
 from taskmq.transport.sql.rows import (
     RARELY_SET,
@@ -47,6 +49,7 @@ from taskmq.transport.sql.rows import (
     DueList,
     Ending,
     Entry,
+    InsertTarget,
     KeyRow,
     LimitRow,
     NewTask,
@@ -54,6 +57,7 @@ from taskmq.transport.sql.rows import (
     ParkedList,
     ParkedRow,
     PartitionRow,
+    Position,
     QueueRow,
     Renewal,
     Success,
@@ -69,11 +73,23 @@ LIMITS_GUARD, NEW_QUEUES_GUARD = "", "*"
 _KEY, _LIMIT_KEY = ("queue_id", "idem_key"), ("namespace", "limit_key")
 
 
-class _LastSeq(int):
-    """Stands for the seq that an earlier statement of the same packet has drawn."""
+class _Expression(int):
+    """Stands for a number that an earlier statement of the same packet has set."""
+
+    text: str
+
+    def __new__(cls, text: str) -> Self:
+        expression = super().__new__(cls, 1)
+        expression.text = text
+        return expression
 
     def __str__(self) -> str:
-        return "LAST_INSERT_ID()"
+        return self.text
+
+
+_LAST_SEQ, _NOW, _HANDLER_ID = map(_Expression, ("LAST_INSERT_ID()", "@now", "@handler_id"))
+_TARGET = InsertTarget(_Expression("@queue_id"), _Expression("@aging_us"), _HANDLER_ID)
+_DELETE_LAST_SEQ = statements.OLD_SEQS.format(seq_table([_LAST_SEQ]))
 
 
 class MysqlSession(NetworkedSession):
@@ -187,7 +203,7 @@ class MysqlSession(NetworkedSession):
         prefetch = Prefetch(self._defer, self.send, self._cache, claim_limit)
         handler_ids = [limited_ids(known_handlers(queue.handlers)) for queue in queues if queue.limited]
         self._due_lists = {ids: self.due_lists(ids, max_keys(claim_limit)) for ids in handler_ids}
-        prefetch.read_due_tasks_and_turns(queues, self.now())
+        prefetch.read_due_tasks_and_turns(queues, self.now(), self.batch)
         prefetch.read_partitions()
         prefetch.read_ready_lists(queues, takes_runs=self._expected.runs)
         order_heads = prefetch.ask_for_order_heads(self.namespace)
@@ -245,8 +261,24 @@ class MysqlSession(NetworkedSession):
         if count != 1 or self.caller is not None:
             return self.next_seqs(count)
         self._defer(statements.NEW_SEQS.format("()"))
-        self._defer(statements.OLD_SEQS.format(seq_table([_LastSeq()])))
-        return [_LastSeq()]
+        self._defer(_DELETE_LAST_SEQ)
+        return [_LAST_SEQ]
+
+    def publish_unlocked(self, messages: Sequence[Message], *, appends: bool) -> Promise[bool]:
+        (message,) = messages
+        handler, version, keyed = handler_of(message)
+        parameters: dict[str, Any] = {"namespace": self.namespace, "queue": message.queue, "id": message.id}
+        parameters |= {"handler": handler, "version": version, "keyed": int(keyed)}
+        now = statements.CLOCK if self.fixed_time is None else self.fixed_time
+        self.keep_queues([message.queue])
+        self._defer(statements.FIND_TARGET.format(now=now), parameters)
+        self._defer(statements.DRAW_SEQ_IF_TARGET)
+        self._defer(_DELETE_LAST_SEQ)
+        row = astuple(new_task(_TARGET, message, _LAST_SEQ, Position(None, DUE, _HANDLER_ID), _NOW, _NOW))
+        statement = statements.APPEND_IF_TARGET.format(", ".join(map(_placeholder, row)))
+        stored = self._defer(statement, [value for value in row if isinstance(value, str)])
+        self._defer(statements.COUNT_IF_TARGET, (message.priority, system_random.choice(self.slots)))
+        return lambda: stored.rowcount > 0
 
     def add_deltas(self, rows: Sequence[CountRow]) -> None:
         if rows:

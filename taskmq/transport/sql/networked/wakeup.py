@@ -81,7 +81,8 @@ class Waiters:
         self, queues: Collection[str], stamp: int, next_due: int | None, duration: float, *, emptied: bool, won: bool
     ) -> None:
         """Record the result of a claim. ``stamp`` is that of its queues from before the claim."""
-        self._last_claim = _LastClaim(queues, stamp, next_due or NEVER, time.monotonic()) if emptied else None
+        due = NEVER if next_due is None else next_due  # an appended task is due at 0
+        self._last_claim = _LastClaim(queues, stamp, due, time.monotonic()) if emptied else None
         if won or queues != self._claimed_queues:
             self._start_count, self._is_on_standby = None, False
         self._claimed_queues, self._claim_duration = queues, duration

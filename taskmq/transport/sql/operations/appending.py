@@ -46,6 +46,12 @@ def may_append(messages: Sequence[Message]) -> bool:
     )
 
 
+def is_simple_append(message: Message) -> bool:
+    """Return whether a message that passes ``may_append`` is stored as due now, and has no key and no time options."""
+    options = (message.key, message.run_after, message.expires, message.deadline)
+    return not is_plain(message) and all(option is None for option in options)
+
+
 def publish_unlocked(session: Session, messages: Sequence[Message]) -> list[Receipt] | None:
     """Store messages that pass ``are_plain`` or ``may_append``. Return None, storing nothing, if they need the lock."""
     statements = session.unlocked_statements

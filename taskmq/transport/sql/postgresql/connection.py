@@ -162,7 +162,7 @@ class PgEngine(ServerEngine[PipelineConnection]):
 
     def _allow(self, connection: PipelineConnection, seconds: float) -> None:
         connection.exchanger.limit = seconds
-        connection.exchanger.on_overdue = lambda: None  # only a transaction waits for the locks of others
+        connection.exchanger.on_overdue = lambda _: None  # only a transaction waits for the locks of others
 
     def _undo(self, connection: PipelineConnection) -> None:
         try:

@@ -3,7 +3,9 @@
 NOTIFY takes a server-wide lock at commit and wakes every listener. Notifying on every enqueue costs 16 processes a
 quarter of their throughput, and more than half if 16 listeners are present. Each process therefore notifies outside
 the transaction, in the round trip of its COMMIT. During a burst of writes it notifies at most once every 25 ms, and
-combines the other notifications into one at the end of that interval.
+combines the other notifications into one at the end of that interval. An appended task sends none if an earlier one
+still awaits promotion (``NOTIFY_IF_FIRST`` in fast_statements.py). Finished tasks are reported at most every 250 ms,
+by all listening processes together.
 
 Correctness does not depend on notifications. A waiter polls once a second anyway, and every 50 ms while its process
 cannot listen.
@@ -21,6 +23,7 @@ import uuid
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from hashlib import blake2b
+from math import inf
 
 import psycopg
 
@@ -53,6 +56,8 @@ class Listener:
         self.token = uuid.uuid4().hex[:12]
         self.ping_interval: float | None = None
         """Seconds between checks of the idle connection. None means the connection's read timeout."""
+        self.finished_at: dict[str, float] = {}
+        """The monotonic time at which any process has last reported finished tasks, by channel."""
         self._connect = connect
         self._waiters: dict[str, Waiters] = {}
         """The waiters for each channel."""
@@ -124,7 +129,9 @@ class Listener:
                     continue
                 name = notice.relname.decode()
                 queues = notified.setdefault(name, set())
-                if names != ENDED:
+                if names == ENDED:
+                    self.finished_at[name] = time.monotonic()
+                else:
                     notified[name] = None if queues is None or not names else queues | set(names.split(","))
             for name, queues in notified.items():
                 self._waiters[name].signal(queues)
@@ -148,10 +155,11 @@ class Notifier:
         self._send = send
         self._name = name
         self._token = "-" if listener is None else listener.token
+        self._finished_at = {} if listener is None else listener.finished_at
         self._mutex = threading.Lock()
         # The monotonic times of the last separate notification, the oldest pending queue, the last notice for queues,
-        # the last write, and the last notice for finished tasks.
-        self._last = self._pending_since = self._last_notice = self._last_write = self._last_finished = float("-inf")
+        # and the last write.
+        self._last = self._pending_since = self._last_notice = self._last_write = -inf
         self._pending_queues: set[str] | None = set()
         """The queues that are not announced yet, or None for all queues."""
         self._timer: threading.Timer | None = None
@@ -178,9 +186,9 @@ class Notifier:
         with self._mutex:
             now = time.monotonic()
             if not queues:
-                if now < self._last_finished + FINISHED_NOTIFY_INTERVAL:
+                if now < self._finished_at.get(self._name, -inf) + FINISHED_NOTIFY_INTERVAL:
                     return None
-                self._last_finished = now
+                self._finished_at[self._name] = now
                 return self._name, f"{self._token} {ENDED}"
             previous, self._last_write = self._last_write, now
             if now < min(previous + BURST_GAP, max(self._last, self._last_notice) + NOTIFY_INTERVAL):

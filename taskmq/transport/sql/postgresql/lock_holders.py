@@ -2,7 +2,8 @@
 
 ``idle_in_transaction_session_timeout`` covers only the time between requests. In the middle of a pipeline, the server
 waits without a limit for the rest of a request, or for the client to read a response. Other processes therefore end
-such a session: workers during maintenance, and any process whose own write is overdue.
+such a session: the worker that does maintenance, and any process that has waited as long as a session may stall. An
+earlier search in every process would add load to a server that is merely overloaded.
 
 Each statement on taskmq's own connections begins with a comment (``session_tag``). The comment tells these sessions
 from all others, also behind a pooler, and states how long the session may keep others waiting.
@@ -17,6 +18,7 @@ import logging
 import threading
 import time
 from contextlib import suppress
+from math import inf
 from typing import NamedTuple
 
 from taskmq.errors import TaskMQError
@@ -47,6 +49,8 @@ FROM sessions WHERE CASE WHEN pid IN (SELECT holder FROM waits) THEN cardinality
   ELSE timeout IS NOT NULL AND xact_start IS NOT NULL AND wait_event_type='Client' AND age>1 END
 """
 TERMINATE = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid=%s AND {_TAG}<={_AGE}"
+IS_WAITING_SESSION = f"wait_event_type='Lock' AND {_TAG} IS NOT NULL"
+"""The condition that a row of ``pg_stat_activity`` is a session of taskmq that waits for a lock."""
 
 
 def session_tag(timeout: int) -> bytes:
@@ -111,17 +115,19 @@ class StalledSessions:
         self._run = run
         self._timeout = timeout
         self._checking = threading.Lock()
-        self._checked_at = time.monotonic()
+        self._checked_at, self._maintained_at = time.monotonic(), -inf
         self._reported_pids: set[int] = set()
 
     def check_if_due(self) -> None:
         """End stalled sessions, unless they were looked for recently."""
+        self._maintained_at = time.monotonic()
         if self._begin_check(MAINTENANCE_INTERVAL):
             self._check()
 
-    def check_in_background(self) -> None:
+    def check_in_background(self, waited_seconds: float) -> None:
         """Like ``check_if_due``, for a caller that waits for an overdue response and must keep watching for it."""
-        if self._begin_check(PROBE_INTERVAL / 2):
+        does_maintenance = time.monotonic() - self._maintained_at < self._timeout + MAINTENANCE_INTERVAL
+        if (does_maintenance or waited_seconds >= self._timeout) and self._begin_check(PROBE_INTERVAL / 2):
             try:
                 threading.Thread(target=self._check, name="taskmq-locks", daemon=True).start()
             except RuntimeError:  # no thread can be started

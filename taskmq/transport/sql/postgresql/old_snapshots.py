@@ -12,6 +12,7 @@ from collections.abc import Collection, Sequence
 from math import inf
 
 from taskmq.transport.sql.postgresql.bookmarks import WRITE_BOOKMARKS
+from taskmq.transport.sql.postgresql.lock_holders import IS_WAITING_SESSION
 from taskmq.transport.sql.postgresql.pipeline import Run, Sent
 from taskmq.transport.sql.postgresql.statements import DELETE_IDLE_LIMITS, LOCK_LIMITS
 from taskmq.transport.sql.postgresql.variants import Mode
@@ -28,12 +29,14 @@ CLEANUP_INTERVAL, MAX_CLEANUP_SHARE = 5.0, 0.01
 TRANSACTIONS_PER_BOOKMARK = 12
 
 # A session without a database sends WAL to a replica, whose snapshots it reports under hot_standby_feedback.
+# A wait of taskmq for a lock ends by itself, and bookmarks would only lengthen it.
 OLDEST_SNAPSHOT = f"""
 SELECT txid_snapshot_xmax(txid_current_snapshot()), CASE WHEN {IS_USABLE} THEN greatest(0,
   (SELECT max(age(xmin)) FROM pg_get_replication_slots()),
   (SELECT max(age(transaction)) FROM pg_prepared_xacts WHERE database=current_database()),
   (SELECT max(greatest(age(backend_xmin), age(backend_xid))) FROM pg_stat_get_activity(NULL)
-    WHERE datid IS NULL OR datid=(SELECT oid FROM pg_database WHERE datname=current_database()))) END
+    WHERE (datid IS NULL OR datid=(SELECT oid FROM pg_database WHERE datname=current_database()))
+      AND ({IS_WAITING_SESSION}) IS NOT TRUE)) END
 """
 """Returns the next transaction id, and the oldest snapshot's age in transactions, or NULL without bookmarks."""
 _DELETE_OBSOLETE = """

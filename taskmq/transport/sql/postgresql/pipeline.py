@@ -131,8 +131,8 @@ class Exchanger:
         """The read timeout in seconds."""
         self.should_abandon: Callable[[float], bool] | None = None
         """Called periodically with the start time of an overdue wait. Returns whether to abandon the connection."""
-        self.on_overdue: Callable[[], None] = lambda: None
-        """Called periodically during an overdue wait. It must return immediately."""
+        self.on_overdue: Callable[[float], None] = lambda _: None
+        """Called periodically with the seconds of an overdue wait. It must return immediately."""
         self.on_error: Callable[[], None] = lambda: None
         """Called when the server has rejected a statement."""
         self.current_mode: Callable[[], Mode] = lambda: Mode.UNSTAMPED
@@ -269,7 +269,7 @@ class Exchanger:
             passed = monotonic() - began
             if passed >= self.limit or (self.should_abandon is not None and self.should_abandon(began)):
                 break
-            self.on_overdue()
+            self.on_overdue(passed)
         raise psycopg.OperationalError(f"no answer for {monotonic() - began:.1f} s")
 
     def _next(self) -> Any:

@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
+from math import inf
 from typing import Any
 
 from taskmq.message import Message
@@ -24,7 +25,7 @@ from taskmq.policy.limits import MAX_PARKED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ
 from taskmq.queue import Limit
 from taskmq.transport.limit_encoding import join, part, with_terms
-from taskmq.transport.sql.constants import KEYS_PER_READ, RATED, SHARED_BATCH
+from taskmq.transport.sql.constants import KEYS_PER_READ, RATED
 from taskmq.transport.sql.networked.read_ahead import ReadAhead, Row
 from taskmq.transport.sql.operations.limit_rows import TIMER_TERMS
 from taskmq.transport.sql.operations.publish import handler_of
@@ -49,6 +50,8 @@ from taskmq.transport.sql.session import Expected
 
 TIMER_HORIZON = 2.0
 """Due tasks are prefetched from this many seconds before a queue's first timer, and for as long after the last."""
+HINT_VALIDITY = 0.1
+"""The seconds after which a queue with partitions or limits may have appended tasks, whatever was last seen of it."""
 SPARE_PARTITIONS = 8
 """How many more partitions are read than a claim and its settlements can use, to allow for promoted tasks."""
 _DUE_WIDTH, _TASK_WIDTH = len(DueTask._fields), len(TaskRow.__struct_fields__)
@@ -60,23 +63,30 @@ class QueueHints:
     def __init__(self) -> None:
         self.timers_at: dict[str, float] = {}
         """The monotonic time from which each queue may have due timers."""
+        self._expires_at: dict[str, float] = {}
         self.limited: dict[str, int] = {}
         self.runs = False
         """Whether this process has claimed a run."""
-        self.has_customers = False
-        """Whether this process has settled a task with an order and a customer."""
+        self.has_customers: bool | None = None
+        """Whether this process has seen a task with an order and a customer, or None before it has seen any task."""
 
     def update(self, rows: Sequence[QueueRow], now: int) -> None:
         """Remember the timers and limits of these queues."""
         clock = time.monotonic()
         for row in rows:
             self.limited[row.name] = row.limited
+            self._expires_at[row.name] = clock + HINT_VALIDITY if row.flows or row.limited else inf
             timers = [at for at in (row.due_at, row.unblock_at) if at is not None]
-            timer_at = clock + max(0, min(timers) - now) / 1e6 - TIMER_HORIZON if timers else float("inf")
+            timer_at = clock + max(0, min(timers) - now) / 1e6 - TIMER_HORIZON if timers else inf
             previous = self.timers_at.get(row.name, timer_at)
             # Keep prefetching for a while after a timer, even if the next one is far away.
             recent = clock - 2 * TIMER_HORIZON < previous < clock < timer_at
             self.timers_at[row.name] = previous if recent else timer_at
+
+    def may_have_due_timers(self, names: Sequence[str]) -> bool:
+        """Return whether one of these queues may have due tasks or partitions."""
+        clock = time.monotonic()
+        return any(min(self.timers_at.get(name, 0.0), self._expires_at.get(name, 0.0)) <= clock for name in names)
 
     def expect_timers(self, names: Sequence[str]) -> None:
         """Note that a transaction on these queues has set a timer."""
@@ -105,7 +115,6 @@ class Prefetch:
         """One settled delivery of each partition."""
         self._parameters = {
             **lock_parameters,
-            "max_due": SHARED_BATCH,
             "takes_runs": int(expected.runs),
             "has_limits": min(self._limited, 1),
             "joining_depth": min(
@@ -132,10 +141,10 @@ class Prefetch:
 
     def ask_with_lock(self) -> None:
         """Defer the queries for the first round trip."""
-        messages, clock = self._expected.messages, time.monotonic()
+        messages = self._expected.messages
         partitioned = [(message.queue, message.partition.code) for message in messages if message.partition]
         partitioned += [(message.queue, message.customer.code) for message in messages if message.customer]
-        may_have_due_timers = any(self._hints.timers_at.get(name, 0.0) <= clock for name in self._parameters["names"])
+        may_have_due_timers = self._hints.may_have_due_timers(self._parameters["names"])
         if self._claim_limit or partitioned or may_have_due_timers:
             self._request(queries.READY_LISTS)
         if self._claim_limit:
@@ -147,12 +156,12 @@ class Prefetch:
         if may_have_due_timers:
             self._request(queries.DUE_TASKS)
             self._request(queries.DUE_PARTITIONS)
-            if self._hints.has_customers:
+            if self._hints.has_customers is not False:
                 self._request(queries.CUSTOMERS_OF_DUE_TASKS)
         if self._settled_by_partition:
             seqs = integers(delivery.token or 0 for delivery in self._settled_by_partition)
             self._request(queries.PARTITIONS_OF_TASKS, seqs=seqs)
-            if self._hints.has_customers:
+            if self._hints.has_customers is not False:
                 self._request(queries.ORDERS_OF_TASKS, seqs=seqs)
                 self._request(queries.ORDER_HEADS, seqs=seqs)
             if self._hints.runs:
@@ -195,13 +204,16 @@ class Prefetch:
         for row in (*(self.rows(queries.PARTITIONS_OF_TASKS) or ()), *(self.rows(queries.ORDERS_OF_TASKS) or ())):
             cache.add_partition(row)
         cache.order_heads = {row[0]: TaskRow(*row) for row in self.rows(queries.ORDER_HEADS) or ()}
-        self._hints.has_customers |= any(task.customer for task in cache.running.values())
         for row in self.rows(queries.PARTITIONS_BY_CODE) or ():
             cache.by_code[row[:2]] = None if row[2] is None else row[2:]
         if (rows := self.rows(queries.DUE_PARTITIONS)) is not None:
             for queue_id, group in _group_rows(queue_ids, rows).items():
                 cache.blocked[queue_id] = [*filter(None, map(cache.add_partition, group))]
             self._fill_due(cache, queue_ids)
+        customers = [task.customer for task in cache.running.values()]
+        customers += [task.customer for tasks in cache.due.values() for task in tasks]
+        if customers and not self._hints.has_customers:
+            self._hints.has_customers = any(customers)
         if (rows := self.rows(queries.DUE_LISTS)) is not None:
             self.due_lists = []
             for group in _group_rows(queue_ids, rows).values():
@@ -212,7 +224,6 @@ class Prefetch:
         for row in self.rows(queries.DUE_TASKS) or ():
             task, queue_id = DueTask(*row[:_DUE_WIDTH]), row[_DUE_WIDTH]
             cache.add_due_task(queue_id, task)
-            self._hints.has_customers |= task.customer is not None
             if task.code is not None and cache.add_partition(row[_DUE_WIDTH:]) is None:
                 cache.by_code[queue_id, task.code] = None
         for row in self.rows(queries.CUSTOMERS_OF_DUE_TASKS) or ():

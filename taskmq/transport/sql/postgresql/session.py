@@ -165,7 +165,7 @@ class PgSession(PlainStatements, PgCallStatements, NetworkedSession):
         before = self._pending[:]
         commit = self._defer("COMMIT")
         if self._notice is not None:
-            self._defer(statements.NOTIFY, self._notice)
+            self._defer_notice(self._notice)
         upkeep = self._snapshots and self._snapshots.statements_after_commit(
             self.namespace, self._used_queues, self._begin_statements
         )
@@ -219,6 +219,7 @@ class PgSession(PlainStatements, PgCallStatements, NetworkedSession):
             "namespace": self.namespace,
             "names": sorted_names,
             "claim_limit": read_ahead,
+            "max_due": self.batch,
             "now": self.fixed_time,
         }
         locked, rows = self._lock(parameters, seqs)
