@@ -77,6 +77,25 @@ def test_steps_and_children_inherit_the_customer() -> None:
     assert places == {parent.name: ("!x", "shop"), "plain": ("shop", None), "ordered": ("!other", "shop")}
 
 
+@pytest.mark.parametrize(("defaults", "customer"), [("1.1", None), ("1.2", "shop")])
+def test_own_order_does_not_replace_the_inherited_customer(defaults: str, customer: str | None) -> None:
+    app = App("memory://", defaults=defaults)
+    ordered = app.task(name="ordered", ordered_by=lambda order: order)(lambda order: None)
+    batch = app.batch(name="batch", size=5, ordered_by="items")(lambda items: None)
+
+    @app.task(partition="shop")
+    def parent() -> list:
+        current().spawn("child", ordered.message("child"))
+        return [ordered.step("returned"), batch.step(1)]
+
+    with Sandbox(app) as sandbox:
+        parent.enqueue()
+        app.start(ordered.step("started"), partition="shop")
+        sandbox.run("1m")
+        customers = {task.partition: task.customer for task in app.tasks() if task.partition != "shop"}
+    assert customers == {"!child": customer, "!returned": customer, "!started": customer, "!items": None}
+
+
 def test_purging_a_customer_cancels_its_orders_and_clears_their_holds() -> None:
     app = App("memory://", queues={"default": QueueConfig(on_dead="hold")})
 

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from taskmq._config.defaults import Defaults
 from taskmq._utils.envelope import Envelope
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
@@ -29,8 +30,6 @@ class Heritage(NamedTuple):
     priority: int | None = None
     tags: Sequence[str] = ()
     headers: Mapping[str, str] = {}
-    is_customer: bool = False
-    """Whether the task has an order within ``partition``, which ordered steps and children then inherit."""
 
     @classmethod
     def of(cls, store: Store, delivery: Delivery, envelope: Envelope) -> Heritage:
@@ -43,7 +42,7 @@ class Heritage(NamedTuple):
             infos = store.partitions(delivery.queue, [code])
             settings: dict[str, Any] = {"weight": infos[0].weight, "max_running": infos[0].max_running} if infos else {}
             partition = Partition(code, **settings)
-        return cls(partition, delivery.priority, *_inherited_labels(envelope), delivery.ordered and code is not None)
+        return cls(partition, delivery.priority, *_inherited_labels(envelope))
 
     @classmethod
     def of_start(cls, fields: Fields) -> Heritage:
@@ -66,6 +65,14 @@ def has_own_priority(priority: int, default_priority: int, *, in_call: bool, in_
     return in_call or priority != default_priority or (in_handler and not default_priority)
 
 
+def takes_customer(handler: Any, defaults: Defaults) -> bool:
+    """Return whether a task with its own order inherits a customer. ``handler`` is None if its code is unknown.
+
+    The tasks of a batch handler do not, because an order within a customer starts one task at a time.
+    """
+    return defaults.combines_partition_and_order and not getattr(handler, "batch_size", 0)
+
+
 def _merge_headers(inherited: Mapping[str, str], own_headers: Mapping[str, str], tags: list[str]) -> dict[str, str]:
     """Return a task's own and inherited headers, without the longest inherited ones if they exceed the size limit."""
     headers = {**inherited, **own_headers}
@@ -80,11 +87,11 @@ def _merge_headers(inherited: Mapping[str, str], own_headers: Mapping[str, str],
     return headers
 
 
-def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Message:
+def inherit(message: Message, heritage: Heritage, *, sets_priority: bool, takes_customer: bool = False) -> Message:
     """Return the message with the inherited options that its handler or call has not set.
 
-    Tags and headers are inherited one by one. A debounced message keeps the ordered partition that its key stands
-    for.
+    Tags and headers are inherited one by one. A message with an order, or with a debounce key that stands for one,
+    keeps that order, and with ``takes_customer`` gets the inherited partition as its customer.
     """
     if heritage.tags or heritage.headers:
         envelope = decode_envelope(message.body)
@@ -98,7 +105,7 @@ def inherit(message: Message, heritage: Heritage, *, sets_priority: bool) -> Mes
     has_order = message.debounce is not None or (message.partition is not None and message.partition.ordered)
     return replace(
         message,
-        customer=message.customer or (heritage.partition if has_order and heritage.is_customer else None),
+        customer=message.customer or (heritage.partition if has_order and takes_customer else None),
         partition=message.partition or (heritage.partition if message.debounce is None else None),
         priority=message.priority if sets_priority or heritage.priority is None else heritage.priority,
     )

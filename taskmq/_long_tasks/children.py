@@ -216,7 +216,13 @@ class Children:
             raise InvalidArgument(f"child {name!r} is debounced, so it could share a task with other calls: enqueue it")
         if message.partition is not None and message.partition.ordered:
             self._reject_deadlock(name, message.queue, message.partition.code)
-        message = inherit(message, self._heritage, sets_priority=journal.runtime.spawner.sets_priority(message))
+        spawner = journal.runtime.spawner
+        message = inherit(
+            message,
+            self._heritage,
+            sets_priority=spawner.sets_priority(message),
+            takes_customer=spawner.takes_customer(message),
+        )
         envelope = replace(decode_envelope(message.body), parent=journal.delivery.id)
         task_id = (child_id or new_id()) if envelope.external_id is None else message.id
         return replace(message, id=task_id, body=encode_envelope(envelope))

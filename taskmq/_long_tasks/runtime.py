@@ -65,6 +65,10 @@ class Spawner(Protocol):
         """Return whether a child's result matches the return type of its handler, or that handler is unknown."""
         ...
 
+    def takes_customer(self, message: Message) -> bool:
+        """Return whether the message inherits a customer if it has its own order."""
+        ...
+
     def sets_priority(self, message: Message) -> bool:
         """Return whether the message's handler or call has chosen its priority."""
         ...

@@ -86,6 +86,7 @@ class Call:
     * ``order``: Its position in the order of creation.
     * ``number``: Its number in ``workflow``, once it belongs to one.
     * ``sets_priority``: Whether its handler or call has chosen a priority, so that it inherits none.
+    * ``takes_customer``: Whether it inherits a customer although it has its own order.
     """
 
     name: str
@@ -100,6 +101,7 @@ class Call:
     number: int = 0
     workflow: str | None = None
     sets_priority: bool = True
+    takes_customer: bool = False
 
     @classmethod
     def of(
@@ -514,6 +516,7 @@ class Plan:
                         call.message(workflow, gated=gated, guards=guards, triggers=call.triggers),
                         self.heritage,
                         sets_priority=call.sets_priority,
+                        takes_customer=call.takes_customer,
                     )
                     for call in self.calls[begin:end]
                 ),

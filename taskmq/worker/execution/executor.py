@@ -59,7 +59,6 @@ from taskmq.worker.execution.superseded import cancel_if_superseded
 if TYPE_CHECKING:
     import contextvars
     from asyncio import AbstractEventLoop
-    from collections.abc import Mapping
 
     from taskmq._handlers.extension import Extension
     from taskmq._handlers.hooks import Hooks
@@ -84,9 +83,6 @@ class RunnableApp(Publisher, Protocol):
     hooks: Hooks
     _resources: Resources
     _extensions: list[Extension]
-
-    @property
-    def handlers(self) -> Mapping[str, Task[..., Any]]: ...
 
     @property
     def store(self) -> Store: ...

@@ -21,7 +21,7 @@ from taskmq._diagnostics.blockers import deadlock_victim, describe_deadlock, fin
 from taskmq._handlers import control_flow
 from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import Aborted, Stopped, Suspended
-from taskmq._handlers.inheritance import has_own_priority
+from taskmq._handlers.inheritance import has_own_priority, takes_customer
 from taskmq._long_tasks.child_outcomes import ChildOutcome
 from taskmq._long_tasks.children import Children
 from taskmq._long_tasks.entries import INTERRUPTIONS, LAST_PROGRESS, json_entry, parse_entry
@@ -94,6 +94,11 @@ class AppSpawner:
     def matches(self, handler: str, result: Any) -> bool:
         """Return whether a child's result matches the return type of its handler, or that handler is unknown."""
         return handler not in self._handlers or self._handlers[handler].signature.matches_result(result)
+
+    def takes_customer(self, message: Message) -> bool:
+        """Return whether the message inherits a customer if it has its own order."""
+        handler = self._handlers.get(message.handler)
+        return self._runtime.store().capabilities.customers and takes_customer(handler, self._runtime.defaults)
 
     def sets_priority(self, message: Message) -> bool:
         """Return whether the message's handler or call has chosen its priority."""
