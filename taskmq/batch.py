@@ -77,6 +77,10 @@ class _BatchHandler(Task[[T], R], Generic[T, R]):
                 "a batch handler takes either partition or ordered_by, because an order within a partition starts one "
                 "task at a time: pass only one of them"
             )
+        partition = options.get("partition")
+        is_parallel = partition is not None and not str(getattr(partition, "code", partition)).startswith("!")
+        if is_parallel and options.get("debounce") is not None:
+            raise InvalidArgument("a batch handler takes either partition or debounce: pass only one of them")
 
     def _derive(self, option: str, function: Callable[..., Any], name: str) -> Derived:
         return Derived(option, _of_item(option, function), name, lambda item: None)

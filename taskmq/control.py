@@ -13,14 +13,15 @@ from re import Pattern
 from types import EllipsisType
 from typing import Any
 
-from taskmq._actions import early_start, limit_definitions, retries
+from taskmq._actions import early_start, limit_definitions, mistaken_names, retries
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
-from taskmq._actions.purges import WAITING, batches_to_cancel, purge_waiting
+from taskmq._actions.purges import WAITING, batches_to_cancel, held_partitions, purge_waiting
 from taskmq._actions.replays import replay, replay_pages
 from taskmq._actions.retries import failed_ids_in_retry_order
-from taskmq._actions.stopped_customers import change_stopped_customer, stopped_customer_info
+from taskmq._actions.stopped_customers import create_or_change_partition, partition_info
 from taskmq._app.async_variants import StoreUser, async_iterator_variant, async_variant
+from taskmq._diagnostics.backlogs import complete_stats
 from taskmq._diagnostics.over_budget import count_over_budget, with_over_budget
 from taskmq._diagnostics.search import SCAN_SIZE, Matcher, NamesArguments
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
@@ -153,7 +154,7 @@ class QueueControl(StoreUser):
 
     def stats(self) -> QueueStats:
         """Return the queue's settings, task counts and ages."""
-        matches = self._store.stats([self.name])
+        matches = complete_stats(self._store, self._store.stats([self.name]))
         return matches[0] if matches else QueueStats(name=self.name, config=QueueConfig())
 
     def configure(self, /, **changes: Any) -> QueueConfig:
@@ -204,7 +205,8 @@ class QueueControl(StoreUser):
 class PartitionControl(StoreUser):
     """Controls for one partition. Returned by ``app.partition(queue, code)``.
 
-    ``release`` and ``skip_head`` apply to ordered partitions only.
+    The code of an ordered partition is ``"!"`` and the value of ``ordered_by``. The controls of a customer also cover
+    the tasks of its orders, except for ``skip_head``, which applies to ordered partitions only.
     """
 
     def __init__(self, store: Store | Callable[[], Store], queue: str, code: str) -> None:
@@ -213,20 +215,37 @@ class PartitionControl(StoreUser):
         self.code = code
 
     def info(self) -> PartitionInfo | None:
-        """Return the partition's status, or None if it is empty and is not blocked, stopped or configured."""
-        infos = self._store.partitions(self.queue, [self.code])
-        return infos[0] if infos else stopped_customer_info(self._store, self.queue, self.code)
+        """Return the partition's status, or None if it is empty and is not blocked, stopped or configured.
+
+        A customer's ``waiting`` and ``waiting_since`` include the tasks of its orders.
+        """
+        return partition_info(self._store, self.queue, self.code)
 
     def pause(self) -> None:
-        """Stop workers from claiming the partition's current and future tasks. Running tasks continue."""
-        self._store.pause_partition(self.queue, self.code, True)
+        """Stop workers from claiming the partition's current and future tasks. Running tasks continue.
+
+        Raises:
+            InvalidArgument: The partition does not exist, and its code has a ``*``, or lacks the ``!`` of an order.
+
+        """
+        mistaken_names.check_pause(self._store, self.queue, self.code, is_pausing=True)
+        self._set_paused(True)
 
     def resume(self) -> None:
-        """Allow workers to claim the partition's tasks again."""
-        self._store.pause_partition(self.queue, self.code, False)
+        """Allow workers to claim the partition's tasks again.
+
+        Raises:
+            InvalidArgument: The partition does not exist, and its code has a ``*``, or lacks the ``!`` of an order.
+
+        """
+        mistaken_names.check_pause(self._store, self.queue, self.code, is_pausing=False)
+        self._set_paused(False)
+
+    def _set_paused(self, is_paused: bool) -> None:
+        self._store.pause_partition(self.queue, self.code, is_paused)
 
     def configure(self, *, weight: int | None = None, max_running: int | EllipsisType | None = ...) -> bool:
-        """Change the settings of a live partition.
+        """Change the partition's settings, whether or not it has tasks.
 
         They replace the settings that tasks declare until ``reset`` is called, even if the partition becomes empty.
 
@@ -235,17 +254,18 @@ class PartitionControl(StoreUser):
             max_running: The maximum number of running tasks, or None for no maximum. For parallel partitions only.
 
         Returns:
-            False if the partition is not live, in which case nothing is changed.
+            True, unless a third-party store can change only partitions that have tasks.
 
         Raises:
-            InvalidArgument: A setting is out of range.
+            InvalidArgument: A setting is out of range, or the partition does not exist and its code has a ``*``.
             ConfigError: The store is RabbitMQ or a server.
 
         """
         settings = Partition(self.code, weight, None if max_running is ... else max_running)
         change = (self.queue, self.code, weight, 0 if max_running is None else settings.max_running)
-        is_live = _limit_store(self._store, "change a partition").change_partition(*change)
-        return is_live or change_stopped_customer(self._store, *change)
+        store = _limit_store(self._store, "change a partition")
+        mistaken_names.check_partition_pattern(self._store, self.queue, self.code)
+        return store.change_partition(*change) or create_or_change_partition(self._store, *change)
 
     def reset(self) -> bool:
         """Remove the settings of ``configure``, so that those which the partition's tasks declare apply again.
@@ -263,13 +283,18 @@ class PartitionControl(StoreUser):
     def release(self) -> bool:
         """Retry the failed task that holds the partition, in its original position and with a new retry budget.
 
-        A step of a cancelled or expired workflow stays failed, and the partition continues without it.
+        For a customer, release each of its held orders. A step of a cancelled or expired workflow stays failed, and the
+        partition continues without it.
 
         Returns:
-            False if the partition is not held.
+            False if no partition is held.
 
         """
-        return retries.release_partition(self._store, self.queue, self.code)
+        return sum(retries.release_partition(self._store, self.queue, code) for code in self._codes_to_release()) > 0
+
+    def _codes_to_release(self) -> list[str]:
+        is_customer = self._store.capabilities.customers and not self.code.startswith("!")
+        return held_partitions(self._store, self.queue, self.code) if is_customer else [self.code]
 
     def skip_head(self) -> bool:
         """Let the partition continue without its first task. A failed task stays failed, and a waiting task fails.
@@ -449,8 +474,12 @@ class LimitControl(StoreUser):
             duration: Seconds, a string such as ``"5m"``, or a timedelta. None pauses the key until it is resumed. A
                 longer pause is kept.
 
+        Raises:
+            InvalidArgument: The duration is out of range, or the key ends with ``*`` and no task uses it.
+
         """
         duration_us = None if duration is None else microseconds("pause duration", duration, 0.0, TEN_YEARS)
+        mistaken_names.check_limit_pattern(self._store, self.key)
         _limit_store(self._store).pause_limit(self.key, duration_us)
 
     def resume(self) -> None:
@@ -459,6 +488,7 @@ class LimitControl(StoreUser):
         Tasks of the key that their handlers have deferred until the pause's end, or an earlier time, become due too.
         """
         store, info = _limit_store(self._store), self.info()
+        mistaken_names.check_limit_pattern(self._store, self.key)
         store.resume_limit(self.key)
         if info is not None and info.paused_until is not None:
             early_start.run_deferred(self._store, self.key, info.paused_until)

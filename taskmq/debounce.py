@@ -88,6 +88,8 @@ def stored_key(handler: str, key: str) -> str:
 def for_store(message: Message) -> Message:
     """Return a message with the key, delay and partition that its ``debounce`` stands for.
 
+    A parallel partition becomes the customer of the key's ordered partition.
+
     Raises:
         InvalidArgument: The message has an option that excludes debouncing.
 
@@ -100,11 +102,9 @@ def for_store(message: Message) -> Message:
             raise InvalidArgument(f"{message.handler} has both debounce and {name}, but {reason}: remove one of them")
     if may_have_external_id(message.body) and decode(message.body).external_id is not None:
         raise InvalidArgument("debounce and external_id are mutually exclusive, because several calls share one task")
+    customer = message.customer
     if partition is not None and not partition.ordered:
-        raise InvalidArgument(
-            f"debounce needs an ordered partition to run the tasks of a key one at a time, and {partition.code!r} is "
-            "parallel: use ordered_by, or no partition"
-        )
+        customer, partition = partition, None
     return replace(
         message,
         key=stored_key(message.handler, debounce.key),
@@ -112,6 +112,7 @@ def for_store(message: Message) -> Message:
         key_ttl=None,
         run_after=Moment(debounce.wait, relative=True),
         partition=partition or Partition(_partition_code(message.handler, debounce.key)),
+        customer=customer,
     )
 
 

@@ -68,6 +68,7 @@ def of_store(
 ) -> Iterator[Metric]:
     """Yield the metrics of a store. Export them from one process only, not from every process that uses the store.
 
+    Take ``queues`` from ``app.queue(name).stats()``, whose ages and demand include the backlogs of partitions.
     ``limits`` is a result of ``app.limits()``. Without it, the waits and the demand omit tasks that wait for a limit.
     ``waits`` has the number of waiting tasks by queue and reason. ``full_partitions`` adds the waits of partitions that
     are at their ``max_running``.
@@ -79,9 +80,13 @@ def of_store(
         open_keys.update({backlog.queue for backlog in info.backlogs if backlog.is_open})
         for backlog in info.backlogs:
             parked[backlog.queue] += backlog.parked
-    demand = GaugeMetricFamily("taskmq_queue_demand", "tasks that run or wait only for a worker", labels=("queue",))
+    demand_help = "tasks that run or wait only for a worker; with partitions, at most 1,000 waiting tasks are counted"
+    demand = GaugeMetricFamily("taskmq_queue_demand", demand_help, labels=("queue",))
     tasks = GaugeMetricFamily("taskmq_queue_tasks", "tasks of a queue", labels=("queue", "state"))
     oldest = GaugeMetricFamily("taskmq_queue_oldest_seconds", "longest current wait", labels=("queue", "priority"))
+    stopped = GaugeMetricFamily(
+        "taskmq_queue_oldest_stopped_seconds", "longest wait in a paused, held or blocked partition", labels=("queue",)
+    )
     paused = GaugeMetricFamily("taskmq_queue_paused", "1 if the queue is paused", labels=("queue",))
     for queue in queues:
         for state in STATES:
@@ -89,6 +94,8 @@ def of_store(
         demand.add_metric((queue.name,), _demand(queue, parked[queue.name], open_keys[queue.name], at))
         for priority, age in longest_waits(queue, limits, at, full_partitions).items():
             oldest.add_metric((queue.name, str(priority)), age / 1e6)
+        if queue.oldest_stopped_age is not None:
+            stopped.add_metric((queue.name,), queue.oldest_stopped_age / 1e6)
         paused.add_metric((queue.name,), queue.config.paused)
     findings_gauge = GaugeMetricFamily("taskmq_findings", "findings of taskmq doctor", labels=("check", "level"))
     kinds = [(finding.check, finding.level) for finding in findings]
@@ -98,7 +105,7 @@ def of_store(
     for name, counts in waits.items():
         for reason, count in counts.items():
             waiting.add_metric((name, reason), count)
-    yield from (tasks, waiting, oldest, demand, paused, findings_gauge)
+    yield from (tasks, waiting, oldest, stopped, demand, paused, findings_gauge)
     yield GaugeMetricFamily("taskmq_workers", "live workers", len(workers))
     yield GaugeMetricFamily("taskmq_snapshot_timestamp_seconds", "when the store was last read", at / 1e6)
 
@@ -108,7 +115,7 @@ def _demand(queue: QueueStats, parked: int, open_keys: int, now: int) -> int:
     if queue.config.paused:
         return queue.running
     claimable = max(0, queue.ready - parked) if queue.oldest else 0
-    startable = claimable + open_keys
+    startable = (claimable if queue.startable is None else queue.startable) + open_keys
     if isinstance(queue.config.rate, Rate):
         startable = min(startable, _max_demand(queue.config.rate, (queue.next_start_at or now) - now))
     demand = queue.running + startable

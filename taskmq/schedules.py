@@ -39,6 +39,7 @@ from taskmq.policy.schedule import Cron, Decision, Definition, Interval, Misfire
 from taskmq.state import Record, TaskInfo
 from taskmq.task import Publisher, Task
 from taskmq.transport.base import Store, WorkerInfo
+from taskmq.transport.customers import keep_partition_settings
 
 _YEAR, _HOUR, _DAY = 365 * 86400.0, 3600.0, 86400.0
 _SCALARS = (str, int, float, bool, type(None))
@@ -146,8 +147,10 @@ def _check_message(message: Message, overlap: str) -> None:
     for name, end in (("expires", message.expires), ("deadline", message.deadline)):
         if end is not None and not end.relative:
             raise InvalidArgument(f"{name} of a schedule's task must be a duration, which counts from each tick")
-    if overlap == "queue" and message.partition is not None:
-        raise InvalidArgument("a schedule's task takes no partition with overlap='queue', which assigns its own")
+    if overlap == "queue" and message.partition is not None and message.partition.ordered:
+        raise InvalidArgument(
+            "a schedule's task takes no ordered partition with overlap='queue', which assigns its own"
+        )
 
 
 def _to_timestamp(name: str, value: Any) -> int:
@@ -401,6 +404,7 @@ class Schedule:
         schedule = self._find().schedule
         version, tick = version_in_force(store, schedule), None if at is None else _to_timestamp("at", at)
         message = made_by_hand(self.name, version, store.now(), tick, schedule.state.generation)
+        (message,) = keep_partition_settings(store, [message])
         existing_task_id = None if tick is None else task_of(schedule, tick)
         if existing_task_id is not None:
             return Handle(

@@ -152,7 +152,6 @@ def test_invalid_debounce_is_rejected(arguments: dict[str, Any], match: str) -> 
         ({"delay": 1}, "debounce sets the start time"),
         ({"expires": 60}, "the last call would be dropped"),
         ({"deadline": 60}, "the last call would be dropped"),
-        ({"partition": "tenant"}, "'tenant' is parallel"),
         ({"external_id": "x"}, "debounce and external_id"),
         ({"debounce": None, "key": "k", "key_until": "started", "key_ttl": 5}, "key_ttl are mutually exclusive"),
     ],

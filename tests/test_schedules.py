@@ -186,8 +186,8 @@ def refused(app: App, call: Callable[[Any], object]) -> str:
             "expires of a schedule's task must be a duration",
         ),
         (
-            lambda app: app.schedule("x", ready(app, partition="p"), every=5, overlap="queue"),
-            "takes no partition with overlap='queue'",
+            lambda app: app.schedule("x", ready(app, ordered_by="p"), every=5, overlap="queue"),
+            "takes no ordered partition with overlap='queue'",
         ),
         (lambda app: app.schedule("x", ready(app), at=datetime(2027, 3, 15)), "has no time zone"),  # noqa: DTZ001
         (lambda app: app.schedule("x", ready(app), at=NOON - timedelta(hours=1)), "in the past, so it would never run"),

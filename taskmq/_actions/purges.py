@@ -10,7 +10,7 @@ from taskmq._utils.ids import is_step
 from taskmq._utils.paging import pages_of
 from taskmq._workflows.purge import Selector, disarm_for, disarm_workflows
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect
+from taskmq.transport.base import Inspect, PartitionInfo
 from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.endings import records_endings
 from taskmq.transport.markers import supports
@@ -51,13 +51,16 @@ def held_partitions(store: Inspect, queue: str, code: str) -> list[str]:
     """Return the code of an ordered partition if it is held, or those of a customer's held orders."""
     if code.startswith("!"):
         return [info.code for info in store.partitions(queue, [code]) if info.held_by is not None]
-    holder_ids = [info.held_by for info in store.partitions(queue, stopped=True) if info.held_by is not None]
-    return [
-        task.partition
-        for page in pages_of(holder_ids, BATCH_SIZE)
-        for task in store.get(page)
-        if task is not None and task.partition is not None and task.customer == code
-    ]
+    held_orders = [info for info in store.partitions(queue, stopped=True) if info.held_by is not None]
+    return [order for order, customer in customers_of(store, held_orders).items() if customer == code]
+
+
+def customers_of(store: Inspect, orders: Sequence[PartitionInfo]) -> dict[str, str | None]:
+    """Return the customer of each stopped order. A third-party store may name it only in the order's head."""
+    customers = {info.code: info.customer for info in orders}
+    head_ids = [info.head for info in orders if info.ordered and info.head is not None and info.customer is None]
+    heads = (task for page in pages_of(head_ids, BATCH_SIZE) for task in store.get(page) if task is not None)
+    return customers | {head.partition or "": head.customer for head in heads}
 
 
 def batches_to_cancel(pages: Iterable[Iterable[TaskInfo]]) -> Iterator[list[str]]:

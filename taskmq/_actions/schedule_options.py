@@ -79,8 +79,9 @@ def _with_current_options(
         return None
     if (declared := _declared_message(definition.task, handlers)) is None:
         return None
-    # With overlap="queue", a schedule assigns its own partition.
-    options = [option for option in definition.inherited if (option, definition.overlap) != ("partition", "queue")]
+    # With overlap="queue", a schedule assigns its own ordered partition.
+    keeps_partition = definition.overlap == "queue" and declared.partition is not None and declared.partition.ordered
+    options = [option for option in definition.inherited if not (keeps_partition and option == "partition")]
     fields = {
         name: value for option in OPTIONS if option in options for name, value in _fields(declared, option).items()
     }

@@ -1,11 +1,16 @@
-"""Show and configure a customer whose orders are all stopped (transport/customers.py).
+"""Show, list and configure partitions, including the customers whose orders are all stopped (transport/customers.py).
 
 No task is lent to such a customer, so the store has no partition for it. It is found through its orders.
 """
 
 from __future__ import annotations
 
-from taskmq._actions.purges import WAITING
+from collections.abc import Iterable
+from dataclasses import replace
+
+from taskmq._actions.purges import WAITING, customers_of
+from taskmq._diagnostics.backlogs import complete_partitions
+from taskmq._utils.paging import pages_of
 from taskmq.queue import Partition
 from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED, Find, PartitionInfo, Store
 from taskmq.transport.limit_control import ResetsPartitions
@@ -13,27 +18,27 @@ from taskmq.transport.limit_rules import DefinesLimits
 from taskmq.transport.markers import supports
 
 
-def stopped_customer_info(store: Store, queue: str, code: str) -> PartitionInfo | None:
-    """Return the status of a partition that is not live, or None unless it is the customer of a stopped order."""
-    if not _has_stopped_order(store, queue, code):
+def partition_info(store: Store, queue: str, code: str, maximum: int | None = None) -> PartitionInfo | None:
+    """Return a partition's complete status, or None if it has no waiting task, no stopped order and no state."""
+    infos = store.partitions(queue, [code], limit=None if maximum is None else 1)
+    (info,) = complete_partitions(store, infos or [_without_state(queue, code)], maximum)
+    if infos:
+        return info
+    if not info.waiting and not _has_stopped_order(store, queue, code):
         return None
     declared = _declared_settings(store, queue, code)
-    return PartitionInfo(
-        queue=queue,
-        code=code,
-        ordered=False,
-        weight=declared.weight or 1,
-        waiting=0,
-        running=0,
-        max_running=declared.max_running,
-    )
+    return replace(info, weight=declared.weight or 1, max_running=declared.max_running)
 
 
-def change_stopped_customer(store: Store, queue: str, code: str, weight: int | None, max_running: int | None) -> bool:
-    """Configure a partition that is not live. Return False unless it is the customer of a stopped order."""
-    return _has_stopped_order(store, queue, code) and create_or_change_partition(
-        store, queue, code, weight, max_running
-    )
+def stopped_customers(store: Store, queue: str, stopped_partitions: Iterable[PartitionInfo]) -> list[PartitionInfo]:
+    """Return the customers of these stopped orders that are not live, for ``complete_partitions``."""
+    codes = sorted({info.customer for info in stopped_partitions if info.customer is not None})
+    live_codes = {
+        info.code
+        for page in pages_of(codes, MAX_PAGE_SIZE)
+        for info in store.partitions(queue, page, limit=MAX_PAGE_SIZE)
+    }
+    return [_without_state(queue, code) for code in codes if code not in live_codes]
 
 
 def create_or_change_partition(
@@ -44,13 +49,16 @@ def create_or_change_partition(
     return supports(store, ResetsPartitions) and store.change_partition(queue, code, weight, max_running, declared)
 
 
+def _without_state(queue: str, code: str) -> PartitionInfo:
+    return PartitionInfo(queue=queue, code=code, ordered=code.startswith("!"), weight=1, waiting=0, running=0)
+
+
 def _has_stopped_order(store: Store, queue: str, code: str) -> bool:
     if code.startswith("!") or not store.capabilities.customers:
         return False
     after = None
     while page := store.partitions(queue, stopped=True, after=after, limit=MAX_PAGE_SIZE):
-        heads = store.get([info.head for info in page if info.ordered and info.head is not None])
-        if any(head is not None and head.customer == code for head in heads):
+        if code in customers_of(store, page).values():
             return True
         after = page[-1].code
     return False

@@ -53,6 +53,7 @@ def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) ->
     if needs_debouncing:
         batch = [for_store(message) for message in batch]
         debouncing.require_support(app._enqueue_store, batch, in_transaction=connection is not None)
+        has_customer = any(message.customer is not None for message in batch)
     if has_customer:
         customers.require_customers(app._enqueue_store, batch)
         batch = customers.for_live_workers(app._enqueue_store, batch)

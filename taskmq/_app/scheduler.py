@@ -31,6 +31,7 @@ from taskmq.policy.schedule import Decision, Definition, State, Version
 from taskmq.state import TaskInfo
 from taskmq.transport import batching
 from taskmq.transport.base import Store, WorkerInfo
+from taskmq.transport.customers import keep_partition_settings, require_customers
 from taskmq.transport.markers import supports
 from taskmq.transport.named_leases import record_deletion
 from taskmq.transport.scheduling import (
@@ -166,6 +167,9 @@ def change(store: Store, name: str, apply_change: Change, connection: Any = None
         changed = apply_change(schedule, now)
         if changed is None:
             return schedule
+        definition = changed.versions[-1].definition
+        if definition.overlap == "queue":
+            require_customers(store, [replace(definition.task, customer=definition.task.partition)])
         if schedules.write_schedules([build_write(stored, name, changed, now, ())]) == [True]:
             return changed
     raise TransportUnavailable(f"schedule {name} keeps being changed by other processes; nothing was stored, try again")
@@ -296,7 +300,8 @@ def _decide_rows(
         except InvalidArgument as error:  # not written, so it stays due for a machine that knows its zone
             _log_once(logging.ERROR, f"schedule {row.name} does not run on this machine: {error}")
             continue
-        writes.append((stored, build_write(stored, row.name, decided.schedule, decided.due_at, decided.messages)))
+        messages = keep_partition_settings(store, decided.messages)
+        writes.append((stored, build_write(stored, row.name, decided.schedule, decided.due_at, messages)))
     return writes
 
 

@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
 from taskmq._diagnostics.state_names import is_deferred
 from taskmq._long_tasks.listing import list_checkpoints, warning_of
@@ -162,6 +163,8 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
         yield hidden
     # The key has room, so a parked task's position matters only after every other rule.
     yield from (_with_busy_workers(reason, workers) for reason in limit_reasons if reason.rule == "parked")
+    if customer is not None and customer.waiting_since is None:
+        (shared,) = complete_partitions(store, [customer])
     yield Reason("turn", _turn(task, queue, shared, workers), "turn")
 
 
@@ -398,7 +401,8 @@ def _limit_reasons(store: Store, task: TaskInfo, current: Limit) -> Iterator[Rea
     if full:
         text = (
             f"its limit {key} is reached: {counted(running, 'task with this key runs', 'tasks with this key run')} "
-            f"and the maximum is {limit}; {counted(parked, 'waits', 'wait')} until one of them finishes"
+            f"and the maximum is {limit}; {counted(parked, 'waits', 'wait')} until one of them finishes; "
+            f"taskmq limit configure {shlex.quote(key)} --max-running N changes the maximum for waiting tasks too"
         )
         yield Reason("limit", text, "resource_key", running=running)
     opens_at = (
@@ -450,7 +454,7 @@ def _task_ahead(store: Store, task: TaskInfo, partition: PartitionInfo, aging_us
         waiting = [head for head in store.get([partition.head or ""]) if head is not None]
         if any(head.epoch for head in waiting):  # a more urgent task does not pass a head that has started
             return partition.head
-    if partition.customer is not None and not partition.running:  # the head may have started before
+    if partition.customer and not (partition.running or partition.held_by):  # the head may have started before
         return partition.head
     return next((first.id for first in waiting if _key(first, aging_us) < _key(task, aging_us)), None)
 

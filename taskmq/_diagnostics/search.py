@@ -50,7 +50,7 @@ class NamesArguments(Protocol):
 
 
 class Matcher:
-    """A test for text in a task's id, handler, arguments, errors, tags, partition or key.
+    """A test for text in a task's id, handler, arguments, errors, tags, partition, customer or key.
 
     The text is literal, and ASCII letters match in either case. Values whose names match ``hide`` are ignored, and so
     are the passwords of URLs. ``handlers`` provides the names of positional arguments.
@@ -75,7 +75,8 @@ class Matcher:
         )
 
     def _searchable_values(self, task: TaskInfo) -> Iterator[str | None]:
-        yield from (task.handler, task.error, task.reason, task.partition, task.key, task.external_id, *task.tags)
+        yield from (task.handler, task.error, task.reason, task.key, task.external_id, *task.tags)
+        yield from (task.partition, task.customer)
         yield from (attempt.error for attempt in task.attempts)
         args, kwargs = redacted_call(task, self._handlers.get(task.handler), self._hide, None)
         values: list[Any] = [*args, kwargs]

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._long_tasks.listing import AWAITS_MESSAGE, activities
 from taskmq.errors import ConfigError
 from taskmq.state import TaskState
-from taskmq.transport.base import MAX_PAGE_SIZE, LimitInfo, Line, PartitionInfo, QueueStats, Store
+from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, LimitInfo, Line, PartitionInfo, QueueStats, Store
 from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import supports
@@ -46,8 +47,10 @@ def full_partitions(store: Store, queues: Sequence[QueueStats]) -> list[FullPart
     with suppress(ConfigError):  # RabbitMQ lists no tasks, and a server's token may not read them
         for name in names[:MAX_QUEUES]:
             running = store.line(Line(queue=name, state=TaskState.RUNNING, limit=MAX_PAGE_SIZE, brief=True)).tasks
-            if codes := sorted({task.partition for task in running if task.partition}):
-                infos += filter(_is_full, store.partitions(name, codes))
+            if codes := sorted({task.customer or task.partition for task in running if task.partition}):
+                parallel_codes = [code for code in codes if not code.startswith("!")]
+                listed = store.partitions(name, parallel_codes, limit=MAX_PAGE_SIZE) if parallel_codes else []
+                infos += complete_partitions(store, list(filter(_is_full, listed)), MAX_COUNTED)
         heads = store.get([info.head or "" for info in infos]) if infos else []
         return [
             FullPartition(info, head.available_at, head.priority)

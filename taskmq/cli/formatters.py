@@ -16,7 +16,7 @@ from taskmq._actions.replays import replay
 from taskmq._diagnostics.explain import describe_limit
 from taskmq._diagnostics.search import check_id_part, full_id
 from taskmq._diagnostics.state_names import describe_state, is_deferred
-from taskmq._diagnostics.wait_counts import FullPartition, longest_waits
+from taskmq._diagnostics.wait_counts import longest_waits
 from taskmq._long_tasks.listing import activities
 from taskmq._utils.envelope import CIPHERTEXT_KEY, Place
 from taskmq._utils.redaction import MASK, call_of
@@ -88,7 +88,7 @@ def _steps_text(placeholder: Place) -> str:
 
 def queue_json(queue: QueueStats) -> dict[str, Any]:
     """Return the JSON representation of a queue's counts and settings."""
-    age = queue.oldest_ready_age
+    age, stopped_age = queue.oldest_ready_age, queue.oldest_stopped_age
     return {
         "name": queue.name,
         "paused": queue.config.paused,
@@ -97,6 +97,7 @@ def queue_json(queue: QueueStats) -> dict[str, Any]:
         **queue.counts,
         "partitions": queue.partitions,
         "oldest_ready_seconds": None if age is None else age / 1e6,
+        **({} if stopped_age is None else {"oldest_stopped_seconds": stopped_age / 1e6}),
         "by_priority": {str(priority): count for priority, count in queue.by_priority.items()},
         "by_handler": dict(queue.by_handler),
         "max_running": queue.config.max_running,
@@ -236,15 +237,15 @@ def _echo_attempt(attempt: Attempt, ended_at: str) -> None:
 
 
 def queue_rows(
-    queues: Sequence[QueueStats], limits: Sequence[LimitInfo] = (), now: int = 0, full: Sequence[FullPartition] = ()
+    queues: Sequence[QueueStats], limits: Sequence[LimitInfo] = (), now: int = 0
 ) -> Iterator[tuple[str, ...]]:
-    """Yield a row of the status table for each queue. The oldest wait includes ``limits`` and ``full`` partitions."""
+    """Yield a row of the status table for each queue. The oldest wait includes the backlogs of ``limits``."""
     for queue in queues:
         counts = queue.counts
         yield (
             queue.name,
             *(str(counts[state]) for state in ("ready", "scheduled", "running", "retrying", "dead")),
-            duration(max(longest_waits(queue, limits, now, full).values(), default=queue.oldest_ready_age)),
+            duration(max(longest_waits(queue, limits, now).values(), default=queue.oldest_ready_age)),
             str(queue.config.weight),
             queue.config.order,
             "paused" if queue.config.paused else "open",

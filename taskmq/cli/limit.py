@@ -64,6 +64,8 @@ def pause(target: Target, key: str, length: str | None) -> None:
         control = LimitControl(store, check_key("limit key", key))
         control.pause(length)
         info = control.info()
+    if info is not None and not (info.running or info.parked):
+        echo(f"taskmq: no task runs with or waits for the limit {key} now, so this applies to future claims", err=True)
     echo(f"limit {key} is {'open' if info is None else _state(info)}")
 
 

@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from typing import Any
 
 import click
 
+from taskmq._actions.mistaken_names import check_partition_pattern
+from taskmq._actions.stopped_customers import partition_info, stopped_customers
+from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._utils.text import counted
 from taskmq._utils.validation import MAX_CODE_BYTES, check_code, check_name
 from taskmq.cli.completion import complete_queues
 from taskmq.cli.errors import FAILED, NOT_FOUND, CliError
-from taskmq.cli.output import RowLimit, echo_json, echo_table, iso, json_option, short_time
+from taskmq.cli.output import RowLimit, duration, echo_json, echo_table, iso, json_option, short_time
 from taskmq.cli.target import Target, opened_store, target_options
 from taskmq.cli.terminal import echo
 from taskmq.control import PartitionControl
-from taskmq.transport.base import MAX_PAGE_SIZE, PartitionInfo, Store
+from taskmq.errors import ConfigError
+from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, PartitionInfo, Store
 
 _queue = click.argument("queue", metavar="QUEUE", shell_complete=complete_queues)
 _code = click.argument("code", metavar="CODE")
-_COLUMNS = ("partition", "waiting", "running", "weight", "state", "worker")
+_COLUMNS = ("partition", "waiting", "running", "weight", "state", "worker", "oldest", "customer")
 
 
 @click.group("partition")
@@ -44,7 +48,7 @@ def intended_code(store: Store, queues: Sequence[str], code: str) -> str:
     if check_code(code).startswith("!") or len(code.encode()) == MAX_CODE_BYTES:
         return code
     active = {partition.code for queue in queues for partition in store.partitions(queue, [code, f"!{code}"])}
-    if active != {f"!{code}"}:
+    if active != {f"!{code}"} or any(partition_info(store, queue, code, maximum=1) for queue in queues):
         return code
     echo(f"taskmq: using the ordered partition !{code}", err=True)
     return f"!{code}"
@@ -60,11 +64,16 @@ def list_partitions(target: Target, queue: str, stopped: bool, limit: int | None
     """List a queue's active partitions.
 
     A partition is active if it has queued or running tasks, or is blocked, stopped or configured.
+    A customer's counts include the tasks of its orders.
     """
     page = limit if limit is not None and limit <= MAX_PAGE_SIZE else None
     with opened_store(target) as store:
         partitions = store.partitions(check_name("queue", queue), stopped=stopped, limit=page)
-    _echo(partitions[:limit], as_json)
+        if not stopped and store.capabilities.customers:
+            partitions += stopped_customers(store, queue, store.partitions(queue, stopped=True))
+        partitions = sorted(partitions, key=lambda info: info.code.encode())[:limit]
+        maximum = None if page is None else MAX_COUNTED
+        _echo(complete_partitions(store, partitions, maximum), store.now(), as_json, maximum)
 
 
 @command.command("info")
@@ -75,10 +84,10 @@ def list_partitions(target: Target, queue: str, stopped: bool, limit: int | None
 def info(target: Target, queue: str, code: str, as_json: bool) -> None:
     """Show one partition."""
     with _open_partition(target, queue, code) as partition:
-        partition_info = partition.info()
-    if partition_info is None:
+        status, now = partition.info(), partition._store.now()
+    if status is None:
         raise CliError(f"partition {code} of queue {queue} is empty or does not exist", NOT_FOUND)
-    _echo([partition_info], as_json)
+    _echo([status], now, as_json)
 
 
 @command.command("pause")
@@ -91,7 +100,9 @@ def pause(target: Target, queue: str, code: str) -> None:
     Workers stop claiming its current and future tasks. Running tasks continue.
     """
     with _open_partition(target, queue, code) as partition:
+        is_idle = _is_idle(partition)
         partition.pause()
+    _note_if_idle(is_idle, queue, code)
     echo(f"partition {code} of queue {queue} is paused")
 
 
@@ -102,7 +113,10 @@ def pause(target: Target, queue: str, code: str) -> None:
 def resume(target: Target, queue: str, code: str) -> None:
     """Resume a paused partition."""
     with _open_partition(target, queue, code) as partition:
+        is_idle = _is_idle(partition)
         partition.resume()
+    if is_idle:
+        echo(f"taskmq: queue {queue} has no partition {code}, so nothing was paused", err=True)
     echo(f"partition {code} of queue {queue} is open")
 
 
@@ -113,7 +127,7 @@ def resume(target: Target, queue: str, code: str) -> None:
 @click.option("--weight", metavar="N", type=int, help="The partition's share of claims within the queue.")
 @click.option("--max-running", metavar="N|none", help="The maximum number of running tasks.")
 def configure(target: Target, queue: str, code: str, weight: int | None, max_running: str | None) -> None:
-    """Change the settings of an active partition.
+    """Change the settings of a partition, whether or not it has tasks.
 
     They replace the settings that tasks declare until "taskmq partition reset", even if the partition becomes empty.
     """
@@ -123,8 +137,10 @@ def configure(target: Target, queue: str, code: str, weight: int | None, max_run
     if not settings:
         raise click.UsageError("pass --weight, --max-running or both")
     with _open_partition(target, queue, code) as partition:
+        is_idle = _is_idle(partition)
         if not partition.configure(**settings):
             raise CliError(f"partition {code} of queue {queue} is empty or does not exist", NOT_FOUND)
+    _note_if_idle(is_idle, queue, code)
     echo(f"partition {code} of queue {queue} is changed")
 
 
@@ -150,7 +166,7 @@ def reset(target: Target, queue: str, code: str) -> None:
 def release(target: Target, queue: str, code: str) -> None:
     """Retry the failed task that holds a partition.
 
-    The task keeps its position and gets a new retry budget.
+    The task keeps its position and gets a new retry budget. For a customer, this releases each of its held orders.
     """
     with _open_partition(target, queue, code) as partition:
         if not partition.release():
@@ -185,20 +201,40 @@ def purge(target: Target, queue: str, code: str) -> None:
     """
     with _open_partition(target, queue, code) as partition:
         count = partition.purge()
+        if not count:
+            check_partition_pattern(partition._store, queue, partition.code)
     echo(f"cancelled {counted(count, 'task')} of partition {code}")
 
 
-def _echo(partitions: list[PartitionInfo], as_json: bool) -> None:
+def _is_idle(partition: PartitionControl) -> bool:
+    with suppress(ConfigError):  # a server's token may not read partitions
+        return partition.info() is None
+    return False
+
+
+def _note_if_idle(is_idle: bool, queue: str, code: str) -> None:
+    if is_idle:
+        echo(
+            f"taskmq: partition {code} has no task in queue {queue} now, so this applies to its future tasks", err=True
+        )
+
+
+def _echo(partitions: list[PartitionInfo], now: int, as_json: bool, maximum: int | None = None) -> None:
+    """Print partitions whose waiting tasks have been counted up to ``maximum``."""
     if as_json:
         for partition in partitions:
-            echo_json({**asdict(partition), "blocked_until": iso(partition.blocked_until)})
+            times = {"blocked_until": iso(partition.blocked_until), "waiting_since": iso(partition.waiting_since)}
+            echo_json({**asdict(partition), **times, **({"capped": True} if partition.waiting == maximum else {})})
         return
-    echo_table(_COLUMNS, [_row(partition) for partition in partitions], numbers=("waiting", "running", "weight"))
+    rows = [_row(partition, now, maximum) for partition in partitions]
+    echo_table(_COLUMNS, rows, numbers=("waiting", "running", "weight", "oldest"))
 
 
-def _row(partition: PartitionInfo) -> tuple[str, ...]:
-    counts: list[Any] = [partition.waiting, partition.running, partition.weight]
-    return (partition.code, *map(str, counts), _state(partition), partition.worker or "")
+def _row(partition: PartitionInfo, now: int, maximum: int | None) -> tuple[str, ...]:
+    waiting = f"{partition.waiting}{'+' if partition.waiting == maximum else ''}"
+    age = None if partition.waiting_since is None else max(0, now - partition.waiting_since)
+    counts = (waiting, str(partition.running), str(partition.weight))
+    return (partition.code, *counts, _state(partition), partition.worker or "", duration(age), partition.customer or "")
 
 
 def _state(partition: PartitionInfo) -> str:

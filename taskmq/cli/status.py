@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 import click
 
-from taskmq._diagnostics.wait_counts import MAX_KEYS, REASONS, count_waits, full_partitions
+from taskmq._diagnostics.backlogs import complete_stats
+from taskmq._diagnostics.wait_counts import MAX_KEYS, REASONS, count_waits
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.cli.formatters import queue_json, queue_rows, worker_json
 from taskmq.cli.output import duration, echo_json, echo_table, json_option
@@ -64,7 +65,7 @@ def command(target: Target, by_priority: bool, watch: bool, interval: float, as_
 
 
 def _show(store: Store, by_priority: bool, as_json: bool) -> None:
-    queues, workers = store.stats(), store.workers()
+    queues, workers = complete_stats(store, store.stats()), store.workers()
     waits = count_waits(store, queues)
     # RabbitMQ does not count delayed tasks, so a delay queue that holds them back would not show in the table.
     warnings = (
@@ -92,10 +93,7 @@ def _show(store: Store, by_priority: bool, as_json: bool) -> None:
         columns = ("queue", *_COUNTS, "oldest", "weight", "order", "state", *wait_columns)
         has_backlogs = any(counts["limit"] for counts in waits.values())
         limits = busy_limits(store, None, MAX_KEYS) if has_backlogs else []
-        full = full_partitions(store, queues)
-        rows = [
-            (*row, *(str(waits[row[0]][reason]) for reason in reasons)) for row in queue_rows(queues, limits, now, full)
-        ]
+        rows = [(*row, *(str(waits[row[0]][reason]) for reason in reasons)) for row in queue_rows(queues, limits, now)]
         if sys.stdout.isatty():  # scripts may match the released heading
             columns = tuple("failed" if column == "dead" else column for column in columns)
         echo_table(columns, rows, numbers=(*_COUNTS, "failed", "oldest", "weight", *wait_columns))

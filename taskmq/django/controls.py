@@ -15,10 +15,10 @@ from itertools import chain
 from types import EllipsisType
 from typing import Any, Protocol
 
+from taskmq._actions import mistaken_names
 from taskmq._actions.limit_definitions import list_settings
 from taskmq._actions.purges import WAITING, held_partitions
 from taskmq._actions.retries import failed_ids_in_retry_order
-from taskmq._actions.stopped_customers import create_or_change_partition
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_id
 from taskmq.control import (
@@ -34,7 +34,6 @@ from taskmq.control import (
 from taskmq.django.deferred import after_commit, pending_callbacks
 from taskmq.django.task_changes import TaskChanges
 from taskmq.options import refuse_unknown
-from taskmq.policy.partition_settings import NO_MAXIMUM
 from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Line, Store
@@ -147,25 +146,17 @@ class DjangoPartitionControl(PartitionControl):
         super().__init__(app._open_store, control.queue, control.code)
         self._app = app
 
-    def pause(self) -> None:
-        self._app._after_commit(super().pause)
-
-    def resume(self) -> None:
-        self._app._after_commit(super().resume)
+    def _set_paused(self, is_paused: bool) -> None:
+        self._app._after_commit(partial(super()._set_paused, is_paused))
 
     def configure(self, *, weight: int | None = None, max_running: int | EllipsisType | None = ...) -> bool:
         configure = partial(super().configure, weight=weight, max_running=max_running)
         if not self._app._defers_changes():
             return configure()
         Partition(self.code, weight, None if max_running is ... else max_running)  # validates the settings
-        if is_live := self.info() is not None:  # the partition may be empty by the commit
-            maximum = None if max_running is ... else max_running or NO_MAXIMUM
-            self._app._after_commit(
-                lambda: create_or_change_partition(self._store, self.queue, self.code, weight, maximum)
-            )
-        else:
-            self._app._after_commit(configure)  # the transaction's own tasks may create the partition
-        return is_live
+        mistaken_names.check_partition_pattern(self._store, self.queue, self.code)
+        self._app._after_commit(configure)
+        return True
 
     def reset(self) -> bool:
         """Remove the settings of ``configure``. If that follows the commit, return whether the partition exists."""
@@ -177,7 +168,13 @@ class DjangoPartitionControl(PartitionControl):
     def release(self) -> bool:
         if (changes := self._app._task_changes()) is None:
             return super().release()
-        return self._end_hold(changes, super().release, TaskState.QUEUED)
+        return (
+            sum(
+                DjangoPartitionControl(self._app, order)._end_hold(changes, order.release, TaskState.QUEUED)
+                for order in (PartitionControl(self._source, self.queue, code) for code in self._codes_to_release())
+            )
+            > 0
+        )
 
     def skip_head(self) -> bool:
         if (changes := self._app._task_changes()) is None:
@@ -259,6 +256,7 @@ class DjangoLimitControl(LimitControl):
     def pause(self, duration: Duration | None = None) -> None:
         if duration is not None:
             microseconds("pause duration", duration, 0.0, TEN_YEARS)  # reject it now, and not after the commit
+        mistaken_names.check_limit_pattern(self._store, self.key)
         self._app._after_commit(partial(super().pause, duration))
 
     def configure(
@@ -273,4 +271,5 @@ class DjangoLimitControl(LimitControl):
         return was_set
 
     def resume(self) -> None:
+        mistaken_names.check_limit_pattern(self._store, self.key)
         self._app._after_commit(super().resume)

@@ -453,6 +453,7 @@ def message(name: str, version: Version, tick: int, start: int, now: int, task_i
         expires=_time_after(start, task.expires),
         deadline=_time_after(start, task.deadline),
         partition=Partition(partition_code(name, generation)) if definition.overlap == "queue" else task.partition,
+        customer=task.partition if definition.overlap == "queue" else task.customer,
     )
 
 

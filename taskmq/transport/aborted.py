@@ -25,6 +25,8 @@ UNREPORTED = UNKNOWN
 """The deletion time of an unreported task is this value plus its retention."""
 KEPT_FOR_ENDING = UNREPORTED - 1
 """The deletion time of any other record while it has a pending ending (endings.py)."""
+HOLD_RECHECK_DELAY = 60_000_000
+"""The microseconds by which retention postpones the deletion of a failed task that still holds its partition."""
 SKIPPED = "an operator skipped it"
 """The error of a task that ``skip_head`` has made FAILED."""
 

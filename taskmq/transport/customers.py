@@ -43,8 +43,8 @@ def require_customers(store: Transport, messages: Sequence[Message]) -> None:
     """Raise InvalidArgument if a message has a customer that the store would ignore."""
     if not store.capabilities.customers and any(message.customer is not None for message in messages):
         raise InvalidArgument(
-            f"the store {store.name} does not support partition together with ordered_by: pass only one of them, "
-            f"or use one of {SUPPORTED_STORES}"
+            f"the store {store.name} does not support partition together with ordered_by, debounce or "
+            f"overlap='queue': pass only one of them, or use one of {SUPPORTED_STORES}"
         )
 
 
@@ -55,6 +55,24 @@ def stored_partitions(
     if code is not None and customer is not None:
         return {"partition": Partition(code), "customer": Partition(customer, weight, max_running)}
     return {"partition": None if code is None else Partition(code, weight, max_running)}
+
+
+def keep_partition_settings(store: Store, ticks: Sequence[Message]) -> Sequence[Message]:
+    """Remove from the tasks of one schedule the settings that would replace those of their live partition.
+
+    A schedule stores the settings of the time when it was defined, and other tasks may have declared newer ones.
+    """
+    if not ticks:
+        return ticks
+    field = "partition" if ticks[-1].customer is None else "customer"
+    declared: Partition | None = getattr(ticks[-1], field)
+    if declared is None or declared == Partition(declared.code):
+        return ticks
+    live_partitions = store.partitions(ticks[-1].queue, [declared.code], limit=1)
+    if not live_partitions:
+        return ticks
+    missing_settings = Partition(declared.code, None, None if live_partitions[0].max_running else declared.max_running)
+    return [replace(tick, **{field: missing_settings}) if getattr(tick, field) == declared else tick for tick in ticks]
 
 
 def earlier_workers(workers: Sequence[WorkerInfo]) -> list[str]:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from taskmq.transport.aborted import ReportsAborted
+from taskmq.transport.backlogs import ReadsBacklogs
 from taskmq.transport.base import AsyncWatch, QuickCheckup, Transactional, Unblocking, Workflows
 from taskmq.transport.checkpoints import Checkpoints, Joining, Sent
 from taskmq.transport.delays import Delays
@@ -43,6 +44,7 @@ __all__ = [
     "PendingEnding",
     "Post",
     "QuickCheckup",
+    "ReadsBacklogs",
     "ReportsAborted",
     "ResetsPartitions",
     "ScheduleRow",

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, urlencode
 from zoneinfo import ZoneInfo
 
+from taskmq._diagnostics.backlogs import Backlogs, with_backlog
 from taskmq._diagnostics.wait_counts import FullPartition, longest_waits
 from taskmq._utils.redaction import as_json, call_of, redacted_call, redacted_result
 from taskmq._utils.validation import check_name
@@ -47,6 +48,7 @@ class PageContext:
     * ``activity``: the recent starts and failures of each queue's partitions.
     * ``limits``: the first page of busy limit keys.
     * ``full_partitions``: the partitions that wait because of their ``max_running``.
+    * ``backlogs``: the waits in the partitions of each queue.
     * ``stopped``: the badge of the Partitions page.
     * ``missing``: the parts of this page that could not be read.
     * ``hide``: a pattern for the names of arguments whose values are hidden.
@@ -61,6 +63,7 @@ class PageContext:
     findings: Shared[list[Finding]]
     limits: Shared[list[LimitInfo]]
     full_partitions: Shared[list[FullPartition]]
+    backlogs: Shared[Backlogs]
     stopped: Shared[str]
     groups: Groups
     activity: SharedByKey[Activity]
@@ -124,8 +127,10 @@ class PageContext:
         return call_of(task, self.app.handlers.get(task.handler), self.hide, "\n", as_json)
 
     def longest_waits(self, queue: QueueStats) -> dict[int, int]:
-        """Return the longest wait of a queue's ready tasks by priority, including those behind a limit or a maximum."""
-        return longest_waits(queue, self.limits.get() or (), self.now, self.full_partitions.get() or ())
+        """Return the longest wait of a queue's ready tasks by priority, including those in partitions and at limits."""
+        return longest_waits(
+            with_backlog(queue, self.backlogs.get() or {}, self.now), self.limits.get() or (), self.now
+        )
 
     def failed_counts(self) -> Counter[str]:
         """Count the failed tasks by queue, without the workflows that have failed only because a step has."""

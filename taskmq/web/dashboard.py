@@ -13,6 +13,7 @@ from functools import cached_property, partial
 from re import Pattern
 from typing import TYPE_CHECKING, Any
 
+from taskmq._diagnostics.backlogs import Backlogs, read_backlogs, with_backlog
 from taskmq._diagnostics.doctor import examine
 from taskmq._diagnostics.wait_counts import FullPartition, WaitCounts, count_waits, full_partitions
 from taskmq._utils.redaction import HIDE
@@ -120,6 +121,7 @@ class Dashboard:
         )
         self._limits = Shared(lambda: _busy_limits(app.store), within=partial(call, "limits"))
         self._full = Shared(self._find_full_partitions, within=partial(call, "full partitions"))
+        self._backlogs = Shared(self._read_backlogs, within=partial(call, "backlogs"))
         self._waits = Shared(self._count_waits, within=partial(call, "waits"))
         self._stopped = Shared(
             lambda: stopped_partitions_badge(app.store, self._snapshots.get()),
@@ -169,13 +171,18 @@ class Dashboard:
         if snapshot is None:
             return Response(status=503, body=f"{self._snapshots.error}\n".encode(), kind="text/plain; charset=utf-8")
         findings, limits = self._findings.get() or [], self._limits.get() or []
-        waits, full = self._waits.get() or {}, self._full.get() or []
-        kind, text = as_text(of_store(snapshot.queues, snapshot.workers, findings, snapshot.at, limits, waits, full))
+        waits, backlogs = self._waits.get() or {}, self._backlogs.get() or {}
+        queues = [with_backlog(queue, backlogs, snapshot.at) for queue in snapshot.queues]
+        kind, text = as_text(of_store(queues, snapshot.workers, findings, snapshot.at, limits, waits))
         return Response(body=text, kind=kind)
 
     def _find_full_partitions(self) -> list[FullPartition]:
         snapshot = self._snapshots.get()
         return [] if snapshot is None else full_partitions(self._app.store, snapshot.queues)
+
+    def _read_backlogs(self) -> Backlogs:
+        snapshot = self._snapshots.get()
+        return {} if snapshot is None else read_backlogs(self._app.store, snapshot.queues)
 
     def _count_waits(self) -> WaitCounts:
         snapshot = self._snapshots.get()
@@ -229,7 +236,8 @@ class Dashboard:
         try:
             return act(context, context.request.path.removeprefix("/do/"))
         finally:  # the next page must show the change
-            for shared in (self._snapshots, self._findings, self._groups, self._activity, self._limits, self._full):
+            listings = (self._groups, self._activity, self._limits, self._full, self._backlogs)
+            for shared in (self._snapshots, self._findings, *listings):
                 shared.forget()
             if "sofar" not in context.request.form:  # not for every batch of a bulk action
                 self._stopped.forget()
@@ -250,6 +258,7 @@ class Dashboard:
             findings=self._findings,
             limits=self._limits,
             full_partitions=self._full,
+            backlogs=self._backlogs,
             stopped=self._stopped,
             groups=self._groups,
             activity=self._activity,

@@ -441,7 +441,7 @@ FAULTS = [
     Fault(paused_limit, "warning", "paused", "limit stripe is paused, and 3 tasks wait", "taskmq limit resume stripe"),
     Fault(
         held_partitions,
-        "error",
+        "warning",
         "partitions",
         r"7 partitions \(!a, !b, !c, !d, !e, …\) of queue mail are .* 7 tasks",
         "--stopped",

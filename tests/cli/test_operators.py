@@ -142,9 +142,10 @@ def test_limit_is_listed_paused_and_resumed(shell: Shell) -> None:
     assert shell.app.limit("llm").info().spent == 7
 
 
-def test_live_partition_is_configured(shell: Shell) -> None:
-    assert shell("partition", "configure", "q", "p", "--weight", "2").exit_code == 3
+def test_idle_and_live_partition_is_configured(shell: Shell) -> None:
+    assert shell("partition", "configure", "q", "p", "--weight", "2").exit_code == 0
     shell.put(partition="p")
+    assert shell.app.partition("q", "p").info().weight == 2
     for arguments in ((), ("--weight", "0"), ("--max-running", "many")):
         assert shell("partition", "configure", "q", "p", *arguments).exit_code == 2
     for arguments, expected in (

@@ -33,6 +33,8 @@ def test_every_check_is_on_the_page() -> None:
         "bookmarks",
         "queue-lock",
         "journal",
+        "max-running",
+        "orders",
         "waits",
         "worker",
         "encoding",

@@ -13,7 +13,6 @@ LONG_TASK_CALLS = (f.Checkpoints, f.Cursor, f.Stream, f.Sleep, f.Messages)
 PAIRS = {
     (f.Delay, f.Debouncing): "debounce sets the start time",
     (f.Delay, f.Schedule): "a schedule's task takes no run_after or delay",
-    (f.ParallelPartition, f.Debouncing): "debounce needs an ordered partition",
     (f.Transaction, f.KeyUntilStarted): 'key_until="started" cannot be combined with connection=',
     (f.Transaction, f.Debouncing): "debounce cannot be combined with connection=",
     (f.IdempotencyKey, f.Debouncing): "key and debounce are mutually exclusive",
@@ -89,8 +88,8 @@ def expected_errors(store: str, features: Sequence[type[Feature]]) -> list[str]:
     """Return the errors of which one must reject this combination. The list is empty if the combination must work."""
     errors = [*map(STORES[store].get, features), *map(PAIRS.get, combinations(features, 2))]
     has_order = f.OrderedPartition in features or f.Hold in features
-    if has_order and f.ParallelPartition in features:
+    if (has_order or f.Debouncing in features) and f.ParallelPartition in features:
         is_unsupported = store.startswith(("server", "rabbitmq"))
-        errors.append("a batch handler takes either partition or ordered_by" if f.Batch in features else None)
+        errors.append("a batch handler takes either partition or" if f.Batch in features else None)
         errors.append("does not support partition together with ordered_by" if is_unsupported else None)
     return [error for error in errors if error is not None]

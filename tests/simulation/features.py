@@ -52,7 +52,9 @@ def are_compatible(names: list[str], store: str) -> bool:
     rejected_pairs = {frozenset(kind.__name__ for kind in pair) for pair in rejections.PAIRS} | _OTHER_REJECTED_PAIRS
     if any(kind.__name__ in names for kind in rejections.STORES[store]):
         return False
-    if {"Batch", "ParallelPartition"} <= set(names) and any("order" in FEATURES[name].sets for name in names):
+    if {"Batch", "ParallelPartition"} <= set(names) and any(
+        "order" in FEATURES[name].sets or name == "Debouncing" for name in names
+    ):
         return False
     return not any(
         FEATURES[first].sets & FEATURES[second].sets or {first, second} in rejected_pairs

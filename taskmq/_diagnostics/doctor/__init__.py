@@ -45,13 +45,13 @@ def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[F
 
 
 def find_blocked_queues(store: Store) -> list[Finding]:
-    """Return the errors about tasks that wait for an operator: held partitions, missing workers and unknown handlers.
+    """Return the findings about tasks that wait for an operator: held partitions, missing workers, unknown handlers.
 
     Raises TransportError.
     """
     facts = read_queue_facts(store)
-    findings = chain.from_iterable(check(facts) for check in (partitions, without_workers, handlers))
-    return [finding for finding in findings if finding.level == "error"]
+    findings = chain(without_workers(facts), handlers(facts))
+    return [*partitions(facts), *(finding for finding in findings if finding.level == "error")]
 
 
 def _writable(store: Store) -> Iterator[Finding]:

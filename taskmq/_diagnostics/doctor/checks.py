@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator
-from typing import Literal
 
 from taskmq._diagnostics.doctor.facts import Facts
 from taskmq._diagnostics.doctor.schedules import schedule_health
@@ -160,11 +159,14 @@ def backlog(facts: Facts) -> Iterator[Finding]:
     for queue in facts.queues:
         age, priority = max(((age, priority) for priority, age in queue.oldest.items()), default=(0, 0))
         if age > LONG_WAIT and not queue.config.paused and facts.workers_of(queue.name):
+            fix = f"check the queue's limits, or give it a worker: taskmq worker module:app --queues {queue.name}"
+            if queue.name in facts.backlogs:
+                fix = f"look for a hung order or a full customer in taskmq partition list {queue.name}; otherwise {fix}"
             yield _make_warning(
                 "backlog",
                 f"a task of priority {priority} has waited {age // SECOND // 60:,} min in queue {queue.name}, "
                 "although workers serve it",
-                f"check the queue's limits, or give it a worker: taskmq worker module:app --queues {queue.name}",
+                fix,
                 queue.name,
             )
 
@@ -177,9 +179,7 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             backlog = counted(_count_waiting(held_partitions), "task")
             problem = f"{_describe_partitions(held_partitions, queue)} stopped at a failed task, with {backlog} behind"
             fix = f"fix the cause, then taskmq partition release (or skip); see taskmq partition list {queue} --stopped"
-            yield _make_finding(
-                "error" if _count_waiting(held_partitions) else "warning", "partitions", problem, fix, queue
-            )
+            yield _make_warning("partitions", problem, fix, queue)
         paused = [
             partition for partition in stopped if partition.paused and partition.waiting and partition.held_by is None
         ]
@@ -206,6 +206,37 @@ def partitions(facts: Facts) -> Iterator[Finding]:
                 f"see taskmq partition list {queue} --stopped"
             )
             yield _make_warning("partitions", problem, fix, queue)
+
+
+def moved_orders(facts: Facts) -> Iterator[Finding]:
+    """Report handlers with ``ordered_by`` that have tasks in a queue other than their own."""
+    for queue in facts.queues:
+        for name, count in queue.by_handler.items():
+            handler = facts.handlers.get(name)
+            if count and queue.partitions and handler and handler._is_ordered and handler.queue != queue.name:
+                yield _make_warning(
+                    "orders",
+                    f"the ordered handler {name} uses queue {handler.queue}, but has "
+                    f"{counted(count, 'unfinished task')} in queue {queue.name}, and orders hold only within a queue",
+                    f"if the handler has moved, run taskmq queue pause {handler.queue} until they have finished",
+                    queue.name,
+                )
+
+
+def conflicting_maximums(facts: Facts) -> Iterator[Finding]:
+    """Report partitions whose waiting tasks declare a lower ``max_running`` than another handler has set."""
+    for message, partition, other_handler in facts.raised_maximums:
+        declared = message.customer or message.partition
+        assert declared is not None
+        yield _make_warning(
+            "max-running",
+            f"tasks of {message.handler} declare max_running={declared.max_running}, but a task of {other_handler} has "
+            f"since set max_running={partition.max_running} for their partition {partition.code} "
+            f"of queue {partition.queue}",
+            "a partition has one max_running for all handlers: declare the same number in each, and cap a single "
+            "handler with a Limit",
+            partition.queue,
+        )
 
 
 def rates(facts: Facts) -> Iterator[Finding]:
@@ -400,6 +431,8 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     paused_limits,
     backlog,
     partitions,
+    moved_orders,
+    conflicting_maximums,
     rates,
     changed_limits,
     overdue_maintenance,
@@ -418,18 +451,12 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
 # ── formatting ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _make_finding(
-    level: Literal["error", "warning"], check: str, text: str, fix: str, queue: str | None = None
-) -> Finding:
-    return Finding(check=check, level=level, text=text, fix=fix, queue=queue)
-
-
 def _error(check: str, text: str, fix: str) -> Finding:
-    return _make_finding("error", check, text, fix)
+    return Finding(check=check, level="error", text=text, fix=fix)
 
 
 def _make_warning(check: str, text: str, fix: str, queue: str | None = None) -> Finding:
-    return _make_finding("warning", check, text, fix, queue)
+    return Finding(check=check, level="warning", text=text, fix=fix, queue=queue)
 
 
 def _off(us: int) -> str:
@@ -443,11 +470,15 @@ def _seconds(us: int) -> str:
 def _describe_partitions(partitions: list[PartitionInfo], queue: str) -> str:
     """Return ``partition !a of queue q is``, or ``7 partitions (!a, !b, …) of queue q are``."""
     if len(partitions) == 1:
-        return f"partition {partitions[0].code} of queue {queue} is"
-    codes = ", ".join(partition.code for partition in partitions[:MAX_NAMES])
+        return f"partition {_name_with_customer(partitions[0])} of queue {queue} is"
+    codes = ", ".join(_name_with_customer(partition) for partition in partitions[:MAX_NAMES])
     return (
         f"{len(partitions):,} partitions ({codes}{', …' if len(partitions) > MAX_NAMES else ''}) of queue {queue} are"
     )
+
+
+def _name_with_customer(partition: PartitionInfo) -> str:
+    return partition.code if partition.customer is None else f"{partition.code} (customer {partition.customer})"
 
 
 def _count_waiting(partitions: list[PartitionInfo]) -> int:

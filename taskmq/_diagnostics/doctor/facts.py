@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import islice
 from typing import Any, Protocol, TypeVar
 
 from taskmq._config.app_config import Config
 from taskmq._config.sources import APP
+from taskmq._diagnostics.backlogs import Backlogs, complete_partitions, read_backlogs, with_backlog
 from taskmq._diagnostics.doctor.workflows import examine_workflows
 from taskmq._utils.validation import covers
 from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.queue import Limit
+from taskmq.message import Message
+from taskmq.queue import Limit, Partition
 from taskmq.schedules import ScheduleInfo, list_schedules
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import (
@@ -28,10 +31,12 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.limit_control import ControlsLimits
-from taskmq.transport.limit_rules import Rules, stored_rules
+from taskmq.transport.limit_rules import DefinesLimits, Rules, stored_rules
 from taskmq.transport.markers import supports
 
 SAMPLE = 100
+MAX_COMPARED_MAXIMUMS = 10
+"""The number of pairs of partition and handler whose ``max_running`` is compared with the partition's."""
 
 T = TypeVar("T")
 
@@ -43,6 +48,12 @@ class Handler(Protocol):
     can_be_cancelled: bool
     timeout: int | None
     awaits_tasks: bool
+
+    @property
+    def queue(self) -> str: ...
+
+    @property
+    def _is_ordered(self) -> bool: ...
 
 
 class ExaminedApp(Protocol):
@@ -90,9 +101,12 @@ class Facts:
     """Workflows that cannot continue without help."""
     paused_keys: Sequence[LimitInfo] = ()
     """The paused limit keys that have parked tasks, among the first busy keys and the keys of the newest tasks."""
+    backlogs: Backlogs = field(default_factory=dict)
     has_limit_rules: bool = False
     limits: Sequence[Limit] = ()
     """The current limits of a sample of the waiting tasks."""
+    raised_maximums: Sequence[tuple[Message, PartitionInfo, str]] = ()
+    """Waiting tasks that declare a lower ``max_running`` than their partition has, and the handler that raised it."""
 
     def workers_of(self, queue: str) -> list[WorkerInfo]:
         """Return the live workers that subscribe to a queue."""
@@ -102,6 +116,7 @@ class Facts:
 def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: bool = False) -> Facts:
     """Read the snapshot. A part that cannot be read is left empty, and a finding is added to ``findings``."""
     queues = read(store.stats, findings)
+    (backlogs,) = read(lambda: [read_backlogs(store, queues)], findings) or [{}]
     before = _clock()
     now = read(lambda: [store.now()], findings) or [before]
     clock = (before + _clock()) // 2
@@ -117,7 +132,7 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
     delayed = find(Find(states=[TaskState.RETRYING], limit=SAMPLE, look=MAX_SCANNED)) if rules.text else []
     newest = find(Find(limit=1, look=SAMPLE))
     stopped = {
-        queue.name: read(partial(store.partitions, queue.name, stopped=True), findings)
+        queue.name: read(partial(_stopped_partitions, store, queue.name), findings)
         for queue in queues
         if queue.partitions
     }
@@ -128,7 +143,8 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         shared=store.capabilities.shared,
         config=app.config,
         handlers=app.handlers,
-        queues=queues,
+        queues=[with_backlog(queue, backlogs, now[0]) for queue in queues],
+        backlogs=backlogs,
         workers=read(store.workers, findings),
         stopped=stopped,
         newest=newest[0] if newest else None,
@@ -139,6 +155,7 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         paused_keys=read(lambda: _paused_keys(store, waiting, quick=quick), findings),
         has_limit_rules=bool(rules.text),
         limits=[rules.current(task.limit) for task in (*waiting, *delayed) if task.limit],
+        raised_maximums=read(lambda: _raised_maximums(store, waiting), findings),
     )
 
 
@@ -164,13 +181,43 @@ def read_queue_facts(store: Store) -> Facts:
         handlers={},
         queues=queues,
         workers=store.workers(),
-        stopped={name: store.partitions(name, stopped=True, limit=MAX_PAGE_SIZE) for name in holding},
+        stopped={name: _held_partitions(store, name) for name in holding},
         newest=None,
         running=[],
         rated=[],
         schedules=[],
         workflows=[],
     )
+
+
+def _stopped_partitions(store: Store, queue: str) -> list[PartitionInfo]:
+    partitions = store.partitions(queue, stopped=True)
+    customers = complete_partitions(store, [info for info in partitions if not info.ordered])
+    return [*(info for info in partitions if info.ordered), *customers]
+
+
+def _held_partitions(store: Store, queue: str) -> list[PartitionInfo]:
+    partitions = store.partitions(queue, stopped=True, limit=MAX_PAGE_SIZE)
+    return [replace(info, blocked_until=None) for info in partitions if info.held_by is not None and info.waiting]
+
+
+def _raised_maximums(store: Store, waiting: Sequence[TaskInfo]) -> list[tuple[Message, PartitionInfo, str]]:
+    """Find waiting tasks whose ``max_running`` a later task of another handler has raised, with that handler."""
+    if not supports(store, DefinesLimits):
+        return []
+    newest_tasks = {(task.queue, task.customer or task.partition, task.handler): task for task in reversed(waiting)}
+    raised_maximums = []
+    for (queue, code, handler), task in list(newest_tasks.items())[-MAX_COMPARED_MAXIMUMS:]:
+        if code is None or code.startswith("!"):
+            continue
+        for message in store.waiting_messages(queue, [task.id]):
+            maximum = (message.customer or message.partition or Partition(code)).max_running
+            for info in store.partitions(queue, [code], limit=1) if maximum else ():
+                if (info.max_running or 0) > (maximum or 0) and not info.is_configured:
+                    later_tasks = store.find(Find(queue=queue, partition=code, limit=SAMPLE, look=MAX_SCANNED)).tasks
+                    others = (other.handler for other in later_tasks if other.id > task.id and other.handler != handler)
+                    raised_maximums += [(message, info, other_handler) for other_handler in islice(others, 1)]
+    return raised_maximums
 
 
 def _schedules(app: ExaminedApp, store: Store) -> list[ScheduleInfo]:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.retries import retry_tasks
+from taskmq._diagnostics.backlogs import complete_stats
 from taskmq._protocol import store_api, strict_json
 from taskmq._protocol.strict_json import ITEMS
 from taskmq._utils.ids import is_step
@@ -168,7 +169,8 @@ async def stats(call: Call) -> Reply:
     queues = await visible_queues(call, call.body.names, ANY)
 
     def work() -> Reply:
-        stored_stats = call.node.store_of(call.identity).stats(list(queues)) if queues else []
+        store = call.node.store_of(call.identity)
+        stored_stats = complete_stats(store, store.stats(list(queues))) if queues else []
         named_stats = [
             dataclasses.replace(queue_stats, name=queues[queue_stats.name].name) for queue_stats in stored_stats
         ]

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from taskmq.control import PartitionControl
+from taskmq._actions.purges import WAITING
+from taskmq.control import PartitionControl, TaskQuery
 from taskmq.outcome import Dead, Retry
 from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import Kit, names, needs
+from taskmq.transport.base import Find
 from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import supports
 from taskmq.transport.purge import SupportsPurge
@@ -196,13 +198,56 @@ def customer_whose_orders_are_all_stopped_can_be_configured(kit: Kit) -> None:
             assert kit.claim(1) == ["T1"]
             assert kit.settle("T1", Retry(60_000_000) if cause == "retry" else Dead("error"))
         shop, unknown = (PartitionControl(kit.store, "q", code) for code in ("shop", "unknown"))
-        assert (unknown.info(), unknown.configure(weight=2)) == (None, False)
+        assert unknown.info() is None
         assert _settings(shop) == (3, 4)
         assert shop.configure(max_running=1)
         assert _settings(shop) == (3, 1)
         assert shop.reset()
         assert _settings(shop) == (3, 4)
         assert kit.store.partitions("q", ["shop"]) == []
+
+
+@needs("customers")
+def idle_customer_can_be_configured(kit: Kit) -> None:
+    """Settings for a customer without tasks, in a queue without tasks, apply to its later tasks (§6)."""
+    shop = PartitionControl(kit.store, "q", "shop")
+    assert shop.configure(max_running=1)
+    assert [(info.code, info.is_configured) for info in kit.store.partitions("q")] == [("shop", True)]
+    assert [stats.name for stats in kit.store.stats()] == ["q"]
+    _open_orders(kit, "o", 3, Partition("shop", max_running=2))
+    assert kit.claim(9) == ["o1"]
+    assert shop.reset()
+    assert kit.claim(9) == ["o2"]
+
+
+@needs("customers")
+def order_s_tasks_are_found_and_purged_with_its_head(kit: Kit) -> None:
+    """A search or a purge by an order's code covers the head that waits in the customer's partition (§6)."""
+    kit.publish("running", limit=Limit("k", 1))
+    assert kit.claim() == ["running"]
+    for order, limit in (("x", None), ("y", Limit("k", 1))):
+        kit.publish(*names(order, 140), partition=f"!{order}", customer=SHOP, limit=limit)
+    kit.publish("other", partition="!z", customer=SHOP)
+    for order in "xy":
+        control = PartitionControl(kit.store, "q", f"!{order}")
+        query = TaskQuery(kit.store, Find(queue="q", partition=control.code, states=WAITING, look=100))
+        assert sorted(kit.name(task.id) for task in query) == sorted(names(order, 140))
+        assert control.purge() == 140
+    kit.ack("running")
+    assert kit.work_off() == ["other"]
+
+
+@needs("customers")
+def customer_s_release_continues_its_held_orders(kit: Kit) -> None:
+    """Releasing a customer retries the failed task of each of its held orders, and of no others (§6)."""
+    kit.configure(on_dead="hold")
+    _open_orders(kit, "s", 2)
+    _open_orders(kit, "o", 1, Partition("other"))
+    for name in kit.claim(3):
+        kit.die(name)
+    shop = PartitionControl(kit.store, "q", "shop")
+    assert (shop.release(), shop.release()) == (True, False)
+    assert kit.work_off() == ["s1", "s2"]
 
 
 def _settings(control: PartitionControl) -> tuple[int, int | None] | None:

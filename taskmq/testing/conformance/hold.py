@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from taskmq.testing.conformance.kit import Kit
+from taskmq.testing.conformance.kit import Kit, needs
 
 
 def die_with_hold_stops_an_ordered_partition(kit: Kit) -> None:
@@ -100,9 +100,32 @@ def die_with_hold_outlives_the_record(kit: Kit) -> None:
     kit.die("A")
     kit.advance(5)
     kit.maintain()
-    assert (kit.look("A"), kit.claim()) == (None, [])
-    assert kit.store.release_partition("q", "!x")
+    assert kit.claim() == []
+    assert kit.store.skip_head("q", "!x")
     assert kit.claim() == ["B"]
+
+
+@needs("customers")
+def die_with_hold_keeps_the_task_beyond_its_retention(kit: Kit) -> None:
+    """Retention deletes a failed task only after it has stopped holding its partition (§6)."""
+    kit.configure(on_dead="hold")
+    for retention in (0, 5):
+        first, second, skipped = (f"{name}{retention}" for name in "ABC")
+        kit.publish(first, second, partition="!x", retention=retention)
+        kit.publish(skipped, partition="!y", retention=retention)
+        kit.claim(2, runs=False)
+        kit.die(first)
+        kit.die(skipped)
+        for _ in range(2):
+            kit.advance(3600)
+            kit.maintain()
+        assert kit.stats().dead == 2
+        assert kit.store.release_partition("q", "!x")
+        assert kit.store.skip_head("q", "!y")
+        assert kit.work_off() == [first, second]
+        kit.advance(60)
+        kit.maintain()
+        assert (kit.look(skipped), kit.stats().dead) == (None, 0)
 
 
 def purge_of_a_held_head_frees_its_partition(kit: Kit) -> None:

@@ -97,7 +97,7 @@ class MemoryCore:
             self._ends.append((task.id, state is TaskState.SUCCEEDED))
         self._ended.add((task.delete_at, task.id))
         if task.delete_at <= now:
-            self._delete(task)
+            self._end_retention(task, now)
         self._work.notify_all()  # wake callers of watch()
 
     def _record_ending(self, task: TaskRecord, state: TaskState, now: int, *, reports_death: bool) -> None:
@@ -129,6 +129,22 @@ class MemoryCore:
         is_pending = any(ending in self._pending_endings for ending in self._endings_of(task))
         task.delete_at = aborted.KEPT_FOR_ENDING if is_pending else (task.finished_at or 0) + task.retention(task.state)
         self._ended.add((task.delete_at, task.id))
+
+    @staticmethod
+    def _holds(task: TaskRecord) -> bool:
+        """Return whether this dead task is holding its partition."""
+        partition = task.queue.partitions.get(task.code)
+        return partition is not None and partition.held_by == task.id
+
+    def _end_retention(self, task: TaskRecord, now: int) -> bool:
+        """Delete a task whose retention has ended, unless it holds its partition. Return whether it was deleted."""
+        if not self._holds(task):
+            self._delete(task)
+            return True
+        self._ended.remove((task.delete_at or 0, task.id))
+        task.delete_at = now + aborted.HOLD_RECHECK_DELAY
+        self._ended.add((task.delete_at, task.id))
+        return False
 
     def _delete(self, task: TaskRecord) -> None:
         del self._tasks[task.id]

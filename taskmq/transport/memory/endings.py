@@ -49,5 +49,5 @@ class MemoryEndings(MemoryCheckpoints):
                 if task is not None and task.delete_at == KEPT_FOR_ENDING:
                     self._restore_deletion_time(task)
                     if task.delete_at <= now:
-                        self._delete(task)
+                        self._end_retention(task, now)
         return results

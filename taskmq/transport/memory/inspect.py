@@ -17,6 +17,7 @@ from typing import Any
 
 from msgspec.structs import astuple
 
+from taskmq.policy import partition_settings
 from taskmq.policy.order import SEQ, Key
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
@@ -256,12 +257,6 @@ class MemoryInspect(MemoryWorkflows):
             self._keys[task.queue.name, message.key] = (task.id, message.digest(), None)
 
     @staticmethod
-    def _holds(task: TaskRecord) -> bool:
-        """Return whether this dead task is holding its partition."""
-        partition = task.queue.partitions.get(task.code)
-        return partition is not None and partition.held_by == task.id
-
-    @staticmethod
     def _lift_hold(task: TaskRecord) -> None:
         partition = task.queue.partitions[task.code]
         partition.held_by = None
@@ -417,7 +412,8 @@ class MemoryInspect(MemoryWorkflows):
             paused=partition.paused,
             held_by=partition.held_by,
             worker=head.worker if head and partition.ordered and (partition.running or is_lent_running) else None,
-            customer=None if lent is None else lent.customer,
+            customer=head.customer if head and partition.ordered else None,
+            is_configured=partition_settings.is_overridden(partition),
             head=None if head is None else head.id,
             since=None if head is None else head.finished_at or head.available_at,
         )

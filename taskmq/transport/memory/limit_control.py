@@ -90,7 +90,8 @@ class MemoryLimitControl(MemoryInspect):
     ) -> bool:
         """Apply a change to a partition and return its result, or return False if the partition does not exist."""
         with self._lock:
-            now, record = self._now(), self._queues.get(queue)
+            now = self._now()
+            record = self._queues.get(queue) if declared is None else self._queue(queue)
             if record is None:
                 return False
             self._promote(record, now)

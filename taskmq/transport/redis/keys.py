@@ -154,6 +154,10 @@ class Keys:
         """Return the key of a queue's parked tasks for one spec and limit. ``n`` may also be rate terms."""
         return self._named_key("parked", queue, f"{spec}:{n}:".encode() + key)
 
+    def parked_in_partition(self, queue: str, spec: int, n: str, key: bytes, code: str) -> bytes:
+        """Return the key of one partition's tasks in a parked list of a strict queue."""
+        return self._named_key("theirs", queue, f"{spec}:{n}:{len(key)}:".encode() + key + b":" + code.encode())
+
     def _named_key(self, structure: str, queue: str, name: bytes) -> bytes:
         owner = structure if self._key_group else f"{structure}:{len(queue.encode())}:{queue}"
         return self._start + owner.encode() + b":" + name

@@ -137,7 +137,7 @@ class RedisLimitControl(RedisInspect):
     def change_partition(
         self, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None = None
     ) -> bool:
-        if not self._runner.command("EXISTS", self._keys_in(self._key_group(queue)).of_queue("state", queue)):
+        if declared is None and not self._runner.command("EXISTS", self._at_queue(queue).of_queue("state", queue)):
             return False
         declared_values = () if declared is None else (declared.weight, declared.max_running)
         settings = ("" if value is None else value for value in (weight, max_running, *declared_values))

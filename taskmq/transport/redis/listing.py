@@ -229,7 +229,7 @@ class RedisListings(RedisInspect):
                 *(("ZRANGE", line, 0, 0, "WITHSCORES") for line in lines),
             ]
         )
-        flows = [_PartitionState(text) for text in encoded_states]
+        flows = [PartitionState(text) for text in encoded_states]
         heads = [flow.head(first) for flow, first in zip(flows, replies[len(codes) :], strict=True)]
         head_ids = [head for head in heads if head]
         head_records = dict(
@@ -250,7 +250,8 @@ class RedisListings(RedisInspect):
                     weight=flow.weight,
                     waiting=waiting + flow.retrying_or_parked + is_lent_waiting,
                     running=flow.running - is_lent_waiting,
-                    customer=record.strings.get(b"c") if is_lent and record is not None else None,
+                    customer=record.strings.get(b"c") if record is not None and name.startswith("!") else None,
+                    is_configured=flow.is_configured,
                     max_running=flow.max_running,
                     blocked_until=flow.blocked_until,
                     paused=flow.paused,
@@ -261,6 +262,14 @@ class RedisListings(RedisInspect):
                 ),
                 bool(flow.blocked_until or flow.paused or flow.held_by),
             )
+
+    def _lent_ready_ids(self, queue: str, code: str) -> list[bytes]:
+        """Return the id of an order's head if that is in the ready list of its customer, and otherwise no id."""
+        flow = PartitionState(self._runner.command("HGET", self._at_queue(queue).of_queue("flows", queue), code))
+        if not flow.runs_first:
+            return []
+        (record,) = self._read_records([(queue, flow.head(()).decode())], HEADER_BYTES)
+        return [flow.head(())] if record is not None and record.state == "W" else []
 
     def keep_sample(self, slot: int, data: str) -> None:
         """Store a dashboard sample in a slot."""
@@ -339,7 +348,7 @@ def _record(text: bytes, maximum: int | None) -> Record | None:
     return Record(b"\n".join(lines[:3]) + b"\n\n\n") if len(lines) == 4 else None
 
 
-class _PartitionState:
+class PartitionState:
     """A partition's decoded state (lua/include/format.lua). A partition without stored state has the defaults."""
 
     def __init__(self, text: bytes | None) -> None:
@@ -350,6 +359,7 @@ class _PartitionState:
         self.max_running = int(maximum) if maximum else None
         self.blocked_until = int(blocked) if blocked else None
         self.paused = paused == "1"
+        self.is_configured = weight.startswith("0")
         self.held_by = held_by or None
         self.runs_first = bool(self._run)
         """Whether the partition is ordered and its first task is running."""
@@ -423,7 +433,7 @@ class _Queue:
         (text, line) = self._store._commands(
             [("HGET", self._key_of("flows"), code), ("ZRANGE", self._keys.partition(self._name, code), 0, 0)]
         )
-        flow = _PartitionState(text)
+        flow = PartitionState(text)
         return b"" if flow.held_by or flow.paused or not line else bytes(line[0][SPEC:])
 
     def _in_turn(self, start: Place) -> Iterator[tuple[Place, bytes]]:

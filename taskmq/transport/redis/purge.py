@@ -25,8 +25,11 @@ class RedisPurge(RedisSearch):
 
     def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
         last = int(self._runner.command("GET", self._at_queue(queue).seq) or 0)
-        in_lines = self._cancel_ready_lists(queue, last) if partition is None else 0
-        return in_lines + self._cancel_others(queue, partition, last)
+        cancelled_count = self._cancel_ready_lists(queue, last) if partition is None else 0
+        # An order lends its next task when its head is cancelled, and that task may move behind the scan.
+        while scan_count := self._cancel_others(queue, partition, last):
+            cancelled_count += scan_count
+        return cancelled_count
 
     def _cancel_ready_lists(self, queue: str, last: int) -> int:
         """Cancel ready tasks until the lists are empty or begin mostly with tasks that the script skips."""

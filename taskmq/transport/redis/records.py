@@ -26,6 +26,7 @@ from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Rerun, Re
 from taskmq.policy.partition_fairness import ALL_ZERO, Clocks
 from taskmq.queue import Limit, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
+from taskmq.transport.backlogs import ReadyTask
 from taskmq.transport.base import Settlement
 from taskmq.transport.customers import stored_partitions
 from taskmq.transport.limit_encoding import terms as terms_of
@@ -383,6 +384,14 @@ class Record:
     def available_at(self) -> int:
         """Return the earliest start time."""
         return self.cold.get(b"a") or self.cold[b"c"]
+
+    def as_ready_task(self) -> ReadyTask:
+        """Return the fields by which backlogs are measured. They are all in the record's header."""
+        strings = self.strings
+        limit = _limit(strings[b"l"], self.cold.get(b"l"), strings.get(b"r")) if b"l" in strings else None
+        return ReadyTask(
+            self.priority, self.available_at(), self.cold.get(b"r"), strings.get(b"p"), strings.get(b"c"), limit
+        )
 
     def visible_state(self, now: int) -> TaskState:
         """Return the state that users see."""

@@ -137,6 +137,7 @@ class TaskScan:
             (maybe_ready, self._in_ready_list),
             (maybe_ready, self._in_aging_ready_list),
             (maybe_ready, self._in_partitions),
+            (maybe_ready and (self._partition or "").startswith("!"), self._lent_to_customer),
             (TaskState.RUNNING in self._states, self._scan_running),
             (set_of_ended(self._states), self._scan_finished),
             (waits, self._due_later),
@@ -200,6 +201,17 @@ class TaskScan:
                 codes = self._store._codes(queue.name) if self._partition is None else [self._partition.encode()]
                 sets = ((queue.name, code.decode(), queue.keys.partition(queue.name, code)) for code in codes)
                 yield from self._one_by_one(sets, start)
+
+    def _lent_to_customer(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
+        """Scan the head of an order while it is in the ready list of its customer."""
+        for queue in self._queues:
+            if queue.flows and (start is None or queue.name > start.queue):
+                for task_id in self._store._lent_ready_ids(queue.name, self._partition or ""):
+                    yield (
+                        ScanCursor(self._start.began, self._part, 0, task_id.decode(), queue.name),
+                        queue.name,
+                        task_id,
+                    )
 
     def _scan_running(self, start: ScanCursor | None) -> Iterator[Entry[ScanCursor]]:
         """Scan running tasks by earliest lease expiry, because renewals move them forward during the scan."""

@@ -110,6 +110,7 @@ class RedisSearch(RedisTagIndex):
                     yield from (member[ID:].decode() for member in members)
             if params.partition:
                 yield from self._ids(keys.behind(queue, params.partition.encode()))
+                yield from map(bytes.decode, self._lent_ready_ids(queue, params.partition))
         if TaskState.RUNNING in states:
             yield from self._ids(keys.of_queue("leases", queue), CLAIM + ID)
         if ended := set_of_ended(states):

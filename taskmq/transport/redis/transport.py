@@ -63,6 +63,7 @@ from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
 from taskmq.transport.redis import records, staging
+from taskmq.transport.redis.backlogs import RedisBacklogs
 from taskmq.transport.redis.client.runner import OnServer, Runner
 from taskmq.transport.redis.client.scripts import ScriptCall, script
 from taskmq.transport.redis.endings import RedisEndings
@@ -97,7 +98,9 @@ PUBLISH_STAGED = script("publish_staged")
 SUBSCRIBE, SET_HAS_WORK, NEEDS_MAINTENANCE = script("subscribe"), script("set_has_work"), script("needs_maintenance")
 
 
-class RedisTransport(RedisEndings, RedisSchedules, RedisWorkflows, RedisTransfer, RedisPurge, RedisLimitControl):
+class RedisTransport(
+    RedisEndings, RedisSchedules, RedisWorkflows, RedisTransfer, RedisPurge, RedisLimitControl, RedisBacklogs
+):
     """A store in Redis or Valkey."""
 
     name = "redis"

@@ -27,6 +27,7 @@ from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import control, queue_admin
 from taskmq.transport.sql.operations.aborted import mark_reported, unreported_ids
+from taskmq.transport.sql.operations.backlogs import SqlBacklogs
 from taskmq.transport.sql.operations.endings import SqlEndings
 from taskmq.transport.sql.operations.limit_control import SqlLimits
 from taskmq.transport.sql.operations.promotion import promote_before_read
@@ -44,7 +45,7 @@ _decode_tags = msgspec.json.Decoder(list[str]).decode
 _decode_progress = msgspec.json.Decoder(Progress).decode
 
 
-class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEndings):
+class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEndings, SqlBacklogs):
     """``Inspect`` over the tables."""
 
     _shared_calls: SharedCalls

@@ -11,11 +11,13 @@ import msgspec
 from msgspec import UNSET
 from sqlalchemy import Connection
 
+from taskmq._actions.mistaken_names import check_pause
 from taskmq._actions.purges import purge_waiting
 from taskmq._actions.retries import release_partition, skip_head
 from taskmq._protocol.queues import QueueRate, QueueSettings
 from taskmq._utils.validation import check_code
 from taskmq._workflows.purge import Selector, disarm_workflows
+from taskmq.errors import InvalidArgument
 from taskmq.server.auth import unauthenticated_error
 from taskmq.server.authorization import CANCEL, MANAGE_QUEUE, READ, Scopes
 from taskmq.server.database import queues as queue_rows
@@ -323,6 +325,10 @@ async def partition_action(call: Call) -> Reply:
     def work() -> dict[str, Any]:
         done: dict[str, Any] = {"partition": body.partition, "action": body.action}
         if body.action in ("pause", "resume"):
+            try:
+                check_pause(store, queue, body.partition, is_pausing=body.action == "pause")
+            except InvalidArgument as error:
+                raise invalid(str(error).replace(queue, record.name), "partition") from None
             store.pause_partition(queue, body.partition, body.action == "pause")
         elif body.action == "purge":
             done["cancelled"] = _purge(call, queue, body.partition, _WAITING, lambda task: task.state in _WAITING)

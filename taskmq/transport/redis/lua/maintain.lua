@@ -59,9 +59,14 @@ while #ids < maximum do
 end
 local more_done
 ids, more_done = load_batch(ids)
+local deleted_count = #ids
 for i = 1, #ids do
   local task = load_task(ids[i])
-  if task and not task.deleted then delete(queue, task) else zrem(queue_set(queue, 'done'), ids[i]) end
+  if not task or task.deleted then
+    zrem(queue_set(queue, 'done'), ids[i])
+  elseif not endings.end_retention(queue, task) then
+    deleted_count = deleted_count - 1
+  end
 end
 local ended = walk({queue_set(queue, 'keys')}, 1, maximum)
 for _ = 1, maximum do
@@ -83,4 +88,4 @@ end
 if queue.aging == 0 and Clocks.of_queue(queue):is_near_end() then rebase_clocks(queue) end
 commit()
 has_more = has_more or more_reaped or reaped >= maximum or more_expired or more_done or #ids == BATCH
-return {promoted, reaped, expired, #ids, has_more and 1 or 0}
+return {promoted, reaped, expired, deleted_count, has_more and 1 or 0}

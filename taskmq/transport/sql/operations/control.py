@@ -209,9 +209,9 @@ def change_partition(
     session: Session, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None
 ) -> bool:
     """Change the given settings of a partition. Return False if it is not live and ``declared`` is None."""
-    with locked_queues(session, [queue], new=False) as queue_states:
+    with locked_queues(session, [queue], new=declared is not None) as queue_states:
         partition = _partition(queue_states[queue], code) if queue in queue_states else None
-        if partition is None and declared is not None and queue in queue_states:
+        if partition is None and declared is not None:
             partition = queue_states[queue].partition_for(code, session.spare_flow_id())
             partition_settings.declare(partition, declared.weight, declared.max_running)
         if partition is not None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from functools import partial
 
-from taskmq.transport.sql.constants import DUE, PARKED, READY
+from taskmq.transport.sql.constants import DUE, PARKED, READY, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.control import drop_waiting
 from taskmq.transport.sql.operations.queue_state import locked_queues
@@ -31,15 +31,13 @@ WHERE q.namespace=:namespace AND q.name=:queue
 """
 _QUEUE = "queue_id=(SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:queue)"
 _PARTITION = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code=:code"
+_LENT = f"""SELECT seq FROM taskmq_tasks WHERE state<>{RUNNING} AND seq+0<=:until
+  AND seq=(SELECT lent_seq FROM taskmq_flows WHERE {_QUEUE} AND code=:code)"""
 _PARTITIONS = f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code>:after ORDER BY code LIMIT :limit"
-_ORDERS_WITH_CUSTOMERS = (
-    f"SELECT code, flow_id FROM taskmq_flows WHERE {_QUEUE} AND code>:after AND has_customers=1 "
-    "ORDER BY code LIMIT :limit"
-)
 # The +0 stops planners from scanning the index on seq.
 _OLD = "seq+0<=:until LIMIT :limit"
 _DELAYED = f"SELECT seq FROM taskmq_tasks WHERE {_QUEUE} AND state={DUE} AND {{}}{_OLD}"
-_IN_ORDERS = f"SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={READY} AND customer=:code AND {_OLD}"
+_IN_ORDERS = f"SELECT seq FROM taskmq_tasks WHERE customer=:code AND {_QUEUE} AND state={READY} AND {_OLD}"
 _IN_READY_LISTS = tuple(
     f"SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={state} AND {_OLD}" for state in (READY, PARKED)
 )
@@ -81,11 +79,10 @@ def _waiting_seqs(queries: Queries, queue: str, code: str | None, until: int) ->
             seqs += [row[0] for row in queries.query(statement, lanes=lanes, until=until, limit=MAX_TASKS)]
         if len(seqs) >= MAX_TASKS:
             return list(dict.fromkeys(seqs))
-    if code is not None and not code.startswith("!"):
-        for lanes in _partition_lanes(queries, _ORDERS_WITH_CUSTOMERS, queue):
-            seqs += [row[0] for row in queries.query(_IN_ORDERS, lanes=lanes, code=code, until=until, limit=MAX_TASKS)]
-            if len(seqs) >= MAX_TASKS:
-                return list(dict.fromkeys(seqs))
+    if code is not None and code.startswith("!"):
+        seqs += [row[0] for row in queries.query(_LENT, queue=queue, code=code, until=until)]
+    elif code is not None:
+        seqs += [row[0] for row in queries.query(_IN_ORDERS, queue=queue, code=code, until=until, limit=MAX_TASKS)]
     return list(dict.fromkeys(seqs))
 
 
@@ -95,12 +92,7 @@ def _lanes(queries: Queries, queue: str, code: str | None) -> Iterator[list[int]
         yield [row[1] for row in queries.query(_PARTITION, queue=queue, code=code)]
         return
     yield [-row[0] for row in queries.query(_HANDLERS, queue=queue)]
-    yield from _partition_lanes(queries, _PARTITIONS, queue)
-
-
-def _partition_lanes(queries: Queries, statement: str, queue: str) -> Iterator[list[int]]:
-    """Yield the ready-list ids of the partitions that a statement selects, in batches."""
     after = ""
-    while rows := queries.query(statement, queue=queue, after=after, limit=PARTITIONS_PER_QUERY):
+    while rows := queries.query(_PARTITIONS, queue=queue, after=after, limit=PARTITIONS_PER_QUERY):
         yield [row[1] for row in rows]
         after = rows[-1][0]

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from itertools import starmap
 from typing import Any
 
+from taskmq.transport.aborted import HOLD_RECHECK_DELAY
 from taskmq.transport.sql.constants import COUNT_DEAD, FAILED, KEY_WITH_TTL
 from taskmq.transport.sql.rows import CountRow, Record
 from taskmq.transport.sql.session import Session
@@ -20,17 +22,37 @@ SELECT {_RECORD} FROM taskmq_history h
 WHERE h.id IN @ids AND {in_namespace("h")} ORDER BY h.id
 """
 DELETE_RECORDS = "DELETE FROM taskmq_history WHERE id IN @ids"
+HOLDING_IDS = """
+SELECT h.id FROM taskmq_history h WHERE h.id IN @ids
+  AND h.id=(SELECT held_by FROM taskmq_flows f WHERE f.queue_id=h.queue_id AND f.code=h.code)
+"""
+POSTPONE = "UPDATE taskmq_history SET delete_at=:delete_at WHERE id IN @ids"
 DELETE_WORKERS = "DELETE FROM taskmq_workers WHERE expires_at<=:now"
 
 
 def delete_old(session: Session, limit: int) -> tuple[list[str], bool]:
     """Delete up to ``limit`` expired rows of each kind. Return the deleted tasks' ids, and whether more remain."""
     now = session.now()
-    records = _delete(session, session.query(OLD_RECORDS + session.dialect.skip, now=now, limit=limit))
+    rows = session.query(OLD_RECORDS + session.dialect.skip, now=now, limit=limit)
+    deleted_ids = _end_retention(session, rows)
     keys = session.delete_old_keys(now, limit)
     session.execute(DELETE_WORKERS, now=now)
     session.fold_deltas(limit)
-    return [record.id for record in records], max(len(records), keys) >= limit
+    return deleted_ids, max(len(rows), keys) >= limit
+
+
+def delete_expired(session: Session, task_ids: Sequence[str]) -> list[str]:
+    """Delete these tasks, whose retention has ended, and return the ids of the deleted ones."""
+    return _end_retention(session, session.query(RECORDS + session.dialect.lock, ids=task_ids))
+
+
+def _end_retention(session: Session, rows: Sequence[tuple[Any, ...]]) -> list[str]:
+    """Delete locked records, except those that hold their partitions. Return the ids of the deleted ones."""
+    failed_ids = [record.id for record in starmap(Record, rows) if record.state == FAILED]
+    holding_ids = {row[0] for row in session.query(HOLDING_IDS, ids=failed_ids)} if failed_ids else set()
+    if holding_ids:
+        session.execute(POSTPONE, ids=sorted(holding_ids), delete_at=session.now() + HOLD_RECHECK_DELAY)
+    return [record.id for record in _delete(session, [row for row in rows if row[0] not in holding_ids])]
 
 
 def delete_records(session: Session, task_ids: Sequence[str]) -> int:

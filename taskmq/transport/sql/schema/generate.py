@@ -129,6 +129,7 @@ INDEXES = {
         "INDEX ix_taskmq_tasks_due (queue_id, state, due_at, seq)",
         "INDEX ix_taskmq_tasks_retry (queue_id, state, retry_at)",
         "INDEX ix_taskmq_tasks_run (run_lane)",
+        "INDEX ix_taskmq_tasks_customer (customer, queue_id, available_at)",
         "INDEX ix_taskmq_tasks_expiry (queue_id, expires_at)",
         "INDEX ix_taskmq_tasks_parked (handler_id, limit_key, limit_n, state, s1, s2, rtag, seq)",
         "INDEX ix_taskmq_tasks_parked_first (lane, state, handler_id, limit_key, limit_n, s1, s2, seq)",

@@ -68,14 +68,15 @@ WHERE f.queue_id=:queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<:
 _OF_SEQS = f"SELECT {_ENTRY} FROM taskmq_tasks WHERE seq IN #seqs"
 
 _PARTITIONS = """SELECT code, flow_id, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3,
-  hseq, pseq, p1, p2, h2, started_seq, lent_seq FROM taskmq_flows WHERE queue_id=:queue_id"""
+  hseq, pseq, p1, p2, h2, started_seq, coalesce(declared_weight, declared_max_running), lent_seq
+FROM taskmq_flows WHERE queue_id=:queue_id"""
 _STOPPED = f" AND elig=0 AND ({STOPPED})"
 # The running tasks of these partitions, in descending order so that each partition's first task is read last.
 _RUNNING_OF_PARTITIONS = f"""SELECT lane, seq, worker, id, available_at FROM taskmq_tasks
 WHERE queue_id=:queue_id AND state={RUNNING} AND lane IN #lanes ORDER BY s1 DESC, s2 DESC, seq DESC"""
-_HEADS = "SELECT seq, id, available_at FROM taskmq_tasks WHERE seq IN #seqs"
+_HEADS = "SELECT seq, id, available_at, customer FROM taskmq_tasks WHERE seq IN #seqs"
 _LENT = "SELECT seq, state, worker, id, available_at, customer FROM taskmq_tasks WHERE seq IN #seqs"
-_FINISH_TIMES = "SELECT id, finished_at FROM taskmq_history WHERE id IN @ids"
+_FINISH_TIMES = "SELECT id, finished_at, customer FROM taskmq_history WHERE id IN @ids"
 # Counts up to ``:most`` ready tasks in each of ``COUNTS`` ready lists.
 _COUNT = " UNION ALL ".join(
     f"SELECT :lane{i} AS lane, (SELECT count(*) FROM (SELECT 1 AS one FROM taskmq_tasks "
@@ -270,15 +271,11 @@ class Listings:
         )
         running_by_lane = {lane: (worker, task_id, since) for lane, _, worker, task_id, since in running_rows}
         head_seqs = [seq for row in rows if (seq := _first_waiting_seq(row)) is not None]
-        waiting_by_seq = {
-            seq: (task_id, since) for seq, task_id, since in (self._query(_HEADS, seqs=head_seqs) if head_seqs else ())
-        }
+        waiting_by_seq = {row[0]: row[1:] for row in (self._query(_HEADS, seqs=head_seqs) if head_seqs else ())}
         lent_seqs = [row[-1] for row in rows if row[-1] is not None]
         lent_by_seq = {row[0]: row[1:] for row in (self._query(_LENT, seqs=lent_seqs) if lent_seqs else ())}
         blocking_ids = [row[7] for row in rows if row[7] is not None]  # held_by
-        finished_at_by_id = (
-            {row[0]: row[1] for row in self._query(_FINISH_TIMES, ids=blocking_ids)} if blocking_ids else {}
-        )
+        failed_by_id = {row[0]: row for row in (self._query(_FINISH_TIMES, ids=blocking_ids) if blocking_ids else ())}
         for row in rows:
             code, lane, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3, *_ = row
             # The head is the dead task that holds the partition, or else its first running or first waiting task.
@@ -289,13 +286,11 @@ class Listings:
             elif lane in running_by_lane:
                 worker, head_id, head_since = running_by_lane[lane]
             else:
-                head_id, head_since = waiting_by_seq.get(_first_waiting_seq(row) or 0, (None, None))
-            if row[-1] is not None and customer is None:  # a worker of version 1.1 has finished the lent task
+                head_id, head_since, customer = waiting_by_seq.get(_first_waiting_seq(row) or 0, (None, None, None))
+            if row[-1] is not None and row[-1] not in lent_by_seq:  # a worker of version 1.1 has finished the lent task
                 head_id = head_since = None
-            if held_by in finished_at_by_id:
-                head_id, head_since = held_by, finished_at_by_id[held_by]
-            elif held_by is not None:
-                head_id = head_since = None
+            if held_by is not None:
+                head_id, head_since, customer = failed_by_id.get(held_by, (None, None, None))
             yield PartitionInfo(
                 queue=self._name,
                 code=code,
@@ -308,7 +303,8 @@ class Listings:
                 paused=bool(paused),
                 held_by=held_by,
                 worker=worker,
-                customer=customer,
+                customer=customer if code.startswith("!") else None,
+                is_configured=row[-2] is not None,
                 head=head_id,
                 since=head_since,
                 turn=cursor(Turn(h1, k2, k3, code)) if by == "turn" else None,

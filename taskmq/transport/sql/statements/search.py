@@ -69,7 +69,7 @@ _SEARCH = {
     "created_to": "t.created_at<:created_to",
 }
 """The SQL condition for each field of Search, some of which Find has too."""
-_TEXT_COLUMNS = ("t.id", "t.handler", "t.code", "t.body", "t.attempt_log", "t.idem_key")
+_TEXT_COLUMNS = ("t.id", "t.handler", "t.code", "t.customer", "t.body", "t.attempt_log", "t.idem_key")
 _TEXTS_OF_HISTORY = (*_TEXT_COLUMNS, "t.error", "t.reason")
 """The columns in which ``Find.text`` is searched."""
 BY_ID = f" WHERE t.id IN @ids AND {in_namespace('t')}"

@@ -17,7 +17,7 @@ resets[#resets + 1] = function()
   if steps.ended[1] then steps.ended = {} end
 end
 local task_key = {UNTIL_STARTED = 8e15} -- the expiry time of a key that a claim releases (transport/debouncing.py)
-local endings = {KEPT = 8e15 - 1, DEATH_LEASE = 10000000}
+local endings = {KEPT = 8e15 - 1, DEATH_LEASE = 10000000, HOLD_RECHECK_DELAY = 60000000}
 local delete, finish
 local set_lease, release, hand_back, reap, expire, finish_operation
 do
@@ -101,6 +101,19 @@ function delete(queue, task)
   task_key.free(task, true)
 end
 
+-- Delete a task whose retention has ended, unless it holds its partition. Returns whether it was deleted.
+function endings.end_retention(queue, task)
+  if task.state ~= 'F' or not task.texts.partition or get_partition(queue, task.texts.partition).held_by ~= task.id then
+    delete(queue, task)
+    return true
+  end
+  set(task, 'delete_at', now + endings.HOLD_RECHECK_DELAY)
+  zadd(queue_set(queue, 'done'), task.id, task.numbers.delete_at)
+  if task.numbers.retention == 0 then task_key.free(task, true) end
+  change(task)
+  return false
+end
+
 -- Return whether a task that finishes like this must be reported. Port of aborted.is_aborted.
 local function must_report(task, state, outcome)
   if not string.find(task.texts.tags or '', REPORT, 1, true) then return false end
@@ -167,7 +180,7 @@ function finish(queue, task, state, outcome, reports_death)
   zadd(queue_set(queue, 'done'), task.id, delete_at)
   if state == 'F' then zadd(queue_set(queue, 'dead'), task.id, now) end
   change(task)
-  if delete_at <= now then delete(queue, task) end
+  if delete_at <= now then endings.end_retention(queue, task) end
 end
 
 -- Return the state that a cancel request or a passed deadline forces on an unsuccessful task, if any.

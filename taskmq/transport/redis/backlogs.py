@@ -1,0 +1,152 @@
+"""The Redis store's reads for transport/backlogs.py. listing.py defines members, specs and lines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from heapq import merge
+from itertools import islice
+
+from taskmq._utils.validation import MAX_PRIORITY
+from taskmq.transport import backlogs
+from taskmq.transport.backlogs import (
+    AGE_SAMPLE,
+    MAX_PARTITIONS,
+    ActivePartition,
+    PartitionBacklog,
+    QueueBacklog,
+    ReadyTask,
+)
+from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED
+from taskmq.transport.redis.client.pipeline import Command
+from taskmq.transport.redis.inspect import parked_lines
+from taskmq.transport.redis.listing import HEADER_BYTES, PRIORITY, SEQ, PartitionState, RedisListings, members
+from taskmq.transport.redis.records import config, queue_state
+
+
+class RedisBacklogs(RedisListings):
+    """``ReadsBacklogs`` for Redis."""
+
+    def queue_backlog(self, queue: str) -> QueueBacklog:
+        return backlogs.read_queue_backlog(_Reader(self, queue))
+
+    def partition_backlogs(self, queue: str, codes: Sequence[str], maximum: int | None) -> list[PartitionBacklog]:
+        return backlogs.read_partition_backlogs(_Reader(self, queue), codes, maximum)
+
+
+class _Reader:
+    """A ``BacklogReader`` that reads the members of sorted sets, and then the headers of their records."""
+
+    def __init__(self, store: RedisListings, queue: str) -> None:
+        self._store = store
+        self._queue = queue
+        self._keys = store._at_queue(queue)
+        state, conf = store._commands([("GET", self._key_of(structure)) for structure in ("state", "conf")])
+        self._specs = range(1, queue_state(state).specs + 1)
+        self.is_aging = config(conf or b"").aging_us > 0
+        self._now = store.now()
+
+    def _key_of(self, structure: str) -> bytes:
+        return self._keys.of_queue(structure, self._queue)
+
+    def _ready_list(self, code: str) -> bytes:
+        return self._keys.partition(self._queue, code.encode())
+
+    def _tasks(self, commands: Sequence[Command]) -> list[list[ReadyTask]]:
+        """Run commands that each return members, and return the tasks of each."""
+        replies = self._store._commands(commands)
+        ids = [(self._queue, member[-32:].decode()) for reply in replies for member in reply]
+        records = iter(self._store._read_records(ids, HEADER_BYTES))
+        return [[record.as_ready_task() for record in islice(records, len(reply)) if record] for reply in replies]
+
+    def _states(self, codes: Sequence[str]) -> Iterator[tuple[str, PartitionState]]:
+        texts = self._store._commands([("HGET", self._key_of("flows"), code) for code in codes])
+        return zip(codes, map(PartitionState, texts), strict=True)
+
+    def active_partitions(self) -> list[ActivePartition]:
+        (running_tasks,) = self._tasks([("ZRANGE", self._key_of("leases"), 0, MAX_SCANNED - 1)])
+        codes = [code for task in running_tasks for code in (task.partition, task.customer) if code]
+        turn_sets = [self._keys.of_spec("turns", spec, self._queue) for spec in self._specs]
+        blocks, *turns = self._store._commands(
+            [("ZRANGE", key, 0, MAX_PARTITIONS - 1, "WITHSCORES") for key in (self._key_of("blocks"), *turn_sets)]
+        )
+        next_turns = islice(merge(*map(members, turns)), MAX_PARTITIONS)
+        codes += [(member[SEQ + 1 :] if self.is_aging else member).decode() for _, member in next_turns]
+        codes += [member[SEQ:].decode() for member in blocks[::2]]
+        states = dict(self._states(list(dict.fromkeys(codes))))
+        states |= islice(self._paused_or_held(), MAX_PARTITIONS)
+        return [
+            ActivePartition.of(
+                code,
+                state.running,
+                state.max_running,
+                is_stopped=state.paused or state.held_by is not None or (state.blocked_until or 0) > self._now,
+            )
+            for code, state in states.items()
+        ]
+
+    def _paused_or_held(self) -> Iterator[tuple[str, PartitionState]]:
+        """Yield the paused and the held partitions among a bounded number of states, since no set lists them."""
+        cursor, scanned_count = b"0", 0
+        while scanned_count < MAX_SCANNED:
+            cursor, fields = self._store._runner.command(
+                "HSCAN", self._key_of("flows"), cursor, "COUNT", MAX_PARTITIONS
+            )
+            for code, state in zip(fields[::2], map(PartitionState, fields[1::2]), strict=True):
+                if state.paused or state.held_by is not None:
+                    yield code.decode(), state
+            scanned_count += len(fields) // 2
+            if cursor == b"0":
+                return
+
+    def first_tasks(self, codes: Sequence[str], rank: int, count: int) -> dict[str, list[ReadyTask]]:
+        lowest_score = rank * PRIORITY or "-inf"
+        commands = [
+            ("ZRANGEBYSCORE", self._ready_list(code), lowest_score, "+inf", "LIMIT", 0, count) for code in codes
+        ]
+        return dict(zip(codes, self._tasks(commands), strict=True))
+
+    def startable_tasks(self, partitions: Sequence[ActivePartition], count: int) -> list[ReadyTask]:
+        rooms = {self._keys.of_spec("line", spec, self._queue): count for spec in self._specs}
+        rooms |= {self._ready_list(code): room for code, room, _ in partitions}
+        commands: list[Command] = []
+        for (key, room), size in zip(
+            rooms.items(), self._store._commands([("ZCARD", key) for key in rooms]), strict=True
+        ):
+            if taken_count := min(room, size, count):
+                commands.append(("ZRANGE", key, 0, taken_count - 1))
+                count -= taken_count
+        return [task for tasks in self._tasks(commands) for task in tasks]
+
+    def overdue_tasks(self, count: int) -> list[ReadyTask]:
+        keys = map(self._key_of, ("delayed", "retries"))
+        delayed, retries = self._tasks([("ZRANGEBYSCORE", key, "-inf", self._now, "LIMIT", 0, count) for key in keys])
+        return [*delayed, *retries][:count]
+
+    def outside_ready_lists(self, codes: Sequence[str], maximum: int | None) -> list[PartitionBacklog]:
+        behind_sets = {code: self._keys.behind(self._queue, code.encode()) for code in codes}
+        counts = self._store._commands([("ZCARD", behind_sets[code]) for code in codes])
+        # The members of such a set have equal scores, and begin with their priority.
+        reads: list[tuple[str, Command]] = [
+            (code, ("ZRANGEBYLEX", behind_sets[code], f"[{priority}", b"(%d\xff" % priority, "LIMIT", 0, AGE_SAMPLE))
+            for code, count in zip(codes, counts, strict=True)
+            for priority in (range(MAX_PRIORITY + 1) if count else ())
+        ]
+        reads += self._parked_reads([code for code, state in self._states(codes) if state.retrying_or_parked])
+        times: dict[str, list[int]] = {code: [] for code in codes}
+        for (code, _), tasks in zip(reads, self._tasks([command for _, command in reads]), strict=True):
+            times[code] += [task.available_at for task in tasks]
+        return [
+            PartitionBacklog(count, min(times[code], default=None)) for code, count in zip(codes, counts, strict=True)
+        ]
+
+    def _parked_reads(self, codes: Sequence[str]) -> Iterator[tuple[str, Command]]:
+        """Yield the commands that read these partitions' first parked tasks, at the first busy limit keys."""
+        limit_keys = self._store._runner.command("ZRANGE", self._keys.limits, 0, MAX_PAGE_SIZE - 1) if codes else []
+        replies = self._store._commands([("MGET", self._keys.limit(key), self._keys.rated(key)) for key in limit_keys])
+        for key, texts in zip(limit_keys, replies, strict=True):
+            for queue, spec, terms, _ in (line for text in texts for line in parked_lines(text)):
+                for code in codes if queue == self._queue else ():
+                    yield (
+                        code,
+                        ("ZRANGE", self._keys.parked_in_partition(queue, spec, terms, key, code), 0, AGE_SAMPLE - 1),
+                    )

@@ -1,0 +1,147 @@
+"""The backlogs and ages of customers, orders and queues, and the demand, agree with the list of tasks."""
+
+from __future__ import annotations
+
+import random
+from contextlib import closing
+
+import pytest
+
+from taskmq import App, Limit, Partition, TaskState
+from taskmq._diagnostics.backlogs import complete_partitions
+from taskmq.metrics import of_store
+from taskmq.outcome import Ack, Dead, Retry
+from taskmq.testing.clock import FakeClock
+from taskmq.transport.backlogs import MAX_STARTABLE
+from taskmq.transport.base import Reserve, Settle, Settlement
+from tests.sizes import extended
+from tests.stores import STORES
+
+SECOND, HOUR = 1_000_000, 3_600_000_000
+CUSTOMERS = ("acme", "bolt", "cask")
+
+
+@pytest.fixture
+def clock():
+    return FakeClock()
+
+
+@pytest.fixture(
+    params=[
+        "memory",
+        *(pytest.param(name, marks=extended) for name in ("sqlite", "postgresql", "mariadb", "redis", "redis-cluster")),
+    ]
+)
+def app(request, clock, tmp_path):
+    with closing(App("memory://")) as app:
+        app._store = STORES[request.param](clock, tmp_path)
+        app.queue("default").configure(on_dead="hold")
+        yield app
+
+
+def enqueue(app, count, **options):
+    app.enqueue_many(app.ref("send", **options).message() for _ in range(count))
+
+
+def claim(app, limit):
+    return app.store.reserve(
+        Reserve(queues=["default"], limit=limit, worker="w", lease=100 * HOUR, runs=False)
+    ).deliveries
+
+
+def settle(app, delivery, outcome):
+    app.store.settle(Settle(items=[Settlement(delivery, outcome, 0)]))
+
+
+def read_metrics(app):
+    metrics = of_store([app.queue("default").stats()], [], [], app.store.now(), app.limits())
+    return {
+        metric.name.removeprefix("taskmq_queue_"): max((sample.value for sample in metric.samples), default=None)
+        for metric in metrics
+    }
+
+
+def test_tasks_behind_a_running_head_have_an_age_and_no_demand(app, clock):
+    for order in "xyz":
+        enqueue(app, 5, partition="acme", ordered_by=order)
+    assert len(claim(app, 2)) == 2
+    clock.advance(60)
+    assert read_metrics(app)["demand"] == 3
+    assert len(claim(app, 2)) == 1
+    metrics = read_metrics(app)
+    assert (metrics["demand"], metrics["oldest_seconds"], metrics["oldest_stopped_seconds"]) == (3, 60, None)
+    info = app.partition("default", "acme").info()
+    assert (info.waiting, info.running, clock.now() - info.waiting_since) == (12, 3, 60 * SECOND)
+
+
+@pytest.mark.parametrize("outcome", [Dead("gone"), Retry(HOUR)])
+def test_stopped_order_counts_for_its_customer_but_not_for_the_queue_s_age(app, clock, outcome):
+    enqueue(app, 5, partition="acme", ordered_by="x")
+    settle(app, *claim(app, 1), outcome)
+    clock.advance(60)
+    metrics = read_metrics(app)
+    assert (metrics["demand"], metrics["oldest_seconds"], metrics["oldest_stopped_seconds"]) == (0, None, 60)
+    assert app.partition("default", "!x").info().customer == "acme"
+    assert app.partition("default", "acme").info().waiting == (4 if isinstance(outcome, Dead) else 5)
+    clock.advance(3600)
+    assert read_metrics(app)["demand"] == (0 if isinstance(outcome, Dead) else 1)
+
+
+def test_demand_follows_maximums_limits_and_due_times(app, clock):
+    enqueue(app, 9, partition=Partition("capped", max_running=2))
+    enqueue(app, 9, partition="limited", limit=Limit("provider", 3))
+    enqueue(app, 4)
+    enqueue(app, 9, ordered_by="later", delay=10)
+    assert read_metrics(app)["demand"] in (2 + 3 + 4, 2 + 3 + 4 + 1)  # a key with room and parked tasks adds 1
+    clock.advance(10)
+    demand = read_metrics(app)["demand"]
+    assert len(claim(app, 99) + claim(app, 99)) == read_metrics(app)["demand"] == 10
+    assert demand in (10, 11)
+
+
+def test_counts_stop_at_their_ceilings(app):
+    enqueue(app, MAX_STARTABLE + 1, partition="acme")
+    enqueue(app, 9, partition="bolt", ordered_by="x")
+    assert app.queue("default").stats().startable == MAX_STARTABLE
+    infos = complete_partitions(app.store, app.store.partitions("default", ["bolt"]), 5)
+    assert [info.waiting for info in infos] == [5]
+
+
+def act_at_random(app, clock, rng, deliveries):
+    customer, order = rng.choice(CUSTOMERS), rng.choice([None, *"wxyz"])
+    control = app.partition("default", customer if order is None else f"!{order}")
+    match rng.randrange(12):
+        case 0 | 1 | 2 | 3:
+            options = {"priority": rng.choice((0, 0, 5)), "delay": rng.choice((None, None, None, 3))}
+            limit = Limit("provider", 1) if rng.random() < 0.2 else None
+            enqueue(app, rng.randint(1, 3), partition=customer, ordered_by=order, limit=limit, **options)
+        case 4 | 5:
+            deliveries += claim(app, rng.randint(1, 3))
+        case 6 | 7 | 8 if deliveries:
+            delivery = deliveries.pop(rng.randrange(len(deliveries)))
+            settle(app, delivery, rng.choice((Ack(), Dead("gone"), Retry(HOUR if delivery.ordered else 0))))
+        case 9:
+            control.pause() if rng.random() < 0.5 else control.resume()
+        case 10:
+            control.release()
+        case 11:
+            waiting_count = len(waiting_tasks(app, control.code))
+            assert (control.purge(), waiting_tasks(app, control.code)) == (waiting_count, [])
+    clock.advance(1)
+
+
+def waiting_tasks(app, code):
+    return [task for task in app.tasks(partition=code) if not task.state.terminal and task.state != "RUNNING"]
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_backlog_and_age_of_each_partition_equal_those_of_its_listed_tasks(app, clock, seed):
+    rng, deliveries = random.Random(seed), []
+    for _ in range(15):
+        for _ in range(5):
+            act_at_random(app, clock, rng, deliveries)
+        for code in (*CUSTOMERS, *(f"!{order}" for order in "wxyz")):
+            tasks = [task for task in waiting_tasks(app, code) if task.state is not TaskState.SCHEDULED]
+            info = app.partition("default", code).info()
+            assert (0 if info is None else info.waiting) == len(tasks), code
+            assert (info and info.waiting_since) == min((task.dispatch_at for task in tasks), default=None), code
