@@ -27,8 +27,14 @@ class Setting(NamedTuple):
         return bool(self.unset) and self.kind in ("count", "rate")
 
 
+def _choices(annotation: Any) -> tuple[str, ...]:
+    """Return the values of a ``Literal``, which may be optional, or nothing for any other type."""
+    literals = (candidate for candidate in (annotation, *get_args(annotation)) if get_origin(candidate) is Literal)
+    return get_args(next(literals, None))
+
+
 def _kind(annotation: Any) -> Kind:
-    if get_origin(annotation) is Literal:
+    if _choices(annotation):
         return "choice"
     types = get_args(annotation) or (annotation,)
     kinds: dict[type, Kind] = {bool: "flag", Rate: "rate", timedelta: "duration", int: "count"}
@@ -39,8 +45,7 @@ def _kind(annotation: Any) -> Kind:
 
 
 def _describe(field: Field[Any], annotation: Any) -> Setting:
-    kind = _kind(annotation)
-    return Setting(field.name, kind, get_args(annotation) if kind == "choice" else (), **field.metadata)
+    return Setting(field.name, _kind(annotation), _choices(annotation), **field.metadata)
 
 
 _ANNOTATIONS = get_type_hints(QueueConfig)

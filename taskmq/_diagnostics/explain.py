@@ -154,7 +154,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     yield from _quota(store)
     if not workers:
         yield Reason("workers", f"no worker subscribes to its queue {task.queue}", "no_worker")
-    elif task.misfit is not None and task.misfit.epoch == task.epoch:
+    elif task.misfit is not None and _has_misfit(task):
         yield Reason("workers", _misfit(task), "arguments", task.misfit.until)
     if partition is not None and (first := _task_ahead(store, task, partition, queue.config.aging_us)) is not None:
         text = f"it is behind task {first} in its ordered partition {partition.code}: run why on that task"
@@ -179,9 +179,12 @@ def _cost_above_budget(limit: Limit | None) -> str:
 
 
 def _block_cause(store: Store, partition: PartitionInfo) -> str:
-    """Say what has blocked a partition. A task that costs more than its budget blocks its order as a retry does."""
+    """Say what has blocked a partition. A task that no worker or budget can run blocks its order as a retry does."""
     rules = stored_rules(store)
-    head = store.get([partition.head])[0] if partition.ordered and partition.head and rules.text else None
+    head = store.get([partition.head])[0] if partition.ordered and partition.head else None
+    if head is not None and head.state is TaskState.QUEUED and (partition.blocked_until or 0) > store.now():
+        cause = _misfit(head) if _has_misfit(head) else f"no worker of its queue knows the handler {head.handler}"
+        return f"by task {head.id}: {cause}"
     if head is not None and head.limit is not None and (text := _cost_above_budget(rules.current(head.limit))):
         return f"by task {head.id}, because {text}"
     return f"until {_time(partition.blocked_until)} by a retry or defer"
@@ -374,6 +377,10 @@ def _suspension_reason(task: TaskInfo, awaits: Checkpoint, finished: str) -> Rea
 
 
 def _describe_retry(task: TaskInfo) -> str:
+    if _has_misfit(task):
+        return _misfit(task)
+    if not task.epoch:
+        return f"it is set aside until a worker can run its handler {task.handler}"
     if is_deferred(task):
         return f"its handler deferred it until {_time(task.available_at)}"
     return f"its attempt {task.attempt} failed; it will be retried at {_time(task.available_at)}"
@@ -434,6 +441,11 @@ def _full_partition(partition: PartitionInfo) -> Reason:
     return Reason(
         "partition", f"{subject} {partition.running} of {counted(limit or 0, 'task')}", running=partition.running
     )
+
+
+def _has_misfit(task: TaskInfo) -> bool:
+    """Return whether the task's last claim has found that its arguments do not match the handler."""
+    return task.misfit is not None and task.misfit.epoch == task.epoch
 
 
 def _misfit(task: TaskInfo) -> str:

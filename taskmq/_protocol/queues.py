@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Meta
 
 from taskmq._protocol.fields import Count
-from taskmq.queue import OnDead, Order, QueueConfig, Rate
+from taskmq.queue import OnDead, Order, QueueConfig, Rate, Share
 
 
 class StartRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -65,6 +65,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
     start_rate: QueueRate | None = None
     on_dead: OnDead = "continue"
     lease_ms: Annotated[int, Meta(ge=5000, le=3_600_000)] = 30_000
+    share: Share | None = None
 
     def normal(self) -> QueueSettings:
         """Return a copy with all defaults filled in, so that equivalent settings compare equal."""

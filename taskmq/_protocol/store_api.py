@@ -42,6 +42,7 @@ class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     outcome: Outcome
     started_ago: int | None = None
     reports_death: bool = False
+    ran_for: int | None = None
 
 
 class Exchange(msgspec.Struct, frozen=True):

@@ -95,6 +95,7 @@ class Queue(msgspec.Struct, kw_only=True):
     start_rate: dict[str, int | bool] | None = None
     on_dead: str = "continue"
     lease_ms: int = 30_000
+    share: str | None = None
     created_at: datetime | None = None
     revision: int = 1
     counts: dict[str, int] = {}

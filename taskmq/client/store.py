@@ -434,6 +434,8 @@ class ServerStore(ServerEndings):
             unset = queue.revision == 1 and server_config == _DEFAULTS  # created implicitly by an enqueue
             if differs and (overwrite or unset):
                 settings = asdict(declared)
+                if "share" not in differs:  # an earlier server rejects this setting
+                    del settings["share"]
                 changes_order = not ORDER_SETTINGS.isdisjoint(differs)
                 if changes_order and not overwrite and self._has_tasks(name):  # a server only reorders empty queues
                     settings |= {setting: getattr(server_config, setting) for setting in ORDER_SETTINGS}
@@ -517,7 +519,9 @@ def _reader(kind: Any) -> Callable[[bytes], Any]:
 def _encode_outcomes(params: Settle) -> list[bytes]:
     """Encode the outcome of each finished delivery."""
     return [
-        _encode(store_api.Ended(str(item.delivery.token), item.outcome, item.started_ago, item.reports_death))
+        _encode(
+            store_api.Ended(str(item.delivery.token), item.outcome, item.started_ago, item.reports_death, item.ran_for)
+        )
         for item in params.items
     ]
 

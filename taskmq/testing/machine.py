@@ -67,6 +67,7 @@ configs = st.builds(
         [None, None, None, Rate(count=2, per=3.0), Rate(count=5, per=7.0, burst=2), Rate.window(3, 4)]
     ),
     on_dead=st.sampled_from(["continue", "hold"]),
+    share=st.sampled_from([None, None, "starts", "time", "time"]),
 )
 
 limits = st.sampled_from(
@@ -93,6 +94,8 @@ RULES = (
 """The limit rules of a namespace."""
 REPORTED_COSTS = (None, 1, None, 14, 0)
 """The costs of the settlements in one call, by position."""
+DURATIONS = (40 * SECOND, None, 300_000, 3 * SECOND)
+"""The durations of the settlements in one call, by position."""
 handlers = st.sampled_from(["h", "h", "g"])
 versions = st.sampled_from(["", "", "v2"])
 capabilities = st.sampled_from([None, None, None, None, [("h", "")], [("g", ""), ("h", "v2")], [("h", ""), ("g", "")]])
@@ -167,7 +170,12 @@ class StoreMachine(RuleBasedStateMachine):
     def configure(self, settings: dict[str, QueueConfig], plain: bool) -> None:
         """Configure the queues. With ``plain``, nearly all tasks are eligible for the stores' fast paths."""
         self.plain = plain
-        self.both(lambda store: store.configure_queues(settings))
+        self.both(lambda store: store.configure_queues(self._supported(settings)))
+
+    def _supported(self, settings: dict[str, QueueConfig]) -> dict[str, QueueConfig]:
+        if self.store.capabilities.shares:
+            return settings
+        return {name: replace(config, share=None) for name, config in settings.items()}
 
     @rule(batch=st.lists(contents, min_size=1, max_size=4))
     def publish(self, batch: list[dict[str, Any]]) -> None:
@@ -236,6 +244,13 @@ class StoreMachine(RuleBasedStateMachine):
         if self.plain:
             can, keys = None, True
         params = Reserve(queues=queues, limit=n, worker=worker, lease=LEASE, handlers=can, keys=keys, without=without)
+        self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
+
+    @rule(queues=queue_sets, n=st.integers(1, 3), without=st.sampled_from([[("g", "")], [("g", ""), ("h", "!")]]))
+    def reserve_and_set_aside(self, queues: list[str], n: int, without: list[tuple[str, str]]) -> None:
+        """Claim as a worker that has found that no worker can run some handlers."""
+        set_aside = [(queue, *pair) for queue in queues for pair in without] if self.store.capabilities.shares else []
+        params = Reserve(queues=queues, limit=n, worker="w1", lease=LEASE, without=without, set_aside=set_aside)
         self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
 
     @rule(queues=queue_sets)
@@ -323,7 +338,9 @@ class StoreMachine(RuleBasedStateMachine):
         ]
         sides = [
             [
-                Settlement(pair[side], outcome, 1000 * number, REPORTED_COSTS[number % 5])
+                Settlement(
+                    pair[side], outcome, 1000 * number, REPORTED_COSTS[number % 5], ran_for=DURATIONS[number % 4]
+                )
                 for number, (pair, outcome) in enumerate(pairs)
             ]
             for side in (0, 1)
@@ -401,7 +418,7 @@ class StoreMachine(RuleBasedStateMachine):
         """Change queue settings, or only report the differences. A queue's order is never changed."""
         orders = {stats.name: stats.config.order for stats in self.model.stats()}
         configs = {name: replace(config, order=orders.get(name, config.order)) for name, config in settings.items()}
-        self.both(lambda store: store.configure_queues(configs, overwrite))
+        self.both(lambda store: store.configure_queues(self._supported(configs), overwrite))
 
     @rule(queue=st.sampled_from(QUEUES))
     def delete_queue(self, queue: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Any
 
 from taskmq._utils.durations import Moment
@@ -69,15 +70,18 @@ class Program:
         names = [self._names[delivery.id] for delivery in reserved.deliveries]
         assert names == expected_names, f"got {names}"
 
-    def _settle(self, names: Sequence[str], outcome: Outcome) -> None:
-        items = [Settlement(self._deliveries.pop(name), outcome) for name in names]
+    def _settle(self, names: Sequence[str], outcome: Outcome, durations_ms: Sequence[int]) -> None:
+        items = [
+            Settlement(self._deliveries.pop(name), outcome, ran_for=None if duration is None else duration * 1000)
+            for name, duration in zip_longest(names, durations_ms)
+        ]
         assert all(self._store.settle(Settle(items=items))), "a lease is lost"
 
-    def _ack(self, names: Sequence[str]) -> None:
-        self._settle(names, Ack())
+    def _ack(self, names: Sequence[str], durations_ms: Sequence[int] = ()) -> None:
+        self._settle(names, Ack(), durations_ms)
 
-    def _retry(self, names: Sequence[str], delays_ms: Sequence[int]) -> None:
-        self._settle(names, Retry(delays_ms[0] * 1000))
+    def _retry(self, names: Sequence[str], delays_ms: Sequence[int], durations_ms: Sequence[int] = ()) -> None:
+        self._settle(names, Retry(delays_ms[0] * 1000), durations_ms)
 
     def _pause(self, queues: Sequence[str], on: Sequence[bool]) -> None:
         self._store.pause_queue(queues[0], on[0])

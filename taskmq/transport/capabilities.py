@@ -26,4 +26,4 @@ def with_all_features(*, durable: bool, shared: bool) -> Capabilities:
 
 def builtin_capabilities(*, durable: bool, shared: bool) -> Capabilities:
     """Return the capabilities of a store that is part of taskmq, and so has every feature of this version."""
-    return replace(with_all_features(durable=durable, shared=shared), fairness=True, customers=True)
+    return replace(with_all_features(durable=durable, shared=shared), fairness=True, customers=True, shares=True)

@@ -119,7 +119,7 @@ def in_turn(
     """Yield a queue's tasks in claim order, with each partition represented by its head.
 
     ``flows`` yields the partitions (see ``head_of``) and ``line`` the unpartitioned tasks, both beginning at ``start``.
-    ``clocks`` are those of a strict queue with partitions, and are not changed. Third-party stores that keep a single
+    ``clocks`` are those of a queue whose flows take turns, and are not changed. Third-party stores that keep a single
     virtual time pass ``v``, ``tag`` and ``partitioned`` instead.
     """
     if not 0 <= start.priority <= MAX_PRIORITY:
@@ -155,7 +155,7 @@ def in_turn(
 
 
 def head_of(turn: Turn, key: Key, aging: bool) -> claim.Flow:
-    """Return a view of a partition that contains only its head."""
+    """Return a view of a partition that contains only its head. ``aging`` means that the queue has no turns."""
     return claim.Flow(turn.code, keys=[key], read=None, tag=0 if aging else turn.second, ordered=True, ref=turn)
 
 

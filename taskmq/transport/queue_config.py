@@ -17,7 +17,7 @@ from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
 from taskmq.transport.markers import marked_by, supports
 from taskmq.transport.named_leases import forget_deletion, record_deletion
-from taskmq.transport.reordering import ORDER_SETTINGS, without_blocking_reorders
+from taskmq.transport.reordering import ORDER_SETTINGS, sorting_settings, without_blocking_reorders
 
 
 class StoredConfig(NamedTuple):
@@ -112,8 +112,8 @@ def follow(
 ) -> tuple[StoredConfig, list[Difference]]:
     """Return the settings to store when a worker starts whose app wants ``declared``, and the differences.
 
-    ``previous`` is None for a queue that was never configured. ``keep_order`` leaves ``order`` and ``aging_step``
-    alone.
+    ``previous`` is None for a queue that was never configured. ``keep_order`` leaves the settings alone that
+    would sort its tasks.
     """
     if previous is None:
         if not keep_order:
@@ -122,7 +122,7 @@ def follow(
     stored, marked = previous
     drift = config_drift(declared, stored, stored.paused)
     marked = frozenset(drift if marked is None else marked.intersection(drift))
-    protected_settings = marked | ORDER_SETTINGS if keep_order else marked
+    protected_settings = marked | sorting_settings(stored) if keep_order else marked
     changes = {name: getattr(declared, name) for name in drift if name not in protected_settings}
     differences = [
         Difference(queue, name, getattr(stored, name), getattr(declared, name), name in protected_settings)

@@ -1,4 +1,4 @@
-"""Decide when a queue's ``order`` or ``aging_step`` may change.
+"""Decide when a queue's ``order`` or ``aging_step`` may change, or the ``share`` of an aging queue.
 
 A store sorts all unfinished tasks of the queue in one step, which blocks the queue, and on Redis and SQLite the whole
 store. A change is therefore limited to short queues.
@@ -20,6 +20,8 @@ MAX_TASKS = 5000
 """Largest number of unfinished tasks that a change of order may sort."""
 MAX_PARTITIONS = 500
 """Largest number of partitions that a change of order may sort; each costs as much as many tasks."""
+MAX_TURN_PARTITIONS = 10_000
+"""Largest number of partitions with which an aging queue may begin or end its turns."""
 ORDER_KEPT = (
     "a worker does not change the order of a long queue, or one that an operator has set; use `taskmq queue "
     f"configure` or --apply-config while it has at most {MAX_TASKS:,} tasks and {MAX_PARTITIONS:,} partitions"
@@ -38,13 +40,26 @@ def _count_unfinished(stats: QueueStats) -> int:
 
 
 def _would_block(stats: QueueStats, config: QueueConfig) -> bool:
-    too_long = _count_unfinished(stats) > MAX_TASKS or stats.partitions > MAX_PARTITIONS
-    return too_long and config.aging_us != stats.config.aging_us
+    if config.aging_us != stats.config.aging_us:
+        return _count_unfinished(stats) > MAX_TASKS or stats.partitions > MAX_PARTITIONS
+    switches_turns = config.aging_us > 0 and (config.share is None) != (stats.config.share is None)
+    return switches_turns and stats.partitions > MAX_TURN_PARTITIONS
+
+
+def sorting_settings(stored_config: QueueConfig) -> frozenset[str]:
+    """Return the settings that a queue keeps while it is too long to sort."""
+    return ORDER_SETTINGS | {"share"} if stored_config.aging_us else ORDER_SETTINGS
 
 
 def check_reorder(stats: QueueStats, config: QueueConfig) -> None:
     """Raise InvalidArgument if giving the queue these settings would sort too many tasks."""
     if _would_block(stats, config):
+        if config.aging_us == stats.config.aging_us:
+            raise InvalidArgument(
+                f"cannot set or remove the share of the aging queue {stats.name!r}: rewriting its "
+                f"{stats.partitions:,} partitions would block the store. Wait until it has at most "
+                f"{MAX_TURN_PARTITIONS:,}, or use a new queue"
+            )
         order = f"aging with a step of {config.aging_us / 1e6:g} s" if config.aging_us else "strict"
         raise InvalidArgument(
             f"cannot change the order of queue {stats.name!r} to {order}: sorting its "
@@ -56,7 +71,7 @@ def check_reorder(stats: QueueStats, config: QueueConfig) -> None:
 
 def check_changes(store: HasStats, queue: str, changes: Mapping[str, Any]) -> None:
     """Raise InvalidArgument if these changes of a queue's settings would sort too many tasks."""
-    for stats in store.stats([queue]) if ORDER_SETTINGS.intersection(changes) else ():
+    for stats in store.stats([queue]) if "share" in changes or ORDER_SETTINGS.intersection(changes) else ():
         check_reorder(stats, replace(stats.config, **changes))
 
 
@@ -65,9 +80,8 @@ def without_blocking_reorders(store: HasStats, queues: Mapping[str, QueueConfig]
     allowed = dict(queues)
     for stats in store.stats(list(queues)) if queues else ():
         if _would_block(stats, queues[stats.name]):
-            allowed[stats.name] = replace(
-                queues[stats.name], order=stats.config.order, aging_step=stats.config.aging_step
-            )
+            kept_settings = {name: getattr(stats.config, name) for name in sorting_settings(stats.config)}
+            allowed[stats.name] = replace(queues[stats.name], **kept_settings)
     return allowed
 
 

@@ -28,6 +28,7 @@ OTHERS: dict[str, tuple[str, Any]] = {
     "paused": ("paused", True),
     "on_dead": ("on_dead", "hold"),
     "lease": ("lease_ms", 7000),
+    "share": ("share", "time"),
 }
 """Each setting of the library, how it is called over HTTP, and a value that is not its default."""
 

@@ -14,6 +14,7 @@ from random import Random
 
 TURN = 2**24
 AGING_STEP = 30_000
+SECOND = 1_000_000
 PROGRAMS, STEPS = 80, 210
 
 
@@ -35,6 +36,11 @@ class Flow:
     tag: int = 0
     waits_at: int | None = None
     """The priority at which the flow waits for a turn."""
+    places: dict[int, int] = field(default_factory=dict)
+    estimate: int = 0
+    measured_at: int = 0
+    starts_since_settle: int = 0
+    kept_until: int | None = None
     ready: list[Task] = field(default_factory=list)
     running: list[Task] = field(default_factory=list)
     retrying: list[Task] = field(default_factory=list)
@@ -46,12 +52,15 @@ class Flow:
 
 
 class Queue:
-    def __init__(self, name, order="strict", weight=1, max_running=None):
+    def __init__(self, name, order="strict", weight=1, max_running=None, share=None):
         self.name, self.is_aging, self.weight, self.max_running = name, order == "aging", weight, max_running
         self.served, self.is_paused = 0.0, False
         self.flows = {"": Flow("")}
         self.clocks, self.unpartitioned_tags = Counter(), Counter()
         self.timers = []
+        self.share, self.estimate = share, 0
+        self.now = 0
+        """The time of the current operation in microseconds."""
 
     def sort_key(self, task):
         if self.is_aging:
@@ -65,38 +74,89 @@ class Queue:
         return flow.ready and not flow.is_blocked and not (flow.is_ordered and flow.running)
 
     def takes_turns(self):
-        return len(self.flows) > 1 and not self.is_aging
+        return len(self.flows) > 1 and not (self.is_aging and self.share is None)
+
+    def shares_time(self):
+        return self.share == "time" and self.takes_turns()
+
+    def level(self, task):
+        return 0 if self.is_aging else task.priority
+
+    def running_count(self, flow):
+        return len(flow.running) if flow.code else flow.starts_since_settle
+
+    def turn_length(self, flow):
+        if not self.shares_time():
+            return round(TURN / flow.weight)
+        running, elapsed = self.running_count(flow), self.now - flow.measured_at
+        estimate = flow.estimate if running or elapsed < 60 * SECOND else 0
+        surcharge = running * 30 * SECOND if not estimate or running * elapsed > 4 * estimate else 0
+        return min(2**32, (estimate or self.estimate) + surcharge) // flow.weight
 
     def stamp(self, flow, priority):
         self.clocks[priority] += 1
-        flow.tag = self.clocks[priority] + round(TURN / flow.weight)
+        tag = self.clocks[priority] + self.turn_length(flow)
         if not flow.code:
-            self.unpartitioned_tags[priority] = flow.tag
+            self.unpartitioned_tags[priority] = tag
+            return
+        if flow.waits_at is not None:
+            flow.places[flow.waits_at] = flow.tag
+        flow.tag = min(tag, flow.places.pop(priority, tag))
+
+    def measure(self, flow, duration):
+        """Record the duration of a settled attempt, given in milliseconds."""
+        if not self.shares_time():
+            return
+
+        def average(estimate):
+            step = min(duration * 1000 - estimate, 600 * SECOND)
+            return max(1000, estimate + step // 8 if estimate else step)
+
+        def corrected(tag, priority):
+            length = min(2**32, flow.estimate) // flow.weight
+            return self.clocks[priority] + length if tag > self.clocks[priority] + 2 * length else tag
+
+        self.estimate, flow.estimate = average(self.estimate), average(flow.estimate)
+        flow.measured_at, flow.starts_since_settle = self.now, 0
+        if not flow.code:
+            for priority, tag in self.unpartitioned_tags.items():
+                self.unpartitioned_tags[priority] = corrected(tag, priority)
+        elif flow.waits_at is not None:
+            flow.tag = corrected(flow.tag, flow.waits_at)
 
     def update(self, flow):
         """Stamp or delete a flow after a change."""
-        priority = self.head(flow).priority if self.can_start(flow) else None
+        priority = self.level(self.head(flow)) if self.can_start(flow) else None
         needs_tag = priority != flow.waits_at if flow.code else flow.waits_at is None
         if priority is not None and needs_tag and self.takes_turns():
             self.stamp(flow, priority)
         flow.waits_at = priority
         if flow.code and not (flow.ready or flow.running or flow.retrying):
-            del self.flows[flow.code]
+            flow.kept_until = flow.measured_at + 60 * SECOND if flow.estimate else 0
+            if flow.kept_until <= self.now:
+                del self.flows[flow.code]
 
     def enter(self, task):
+        if task.code and len(self.flows) == 1:
+            self.flows[""].starts_since_settle = 0
         flow = self.flows.setdefault(task.code, Flow(task.code))
+        flow.kept_until = None
         flow.weight = task.weight or flow.weight
         flow.retrying = [other for other in flow.retrying if other is not task]
         flow.ready.append(task)
         self.update(flow)
 
     def promote(self, now):
-        for _, _, task in sorted(timer for timer in self.timers if timer[0] <= now):
-            if task.has_started:
-                self.flows[task.code].is_blocked = False
-                self.update(self.flows[task.code])
+        self.now = now * 1000
+        kept = [(flow.kept_until // 1000, 0, flow.code) for flow in self.flows.values() if flow.kept_until]
+        for _, seq, item in sorted(timer for timer in self.timers + kept if timer[0] <= now):
+            if seq == 0:
+                self.update(self.flows[item])
+            elif item.has_started:
+                self.flows[item.code].is_blocked = False
+                self.update(self.flows[item.code])
             else:
-                self.enter(task)
+                self.enter(item)
         self.timers = [timer for timer in self.timers if timer[0] > now]
 
     def has_room(self):
@@ -104,10 +164,10 @@ class Queue:
 
     def next_flow(self):
         def rank(flow):
-            head = self.head(flow)
-            if self.is_aging:
-                return self.sort_key(head)
-            return -head.priority, flow.tag if flow.code else self.unpartitioned_tags[head.priority], flow.code
+            if self.is_aging and not self.takes_turns():
+                return self.sort_key(self.head(flow))
+            level = self.level(self.head(flow))
+            return -level, flow.tag if flow.code else self.unpartitioned_tags[level], flow.code
 
         return min(filter(self.can_start, self.flows.values()), key=rank, default=None)
 
@@ -121,14 +181,17 @@ class Queue:
         return task
 
     def take_turn(self, flow):
+        if self.shares_time():
+            flow.measured_at = flow.measured_at if self.running_count(flow) else self.now
+            flow.starts_since_settle += 1
         task = self.start(flow)
         if self.takes_turns():
-            tag = flow.tag if flow.code else self.unpartitioned_tags[task.priority]
-            self.clocks[task.priority] = max(self.clocks[task.priority], tag)
+            level = self.level(task)
+            self.clocks[level] = max(self.clocks[level], flow.tag if flow.code else self.unpartitioned_tags[level])
             if flow.code:
                 flow.waits_at = None
             else:
-                self.stamp(flow, task.priority)
+                self.stamp(flow, level)
         self.update(flow)
         return task
 
@@ -181,13 +244,15 @@ class Reference:
             for task in (flow.running[:1] if flow.is_ordered else flow.running)
         ]
 
-    def ack(self, queue, flow, task):
+    def ack(self, queue, flow, task, duration):
         queue.promote(self.now)
+        queue.measure(flow, duration)
         flow.running.remove(task)
         queue.update(flow)
 
-    def retry(self, queue, flow, task, delay):
+    def retry(self, queue, flow, task, delay, duration):
         queue.promote(self.now)
+        queue.measure(flow, duration)
         if delay:
             queue.timers.append((self.now + delay, task.seq, task))
         if flow.is_ordered:
@@ -222,6 +287,7 @@ def make_program(seed):
             "order": random.choice(["strict", "strict", "aging"]),
             "weight": random.choice([1, 1, 2, 3, 7]),
             "max_running": random.choice([None, None, None, 3, 8]),
+            "share": random.choice([None, None, "starts", "time", "time"]),
         }
         for name in names
     }
@@ -252,8 +318,9 @@ def make_program(seed):
         elif running := reference.settleable():
             queue, flow, task = random.choice(running)
             delay = [random.choice([0, 1000, 10_000])] if kind == "retry" else []
-            getattr(reference, kind)(queue, flow, task, *delay)
-            steps.append([kind, task.id, *delay])
+            duration = random.choice([0, 20, 20, 1000, 90_000, 7_000_000])
+            getattr(reference, kind)(queue, flow, task, *delay, duration)
+            steps.append([kind, task.id, *delay, duration])
     return {"name": f"random-{seed}", "queues": settings, "steps": steps}
 
 

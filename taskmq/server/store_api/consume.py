@@ -106,6 +106,7 @@ def _settlements(call: Call, ended: Sequence[store_api.Ended]) -> tuple[list[Sig
             _limit_outcome(call, item.outcome),
             item.started_ago,
             reports_death=item.reports_death,
+            ran_for=item.ran_for,
         )
         for signed_delivery, item in pairs
     ]

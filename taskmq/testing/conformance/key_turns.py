@@ -274,9 +274,9 @@ def key_leaves_room_for_an_unused_turn_for_a_minute(kit: Kit) -> None:
 @needs("fairness")
 def key_ends_an_unused_turn_after_a_change_to_its_backlog(kit: Kit) -> None:
     """A change at the key does not prolong the wait for a turn that a hidden partition cannot use (§8)."""
-    _park_two_partitions(kit, has_new_head=True)
-    assert kit.claim(1) == ["head"]
-    kit.hand_back("head")
+    _park_two_partitions(kit, has_new_head=False)
+    _give_turns(kit)
+    kit.publish("head", handler="new", partition="a", priority=1)
     kit.advance(1)
     kit.cancel("b3")
     assert _claim_old(kit) == []

@@ -50,6 +50,8 @@ FAMILIES = (
         "key_rates",
         "key_turns",
         "customers",
+        "mixed_tasks",
+        "shares",
         "budgets",
         "limit_control",
         "limit_rules",

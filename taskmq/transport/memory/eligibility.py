@@ -7,14 +7,15 @@ it has a limit (``keyed``).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 
+from taskmq.policy.granted_tasks import GrantedFirst
 from taskmq.policy.limits import Parking
 from taskmq.policy.order import SEQ, Key
 from taskmq.policy.parked_lists import IsOwn
 from taskmq.transport.base import Reserve
 from taskmq.transport.memory.ready_lists import Spec
-from taskmq.transport.memory.records import QueueRecord
+from taskmq.transport.memory.records import PartitionRecord, QueueRecord
 
 
 def own_lists(claim: Reserve, queues: Sequence[QueueRecord]) -> IsOwn:
@@ -41,6 +42,8 @@ class MemoryGate:
         self.restricted = not claim.takes_all
         """Whether the claim excludes some tasks."""
         self.may_park = parking.may_park
+        self.granted_orders: dict[str, GrantedFirst] = {}
+        """The order of each flow with granted tasks, by code."""
 
     def runs(self, spec: Spec) -> bool:
         """Return whether the claim can run tasks with this spec."""
@@ -51,6 +54,18 @@ class MemoryGate:
     def hides(self, key: Key) -> bool:
         """Return whether the claim cannot run the task."""
         return not self.runs(self._queue.tasks[key[SEQ]].spec)
+
+    def shares_list(self, key: Key, granted_key: Key) -> bool:
+        """Return whether two tasks have the same handler and limit key."""
+        task, granted_task = self._queue.tasks[key[SEQ]], self._queue.tasks[granted_key[SEQ]]
+        if task.limit is None or granted_task.limit is None:
+            return False
+        return (task.spec, task.limit.key) == (granted_task.spec, granted_task.limit.key)
+
+    def granted_first(self, partition: PartitionRecord, ready_keys: Iterator[Key]) -> Callable[[int], list[Key]]:
+        """Return a reader of a flow's ready tasks that puts its granted tasks first."""
+        order = self.granted_orders[partition.code] = GrantedFirst(ready_keys, partition.granted, self, lambda _: True)
+        return order.read
 
     def full(self, key: Key) -> bool:
         """Return whether the task's limit has no room for it."""

@@ -127,7 +127,7 @@ class MemoryInspect(MemoryWorkflows):
         turns = (Turn(*turn) for turn in queue.turns.walk())
         line = (key for key in queue.unpartitioned.ready.walk() if start.plain is None or key > start.plain)
         partitions = (
-            head_of(turn, queue.head(queue.partitions[turn.code]).key(), aging)
+            head_of(turn, queue.head(queue.partitions[turn.code]).key(), aging and not queue.takes_turns)
             for turn in turns
             if start.turn is None or astuple(turn) > astuple(start.turn)
         )
@@ -377,11 +377,9 @@ class MemoryInspect(MemoryWorkflows):
                 sorted_codes = sorted(codes or record.partitions, key=str.encode)
                 later_codes = (code for code in sorted_codes if after is None or code.encode() > after.encode())
                 existing_partitions = (record.partitions[code] for code in later_codes if code in record.partitions)
-                partitions = list(
-                    islice(
-                        (partition for partition in existing_partitions if partition.stopped() or not stopped), limit
-                    )
-                )
+                used_partitions = (partition for partition in existing_partitions if not partition.is_kept())
+                matches = (partition for partition in used_partitions if partition.stopped() or not stopped)
+                partitions = list(islice(matches, limit))
             infos = [self._partition_info(record, partition) for partition in partitions]
             if by == "turn":
                 infos = [

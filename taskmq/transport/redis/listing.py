@@ -26,6 +26,7 @@ from operator import itemgetter
 from typing import Any, TypeVar
 
 from taskmq._utils.validation import MAX_PRIORITY
+from taskmq.policy.partition_fairness import IDLE_BLOCK
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Find, Found, Line, Order, PartitionInfo
 from taskmq.transport.listing import (
@@ -201,14 +202,16 @@ class RedisListings(RedisInspect):
             turns = {
                 turn.code: turn for turn, _ in islice(_Queue(self, queue).turns(decode_cursor(after, Turn)), limit)
             }
-            infos = self._partitions_of(queue, [code.encode() for code in turns])
-            return [replace(info, turn=cursor(turns[info.code])) for info, _ in infos]
+            page = self._partitions_of(queue, [code.encode() for code in turns])
+            return [replace(info, turn=cursor(turns[info.code])) for info, _ in page]
         if codes:
             names = sorted({code.encode() for code in codes})
         else:
             names = self._special_codes(queue) if stopped else self._codes(queue)
             names = names if after is None else names[bisect_right(names, after.encode()) :]
-        infos = self._partitions_of(queue, names if limit is None or stopped else names[:limit])
+        page_size = limit if limit and not stopped else PAGE_SIZE
+        pages = (self._partitions_of(queue, names[at : at + page_size]) for at in range(0, len(names), page_size))
+        infos = chain.from_iterable(pages)
         matches = (info for info, is_stopped in infos if is_stopped or not stopped)
         return list(islice(matches, limit))
 
@@ -236,7 +239,7 @@ class RedisListings(RedisInspect):
             zip(head_ids, self._read_records([(queue, head.decode()) for head in head_ids], HEADER_BYTES), strict=True)
         )
         for code, flow, waiting, head, text in zip(codes, flows, replies, heads, encoded_states, strict=False):
-            if not waiting and text is None:
+            if not waiting and (text is None or flow.has_idle_block):
                 continue
             record = head_records.get(head)
             name = code.decode()
@@ -354,10 +357,11 @@ class PartitionState:
     def __init__(self, text: bytes | None) -> None:
         # ``_parked`` is the first parked task and ``_run`` the running tasks, each as "score member".
         numbers, held_by, self._parked, self._run = (text or b"0,0,1,,0,,,0,0;;;").decode().split(";", 3)
-        _, _, weight, maximum, retrying_or_parked, blocked, _, paused, running = numbers.split(",")
+        _, _, weight, maximum, retrying_or_parked, blocked, blocked_seq, paused, running = numbers.split(",")
         self.weight, self.retrying_or_parked, self.running = int(weight), int(retrying_or_parked), int(running)
         self.max_running = int(maximum) if maximum else None
         self.blocked_until = int(blocked) if blocked else None
+        self.has_idle_block = blocked_seq == encode_number(IDLE_BLOCK)
         self.paused = paused == "1"
         self.is_configured = weight.startswith("0")
         self.held_by = held_by or None
@@ -388,7 +392,9 @@ class _Queue:
             [("GET", self._key_of(structure)) for structure in ("state", "conf", "clocks")]
         )
         self.known = state is not None
-        self._aging = config(self._conf or b"").aging_us > 0
+        settings = config(self._conf or b"")
+        self._aging = settings.aging_us > 0
+        self._has_turns = not self._aging or settings.share is not None
         self._state = queue_state(state)
 
     def _key_of(self, structure: str) -> bytes:
@@ -449,8 +455,10 @@ class _Queue:
 
         lines = (self._keys.of_spec("line", spec, self._name) for spec in range(1, self._state.specs + 1))
         line = keys(merge(*(self._store._members_after(key, self._member_before(start)) for key in lines)))
-        heads = (head_of(turn, key, self._aging) for turn, head in self.turns(start.turn) for key in keys([head]))
-        queue_clocks = clocks(self._clocks, self._state) if self._state.flows and not self._aging else None
+        heads = (
+            head_of(turn, key, not self._has_turns) for turn, head in self.turns(start.turn) for key in keys([head])
+        )
+        queue_clocks = clocks(self._clocks, self._state) if self._state.flows and self._has_turns else None
         for position, key in in_turn(start, heads, line, aging=self._aging, clocks=queue_clocks):
             yield position, tails.pop(key[2])
 
@@ -473,7 +481,8 @@ class _Queue:
         after: Member | None = None
         # Convert the cursor back to a score and member. This is the inverse of the conversion to ``Turn`` below.
         if start is not None and self._aging:
-            after = start.first, f"{start.second}{encode_number(start.third)}{start.code}".encode()
+            score, priority = (start.second, start.first) if self._has_turns else (start.first, start.second)
+            after = score, f"{priority}{encode_number(start.third)}{start.code}".encode()
         elif start is not None:
             after = start.first * PRIORITY + start.second, start.code.encode()
         sets = (self._keys.of_spec("turns", spec, self._name) for spec in range(1, self._state.specs + 1))
@@ -486,7 +495,8 @@ class _Queue:
                 if not head:  # emptied in the meantime
                     continue
                 if self._aging:
-                    turn = Turn(score, int(member[:1]), number(member[1:9].decode()), code.decode())
+                    first, second = (int(member[:1]), score) if self._has_turns else (score, int(member[:1]))
+                    turn = Turn(first, second, number(member[1:9].decode()), code.decode())
                 else:
                     turn = Turn(score // PRIORITY, score % PRIORITY, 0, code.decode())
                 yield turn, (int(float(head[1])) % STARTED_OFFSET, head[0])

@@ -222,7 +222,7 @@ def settlements(items: Sequence[Settlement]) -> Args:
     queues: dict[str, int] = {}
     groups: list[tuple[str, list[str], tuple[bytes | str, ...]]] = []
     outcome = queue = epoch = None
-    has_limits = False
+    has_limits, durations = False, ""
     for item in items:
         delivery, started_ago = item.delivery, item.started_ago
         if item.outcome != outcome or delivery.queue != queue or delivery.epoch != epoch:
@@ -235,6 +235,8 @@ def settlements(items: Sequence[Settlement]) -> Args:
         tasks.append(f"{delivery.id} {'' if started_ago is None else started_ago} ")
         if delivery.limit_key is not None:
             has_limits = True
+        if item.ran_for is not None:
+            durations += f"{delivery.id} {item.ran_for} "
     args: Args = [len(queues), *queues]
     if has_limits:
         corrections = [
@@ -244,6 +246,8 @@ def settlements(items: Sequence[Settlement]) -> Args:
         args += ("c,1,0", "", "".join(corrections))
     for group_header, tasks, outcome_arguments in groups:
         args += (group_header, "".join(tasks), *outcome_arguments)
+    if durations:
+        args.append(f"t{durations}")
     return args
 
 

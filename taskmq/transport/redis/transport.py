@@ -233,11 +233,13 @@ class RedisTransport(
 
         With ``sends_digest``, a digest replaces the queue names. ``plan`` and ``batch`` are set only in a cluster.
         """
+        pairs: Sequence[tuple[str, str]]
+        set_aside = [(handler, f"{version}\0{queue}") for queue, handler, version in params.set_aside]
         if params.handlers is None:
-            pairs = params.without
+            pairs = [*params.without, *set_aside]
             handler_count = -1 - len(pairs)  # a negative count means all handlers except the pairs that follow
         else:
-            pairs = [pair for pair in params.handlers if pair not in params.without]
+            pairs = [pair for pair in params.handlers if pair not in params.without] + set_aside
             handler_count = len(pairs)
         mode = plan or ("" if params.runs else "heads")
         if params.batches and plan != "peek":

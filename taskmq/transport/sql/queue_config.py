@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from taskmq.errors import InvalidArgument
-from taskmq.queue import QueueConfig, Rate
+from taskmq.queue import QueueConfig, Rate, Share
 from taskmq.transport.queue_config import StoredConfig
 
 _MARKED = "marked"
@@ -33,22 +33,27 @@ def config_columns(stored: StoredConfig) -> dict[str, Any]:
         "hold": int(config.on_dead == "hold"),
         "lease_us": config.lease_us,
         "paused": int(config.paused),
+        "share": config.share,
+        "shares_time": int(config.share == "time"),
         "config": msgspec.json.encode(asdict(config) | marks).decode(),
         "rate": None if config.rate is None else msgspec.json.encode(config.rate).decode(),
     }
 
 
-QUEUE_CONFIGS = "SELECT name, config, paused FROM taskmq_queues WHERE namespace=:namespace AND name IN @names"
+QUEUE_CONFIGS = "SELECT name, config, paused, share FROM taskmq_queues WHERE namespace=:namespace AND name IN @names"
 
 
 def stored_configs(rows: Sequence[Sequence[Any]]) -> dict[str, StoredConfig]:
     """Decode the result of ``QUEUE_CONFIGS``, omitting queues that were never configured."""
-    return {name: stored_config(config, bool(paused)) for name, config, paused in rows if config is not None}
+    return {name: stored_config(text, bool(paused), share) for name, text, paused, share in rows if text is not None}
 
 
-def stored_config(text: str, paused: bool) -> StoredConfig:
-    """Decode stored settings and operators' marks. ``paused`` comes from its own column."""
-    config = decode_config(text)
+def stored_config(text: str, paused: bool, share: Share | None) -> StoredConfig:
+    """Decode stored settings and operators' marks. ``paused`` and ``share`` come from their own columns.
+
+    An earlier version omits ``share`` when it writes the JSON, but claims follow the column.
+    """
+    config = replace(decode_config(text), share=share)
     try:
         marked = frozenset(_decode_settings(text)[_MARKED])
     except (msgspec.DecodeError, KeyError, TypeError):

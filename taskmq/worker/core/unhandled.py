@@ -11,6 +11,10 @@ finds it immediately, in its original position.
 Once a minute the worker checks whether the last task that it left is still waiting, and drops the exclusion if not. A
 mismatched task whose wait has expired is claimed once more, by any worker, and fails.
 
+A task that no live worker can run would stop its partition. While the worker has exclusions, it therefore reads the
+other workers' records every few seconds, and its claims ask the store to set aside the tasks that all of them exclude
+(policy/set_aside.py).
+
 A mismatch is called a *misfit* in the code. A signature's *mark* is a hash of six hex digits, and the assigned version
 is ``!`` followed by the marks, as in ``!03fa1c,9b20e7``.
 """
@@ -24,14 +28,18 @@ from typing import NamedTuple
 
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Misfit
+from taskmq._utils.validation import covers
 from taskmq.outcome import Defer, Leave, Yield
 from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import WorkerInfo
 from taskmq.worker.core.jobs import FOREVER, Job
 
 log = logging.getLogger("taskmq.worker")
 
 REVIEW_INTERVAL = 60.0
 """Seconds between checks of whether the excluded tasks are still waiting."""
+WORKER_CHECK_INTERVAL = 5.0
+"""Seconds between checks of whether another worker can run the excluded tasks."""
 MAX_MARKS = 9
 """The number of signature marks that fit in a version name of 64 characters."""
 
@@ -56,16 +64,18 @@ class UnhandledTasks:
     """The handlers and versions that one worker leaves to others.
 
     * ``pairs``: The (handler, version) pairs to exclude from claims.
+    * ``set_aside``: The (queue, handler, version) triples that no live worker can run.
     * ``misfits``: The mismatch error for each affected handler, for the worker's record in the store.
     """
 
     def __init__(self, worker: str, handlers: Collection[str]) -> None:
         self.pairs: tuple[tuple[str, str], ...] = ()
+        self.set_aside: tuple[tuple[str, str, str], ...] = ()
         self.misfits: dict[str, str] = {}
         self._worker = worker
         self._handlers = handlers
         self._exclusions: dict[tuple[str, str], _Exclusion] = {}
-        self._review_at = 0.0
+        self._review_at = self._check_workers_at = 0.0
 
     def add(self, job: Job) -> None:
         """Record a job whose outcome is ``Leave``."""
@@ -106,7 +116,9 @@ class UnhandledTasks:
             )
 
     def _update_pairs(self) -> None:
-        self.pairs = tuple(self._exclusions)
+        if self.pairs != (pairs := tuple(self._exclusions)):
+            self.pairs, self._check_workers_at = pairs, 0.0
+            self.set_aside = tuple(triple for triple in self.set_aside if triple[1:] in pairs)
         self.misfits = {
             pair[0]: entry.misfit.error for pair, entry in self._exclusions.items() if entry.misfit is not None
         }
@@ -124,6 +136,27 @@ class UnhandledTasks:
             if not waits or learned or now >= entry.until:
                 del self._exclusions[pair]
         self._update_pairs()
+
+    def check_workers(self, queues: Sequence[str], read_workers: Callable[[], Sequence[WorkerInfo]]) -> None:
+        """Update ``set_aside`` for the worker's queues, if the last check is old enough."""
+        if not self.pairs or monotonic() < self._check_workers_at:
+            return
+        others = [worker for worker in read_workers() if worker.id != self._worker]
+        self._check_workers_at = monotonic() + WORKER_CHECK_INTERVAL
+        candidates = {pair: [worker for worker in others if _may_run(worker, *pair)] for pair in self.pairs}
+        self.set_aside = tuple(
+            (queue, *pair)
+            for pair, workers in candidates.items()
+            for queue in queues
+            if not any(covers(worker.queues, queue) for worker in workers)
+        )
+
+
+def _may_run(worker: WorkerInfo, handler: str, version: str) -> bool:
+    """Return whether another worker may claim the tasks of this handler and version."""
+    if worker.excluded is not None:
+        return (handler, version) not in worker.excluded
+    return handler in worker.handlers and not (version.startswith("!") and handler in worker.misfits)
 
 
 def version_for_others(version: str, mark: str) -> str | None:

@@ -399,6 +399,21 @@ def aging_with_partitions(scene: Scene, leaves: bool) -> Any:
 
 
 @of("publish", "reserve", "settle")
+def shares_time(scene: Scene, leaves: bool) -> Any:
+    scene.configure(share="time" if leaves else "starts")
+    scene.publish(part("p"))
+    return plain(scene, "other")
+
+
+@of("reserve")
+def tasks_set_aside(scene: Scene, leaves: bool) -> dict[str, Any]:
+    scene.publish(replace(part("p"), handler="new"))
+    scene.claim(without=[("new", "")], set_aside=[("q", "new", "")] if leaves else [])
+    scene.publish(message())
+    return {}
+
+
+@of("publish", "reserve", "settle")
 def special_partition(scene: Scene, leaves: bool) -> Any:
     scene.publish(part("p", max_running=9 if leaves else None))
     return plain(scene, None if scene.operation == "reserve" else "p")
@@ -424,7 +439,7 @@ def changed_by_hand(scene: Scene, leaves: bool) -> Any:
         scene.redis("DEL", "part:1:q:p")  # it has a turn and nothing in line
     elif leaves:
         running = int(scene.operation == "settle")
-        scene.redis("HSET", "flows:q", "p", f"0,0,1,,0,,,0,{running};;;")  # it has tasks in line and no turn
+        scene.redis("HSET", "flows:q", "p", f"0,1,1,,0,,,0,{running};;;")  # it has tasks in line and no turn
     return operation_input
 
 

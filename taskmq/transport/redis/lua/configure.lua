@@ -59,8 +59,8 @@ local function reorder_partition(queue, partition)
     local task = load_task(id_in(running[i][2]))
     ordered.add_running(partition, task and ready_score(queue, task) or running[i][1], running[i][2])
   end
-  head = zfirst(partition.line)
-  partition.tag, partition.tag_priority = 0, head and priority_in(head) -- all partitions restart with the same tag
+  head, partition.places, partition.granted = zfirst(partition.line), nil, nil
+  partition.tag, partition.tag_priority = 0, head and Clocks.priority_of(queue, head) -- all partitions restart with the same tag
   update_eligibility(queue, partition)
 end
 
@@ -68,7 +68,8 @@ end
 -- queue of any length, because no script could read a queue with scores from both orders.
 local function reorder(queue, aging)
   load_all_partitions(queue)
-  queue.aging, queue.plain.tag, queue.dirty = aging, 0, true
+  queue.aging, queue.share, queue.plain.tag, queue.dirty = aging, false, 0, true
+  details.of(queue, queue.plain).granted = nil
   Clocks.of_queue(queue):reset_unpartitioned()
   for _, ready_list in ipairs(sets_of_specs(queue, 'line')) do rescore(queue, ready_list) end
   for _, partition in pairs(queue.partition_of) do
@@ -77,6 +78,15 @@ local function reorder(queue, aging)
   if queue.limited then limits.reorder(queue) end
   customers.lend_heads(queue)
   release_missed_slots(queue)
+end
+
+-- Apply a change of `order`, `aging_step` or `share`.
+local function change_turns(queue, settings)
+  if queue.share == 'time' and settings.share ~= 'time' then time_share.reset(queue) end
+  if settings.aging ~= queue.aging then reorder(queue, settings.aging) end
+  if queue.aging == 0 or not queue.share == not settings.share then return end
+  queue.share = settings.share or false
+  Clocks.renew_turns(queue, '-inf', '-1')
 end
 
 -- @body
@@ -99,7 +109,7 @@ for i = 4, ARGV[3] == 'change' and 5 or #ARGV, 2 do
       take_service(queue, redis.call('GET', queue_key('served', queue.name)))
       queue.level, queue.level_at, queue.service_changed = nil, nil, true -- a new rate starts with a full bucket
     end
-    if new.aging ~= queue.aging then reorder(queue, new.aging) end
+    change_turns(queue, new)
   end
   if conf then write('SET', queue_key('conf', queue.name), conf) end
   wake(queue.name, math.huge) -- wake all waiters

@@ -27,6 +27,7 @@ local function rebase_clocks(queue)
     local partition = get_partition(queue, code)
     local priority = partition.tag_priority -- nil if it gets a new tag before its next turn
     partition.tag = priority and max(0, tag_of(queue, partition) - reductions[priority]) or 0
+    partition.places = nil
     touch(queue, partition)
   end
   local texts = redis.call('HGETALL', queue_key('flows', queue.name))
@@ -34,10 +35,9 @@ local function rebase_clocks(queue)
   local turns = sets_of_specs(queue, 'turns')
   for i = 1, #turns do
     local entries = walk({turns[i]}, 1000, 1000)
-    local code = entries()
-    while code do
+    for member in entries do
+      local code = code_in_turn(queue.aging > 0, member)
       if not queue.partition_of[code] then reduce(code, false) end
-      code = entries()
     end
   end
 end

@@ -8,7 +8,9 @@
 --        10 the plan: "", or "heads" for no runs; in a cluster also "peek", or the choice made (claim.lua).
 --           " handler=size;" follows for each batch handler
 --        11 the latest expiry time of the leases to reap, or "" for all
---        then the handlers, each "handler\0version", then the queues
+--        then the handlers, each "handler\0version". They end with "handler\0version\0queue" for each entry of
+--        Reserve.set_aside
+--        then the queues
 -- reply  "1" if the claim stopped early; the next due time or ""; for each queue that supplied tasks, its name,
 --        its lease and "1" if it is an aging queue; ""; each task's record and id.
 --        {"?", ""} if the digest is unknown.
@@ -29,7 +31,8 @@ end
 
 -- Process the due timers of these queues. They share one batch of each kind, so that a backlog in one queue leaves room
 -- for the others. Returns whether there is more to do, and whether so many tasks expired that the claim is skipped.
-local function process_timers(names, claim_limit, reap_until)
+-- The last two arguments are those of set_aside.update.
+local function process_timers(names, claim_limit, reap_until, named_handlers, are_excluded)
   local has_more, skip_claim, due, budget = false, false, {}, BATCH
   for i = 1, #names do
     local queue = queues[names[i]]
@@ -54,6 +57,7 @@ local function process_timers(names, claim_limit, reap_until)
     release_missed_slots(queues[names[i]])
   end
   if skip_claim then return true, true end
+  for i = 1, #names do has_more = set_aside.update(queues[names[i]], named_handlers, are_excluded) or has_more end
   budget = max(3, floor(budget / 4)) -- unpark a few even under a large backlog of timers
   for i = 1, #names do
     local queue = queues[names[i]]
@@ -126,7 +130,8 @@ for i = 1, #names do -- a claim does not create queues
   end
 end
 
-local has_more, skip_claim = process_timers(names, n, tonumber(ARGV[11]))
+local named_handlers = set_aside.named_handlers(ARGV, 12, from - 1)
+local has_more, skip_claim = process_timers(names, n, tonumber(ARGV[11]), named_handlers, handlers < 0)
 if skip_claim then
   commit()
   return {'1', ''}
@@ -136,6 +141,8 @@ local candidates = {unopened = unopened}
 local page = #names == 1 and n or min(n, math.ceil(n / #names) + 1)
 for i = 1, #names do
   local queue = queues[names[i]]
+  -- An earlier version scores the partitions of an aging queue by dispatch_at, which is above every tag.
+  if queue.aging > 0 and Clocks.are_used(queue) then Clocks.renew_turns(queue, int_text(PRIORITY_STEP), int_text(BATCH)) end
   sync(queue)
   if not queue.paused then
     local candidate = queue_candidate(queue, queue.runs, page)

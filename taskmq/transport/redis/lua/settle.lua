@@ -16,6 +16,7 @@
 --          X  dead, and the worker has a `dead` hook: the arguments of x
 --          w  wait for steps   workflow, new body
 --          c  no deliveries    "index cost,claimed_at,pause " for each delivery of the call that has a limit key
+--        last, optionally: "t", and "id ran_for " for each delivery whose duration is known
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
@@ -83,19 +84,22 @@ local function customer_blocked_until(kind, argument)
 end
 
 -- Settle one delivery. The arguments of its kind begin at ARGV[position]. Port of policy/transitions.py.
-local function settle(task, kind, ago, ARGV, position, correction)
+local function settle(task, kind, ago, ARGV, position, correction, ran_for)
   local queue = load_queue(task.texts.queue)
-  if task.numbers.lent then customers.take_back(queue, task, customer_blocked_until(kind, ARGV[position])) end
-  local partition = get_partition(queue, partition_code(task))
+  local partition, is_returned = get_partition(queue, partition_code(task)), kind == 'y' or kind == 'l' or kind == 'k'
+  -- a run is settled in order
+  if partition.ordered and partition.run[1][2] ~= ready_member(task) and not is_returned then return '0' end
+  time_share.record_duration(queue, task, tonumber(ran_for or ago))
+  if task.numbers.lent then
+    customers.take_back(queue, task, customer_blocked_until(kind, ARGV[position]))
+    partition = get_partition(queue, task.texts.partition)
+  end
   local rerun = kind == 'n'
   if rerun then kind = 'r' end
   local reports_death = kind == 'X'
   if reports_death then kind = 'x' end
   local awaited = kind == 's' and ARGV[position + 1]
   if awaited then kind = 'd' end
-  local is_returned = kind == 'y' or kind == 'l' or kind == 'k'
-  -- a run is settled in order
-  if partition.ordered and partition.run[1][2] ~= ready_member(task) and not is_returned then return '0' end
   if ago ~= '' then task.started_at = now - ago end
   if correction and task.texts.limit then
     local cost, claimed_at, pause = match(correction, '^(%d*),(%d+),(%d+)$')
@@ -176,18 +180,21 @@ local corrections = {}
 if sub(ARGV[position], 1, 1) == 'c' then
   for index, text in gmatch(ARGV[position + 2], pattern.ID_AND_AGO) do corrections[tonumber(index)] = text end
 end
-while ARGV[position] do
+while ARGV[position + 1] do
   for id, ago in gmatch(ARGV[position + 1], pattern.ID_AND_AGO) do
     n = n + 1
     ids[n], start_ages[n], positions[n] = id, ago, position
   end
   position = position + 2 + ARGUMENTS[sub(ARGV[position], 1, 1)]
 end
-local flows = false
+local flows, shares_time, durations = false, false, {}
 for i = 1, #names do
   local queue = queues[names[i]]
   promote(queue)
-  flows = flows or queue.flows > 0
+  flows, shares_time = flows or queue.flows > 0, shares_time or queue.share == 'time'
+end
+for id, ran_for in gmatch(shares_time and sub(ARGV[position] or '', 2) or '', pattern.ID_AND_AGO) do
+  durations[id] = ran_for
 end
 load_tasks(ids)
 if flows then load_partitions_of(ids) end
@@ -201,7 +208,7 @@ for i = 1, n do
   else
     local task = load_task(id)
     local holds = task and task.state == 'R' and task.epoch == tonumber(epoch)
-    reply[i] = holds and settle(task, kind, ago, ARGV, first + 2, corrections[i]) or '0'
+    reply[i] = holds and settle(task, kind, ago, ARGV, first + 2, corrections[i], durations[id]) or '0'
   end
 end
 for i = 1, #queue_list do finish_operation(queue_list[i]) end

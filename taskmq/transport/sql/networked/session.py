@@ -160,11 +160,7 @@ class NetworkedSession(ServerTime, LimitLocks, BaseSession):
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
         for row in rows:
-            fairness = (row.served, row.clocks, row.utags, row.ulive, row.flows)
-            self._defer(
-                self.statements.WRITE_QUEUE,
-                (*fairness, row.level, row.level_at, row.open_at, row.limited, row.queue_id),
-            )
+            self._defer(self.statements.WRITE_QUEUE, row.written_values())
 
     def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
         return self._partitions(self.statements.PARTITIONS_DUE, (queue_id, now, limit))

@@ -7,15 +7,18 @@ one whose tasks have a limit. A *lane* is a ready list's id, which for unpartiti
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
+from taskmq.policy.granted_tasks import GrantedFirst
 from taskmq.policy.limits import Parking
 from taskmq.policy.order import HANDLER_ID, SEQ, Key
 from taskmq.policy.parked_lists import IsOwn, ListId, WaitingTask
 from taskmq.queue import Limit
 from taskmq.transport.base import Reserve
+from taskmq.transport.sql.constants import READY
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.ready_lists import ReadyLists
+from taskmq.transport.sql.rows import PartitionRow
 
 
 def own_lists(gates: Mapping[str, SqlGate]) -> IsOwn:
@@ -34,6 +37,7 @@ class SqlGate:
     * ``handlers``: the ids of the handlers that the claim can run, or None for all handlers of the queue.
     * ``pages``: the sort keys read so far, whose limits are fetched together.
     * ``ready_lists``: the reader of the partitions' keys.
+    * ``granted_orders``: the order of each flow with granted tasks, by code.
     """
 
     def __init__(self, queue_state: QueueState, claim: Reserve, parking: Parking, is_own: IsOwn) -> None:
@@ -45,6 +49,7 @@ class SqlGate:
         self.pages: list[list[Key]] = []
         self.ready_lists = ReadyLists(queue_state.session, self.pages)
         self.may_park = parking.may_park
+        self.granted_orders: dict[str, GrantedFirst] = {}
         self.handlers: frozenset[int] | None = None
         if not claim.takes_all:
             pairs = None if claim.handlers is None else set(claim.handlers)
@@ -74,6 +79,26 @@ class SqlGate:
         """Return whether the claim cannot run the task."""
         return self.handlers is not None and key[HANDLER_ID] not in self.handlers
 
+    def shares_list(self, key: Key, granted_key: Key) -> bool:
+        """Return whether two tasks have the same handler and limit key."""
+        if key[HANDLER_ID] != granted_key[HANDLER_ID]:
+            return False
+        self._load_limits(key[SEQ], granted_key[SEQ])
+        return granted_key[SEQ] in self._limits and self._limits[key[SEQ]].key == self._limits[granted_key[SEQ]].key
+
+    def granted_first(self, flow: PartitionRow, ready_keys: Iterator[Key]) -> GrantedFirst:
+        """Return a flow's ready tasks in the order that puts its granted tasks first."""
+
+        def is_ready(key: Key) -> bool:
+            lane = self._queue_state.lane_of(flow, key[HANDLER_ID])
+            tasks = self._queue_state.session.tasks_by_seq([key[SEQ]])
+            return any((task.state, task.lane, task.key) == (READY, lane, key) for task in tasks)
+
+        self.pages.append(list(flow.granted))
+        self.note_partition(flow.flow_id, flow.granted)
+        order = self.granted_orders[flow.code] = GrantedFirst(ready_keys, flow.granted, self, is_ready)
+        return order
+
     def full(self, key: Key) -> bool:
         """Return whether the task's limit has no room for it."""
         return key[HANDLER_ID] in self._keyed and not self._queue_state.limits.may_start(
@@ -94,11 +119,15 @@ class SqlGate:
         return self._limits[key[SEQ]]
 
     def _limit(self, seq: int) -> Limit:
-        """Return a task's limit. On a cache miss, also load the limits of all other tasks read so far."""
         if seq not in self._limits:
+            self._load_limits(seq)
+        return self._limits[seq]
+
+    def _load_limits(self, *seqs: int) -> None:
+        """Load the limits of these tasks. On a cache miss, also load those of all other tasks read so far."""
+        if any(seq not in self._limits for seq in seqs):
             unknown = {
                 key[SEQ] for page in self.pages for key in page if key[HANDLER_ID] in self._keyed
             } - self._limits.keys()
-            self._limits.update(self._queue_state.session.limits_of(sorted({seq, *unknown})))
+            self._limits.update(self._queue_state.session.limits_of(sorted({*seqs, *unknown})))
             self._queue_state.limits.load(self._limits.values())
-        return self._limits[seq]

@@ -159,7 +159,7 @@ WHERE {queues} GROUP BY 1, 2
 
 def _queues(queue_filter: str) -> str:
     return f"""
-SELECT q.queue_id, name, config, paused, served, flows, CASE WHEN open_at>:now THEN open_at END
+SELECT q.queue_id, name, config, paused, share, served, flows, CASE WHEN open_at>:now THEN open_at END
 FROM taskmq_queues q WHERE q.namespace=:namespace{queue_filter} ORDER BY name
 """
 
@@ -207,8 +207,8 @@ def _add(totals: dict[Any, int], at: Any, count: Any) -> None:
 
 
 def _queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], oldest: dict[int, int]) -> QueueStats:
-    """Build the statistics. ``row`` is (queue_id, name, config, paused, served, flows, next_start_at)."""
-    _, name, config, paused, served, partitions, next_start_at = row
+    """Build the statistics. ``row`` is (queue_id, name, config, paused, share, served, flows, next_start_at)."""
+    _, name, config, paused, share, served, partitions, next_start_at = row
 
     def total(kind: int) -> int:
         return sum(count for (counted_kind, _), count in counts.items() if counted_kind == kind)
@@ -222,7 +222,7 @@ def _queue_stats(row: Sequence[Any], counts: Counts, handlers: dict[str, int], o
     settings = decode_config(config) if config else QueueConfig()
     return QueueStats(
         name=name,
-        config=replace(settings, paused=bool(paused)),
+        config=replace(settings, paused=bool(paused), share=share),
         scheduled=max(0, total(COUNT_SCHEDULED) - total(OVERDUE)),  # tasks may be appended between the two reads
         ready=sum(by_priority.values()),
         running=total(COUNT_RUNNING),

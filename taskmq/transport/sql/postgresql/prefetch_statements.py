@@ -14,9 +14,9 @@ from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS
 from taskmq.transport.sql.postgresql.deleted_partitions import partition_by_code
 from taskmq.transport.sql.postgresql.dialect import DIALECT
 from taskmq.transport.sql.postgresql.newest_rows import of_named_queues, partition_by_id
-from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW, PARTITION_ROW, columns
+from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW, columns
 from taskmq.transport.sql.rows import DueTask
-from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, TASK_ROW
+from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, PARTITION_ROW, TASK_ROW
 
 _IS_NAMED_QUEUE = "q.namespace=%(namespace)s AND q.name = ANY(%(names)s)"
 _KEY_COLUMNS = "s1, s2, seq, handler_id, limit_key, limit_n"

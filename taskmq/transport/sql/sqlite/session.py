@@ -139,8 +139,7 @@ class SqliteSession(BaseSession):
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
         for row in rows:
-            turns = (row.served, row.clocks, row.utags, row.ulive, row.flows)
-            self._run(statements.WRITE_QUEUE, (*turns, row.level, row.level_at, row.open_at, row.limited, row.queue_id))
+            self._run(statements.WRITE_QUEUE, row.written_values())
 
     def add_handler(self, queue_id: int, name: str, version: str, keyed: bool) -> int:
         return int(self._run(statements.ADD_HANDLER, (queue_id, name, version, keyed)).fetchone()[0])

@@ -23,6 +23,14 @@ BLOCK = ("blocked_until", "taskmq_flows", "blocked_until IS NOT NULL")
 EXPIRY = ("expires_at", "taskmq_tasks", f"expires_at IS NOT NULL AND state<>{RUNNING}")
 """The timer for the time by which a waiting task must start."""
 
+PARTITION_ROW = (
+    "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
+    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running, has_customers, lent_seq, "
+    "places, granted, durations"
+)
+"""The columns of ``rows.PartitionRow``."""
+QUEUE_TURNS = "share, durations, granted, set_aside"
+"""The columns of ``rows.QueueRow`` that follow ``open_at``."""
 TASK_ROW = ", ".join(
     f"coalesce(t.{name}, 0) AS {name}" if name in ("lane", "due_at") else f"t.{name}"
     for name in TaskRow.__struct_fields__

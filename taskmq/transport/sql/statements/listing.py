@@ -17,11 +17,13 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, NamedTuple
 
+from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy import claim
+from taskmq.policy.partition_fairness import IDLE_BLOCK
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import MAX_COUNTED, Line, Order, PartitionInfo
 from taskmq.transport.listing import Moment, Place, Turn, cursor, decode_cursor, head_of, in_turn, invalid_cursor, page
-from taskmq.transport.sql.constants import DUE, FAILED, READY, RUNNING, STOPPED
+from taskmq.transport.sql.constants import DUE, ELIGIBLE_IN_AGING, FAILED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.rows import stored_clocks
 from taskmq.transport.sql.statements.dialect import Dialect
 
@@ -44,7 +46,8 @@ class Entry(NamedTuple):
 
 
 _QUEUE = """
-SELECT queue_id, aging_us, flows, clocks, utags, v FROM taskmq_queues WHERE namespace=:namespace AND name=:queue"""
+SELECT queue_id, aging_us, flows, share, clocks, utags, v FROM taskmq_queues
+WHERE namespace=:namespace AND name=:queue"""
 _LANES = f"""
 SELECT handler_id FROM taskmq_handlers h WHERE queue_id=:queue_id
   AND EXISTS (SELECT 1 FROM taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY})"""
@@ -59,7 +62,7 @@ WHERE queue_id=:queue_id AND retry_at IS NOT NULL AND state={DUE} AND retry_at>:
 _RUNNING = f"SELECT due_at, {_ENTRY} FROM taskmq_tasks WHERE queue_id=:queue_id AND state={RUNNING}"
 _DEAD = f"""SELECT finished_at, id, handler, code, customer FROM taskmq_history
 WHERE queue_id=:queue_id AND state={FAILED}"""
-_TURNS = "SELECT h1, k2, k3, code, h2, hseq FROM taskmq_flows WHERE queue_id=:queue_id AND elig=1"
+_HEAD_KEYS = "SELECT code, h1, h2, hseq FROM taskmq_flows WHERE queue_id=:queue_id"
 # The heads of partitions whose block has ended, but which no claim has unblocked yet.
 _UNBLOCKED_HEADS = """SELECT f.blocked_until, f.blocked_seq, t.seq, t.handler, t.code, t.retry_at, t.customer
 FROM taskmq_flows f JOIN taskmq_tasks t ON t.seq=f.hseq
@@ -67,9 +70,11 @@ WHERE f.queue_id=:queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<:
   AND f.held_by IS NULL AND f.paused=0"""
 _OF_SEQS = f"SELECT {_ENTRY} FROM taskmq_tasks WHERE seq IN #seqs"
 
-_PARTITIONS = """SELECT code, flow_id, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3,
+# A partition that is kept only for its past has an idle block and no head.
+_PARTITIONS = f"""SELECT code, flow_id, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3,
   hseq, pseq, p1, p2, h2, started_seq, coalesce(declared_weight, declared_max_running), lent_seq
-FROM taskmq_flows WHERE queue_id=:queue_id"""
+FROM taskmq_flows WHERE queue_id=:queue_id
+  AND (blocked_seq IS NULL OR blocked_seq<>{IDLE_BLOCK} OR hseq IS NOT NULL)"""
 _STOPPED = f" AND elig=0 AND ({STOPPED})"
 # The running tasks of these partitions, in descending order so that each partition's first task is read last.
 _RUNNING_OF_PARTITIONS = f"""SELECT lane, seq, worker, id, available_at FROM taskmq_tasks
@@ -96,7 +101,8 @@ class Listings:
         self.queue_exists = bool(rows)
         row: Sequence[Any] = rows[0] if rows else (0, 0, 0)
         self._queue_id, self._aging_us, self._partition_count = row[:3]
-        self._clocks = stored_clocks(*row[3:]) if self._partition_count and not self._aging_us else None
+        takes_turns = self._partition_count and (not self._aging_us or row[3] is not None)
+        self._clocks = stored_clocks(*row[4:]) if takes_turns else None
 
     def _scan(
         self,
@@ -175,24 +181,32 @@ class Listings:
                 yield s1, s2, entry[0]
 
         line = merge(*(lane(row[0]) for row in self._query(_LANES, queue_id=self._queue_id)))
-        scan_after = (
-            None if start.turn is None else (start.turn.first, start.turn.second, start.turn.third, start.turn.code)
-        )
 
         def heads() -> Iterator[claim.Flow]:
-            turns = self._scan(_TURNS, ("h1", "k2", "k3", "code"), scan_after) if self._partition_count else iter(())
+            turns = self._scan_turns(_HEAD_KEYS, start.turn) if self._partition_count else iter(())
             chunk = FIRST_CHUNK
             while turn_rows := list(islice(turns, chunk)):
-                entries.update(
-                    (row[0], Entry(*row)) for row in self._query(_OF_SEQS, seqs=[row[5] for row in turn_rows])
-                )
-                for h1, k2, k3, code, h2, seq in turn_rows:
+                rows = self._query(_OF_SEQS, seqs=[row[3] for _, row in turn_rows])
+                entries.update((row[0], Entry(*row)) for row in rows)
+                for turn, (_, h1, h2, seq) in turn_rows:
                     if seq in entries:  # otherwise the task has finished in the meantime
-                        yield head_of(Turn(h1, k2, k3, code), (h1, h2, seq), aging)
+                        yield head_of(turn, (h1, h2, seq), aging and self._clocks is None)
                 chunk = min(2 * chunk, MAX_CHUNK)
 
         for position, key in in_turn(start, heads(), line, aging=aging, clocks=self._clocks):
             yield position, entries[key[2]]
+
+    def _scan_turns(self, statement: str, after: Turn | None) -> Iterator[tuple[Turn, Sequence[Any]]]:
+        """Yield each eligible partition's turn and its row of a query that begins with ``code``, in serving order."""
+        if self._aging_us and self._clocks is not None:
+            text = f"SELECT tag, {statement.removeprefix('SELECT ')} AND {ELIGIBLE_IN_AGING}"
+            for row in self._scan(text, ("tag", "code"), None if after is None else (after.second, after.code)):
+                yield Turn(MAX_PRIORITY, row[0], 0, row[1]), row[1:]
+        else:
+            text = f"SELECT h1, k2, k3, {statement.removeprefix('SELECT ')} AND elig=1"
+            start = None if after is None else (after.first, after.second, after.third, after.code)
+            for row in self._scan(text, ("h1", "k2", "k3", "code"), start):
+                yield Turn(*row[:4]), row[3:]
 
     def _by_time(self, params: Line, now: int) -> Iterator[tuple[Moment, Entry]]:
         """Yield the tasks in one state, ordered by the timestamp that applies to that state."""
@@ -236,13 +250,11 @@ class Listings:
     ) -> Iterator[PartitionInfo]:
         """Yield the partitions, fetching the details of each chunk with a few statements."""
         rows: Iterator[Sequence[Any]]
+        turns: dict[str, Turn] = {}
         if codes:
             rows = (row for code in sorted(set(codes)) for row in self._partition(code, stopped))
         elif by == "turn":
-            start = decode_cursor(after, Turn)
-            scan_after = None if start is None else (start.first, start.second, start.third, start.code)
-            turn = _PARTITIONS.replace("SELECT code,", "SELECT h1, k2, k3, code,", 1) + " AND elig=1"
-            rows = (row[3:] for row in self._scan(turn, ("h1", "k2", "k3", "code"), scan_after))
+            rows = self._rows_in_turn(decode_cursor(after, Turn), turns)
         elif stopped:
             text = _PARTITIONS.replace(" WHERE", " ALONG ix_taskmq_flows_turn WHERE") + _STOPPED
             # Only the index of stopped partitions has this order. Ordered by code alone, a planner without statistics
@@ -253,9 +265,15 @@ class Listings:
         if limit is not None:
             rows = islice(rows, limit)
         while chunk := list(islice(rows, MAX_CHUNK)):
-            yield from self._infos(chunk, 1 << 62 if limit is None else MAX_COUNTED, by)
+            yield from self._infos(chunk, 1 << 62 if limit is None else MAX_COUNTED, turns)
 
-    def _infos(self, rows: Sequence[Sequence[Any]], maximum: int, by: Order) -> Iterator[PartitionInfo]:
+    def _rows_in_turn(self, after: Turn | None, turns: dict[str, Turn]) -> Iterator[Sequence[Any]]:
+        """Yield the rows of ``_PARTITIONS`` in serving order, and add each partition's turn to ``turns``."""
+        for turn, row in self._scan_turns(_PARTITIONS, after):
+            turns[turn.code] = turn
+            yield row
+
+    def _infos(self, rows: Sequence[Sequence[Any]], maximum: int, turns: dict[str, Turn]) -> Iterator[PartitionInfo]:
         """Yield the details for rows of ``_PARTITIONS``, counting at most ``maximum`` waiting tasks in each."""
         lanes = [row[1] for row in rows]
         waiting: dict[int, int] = {}
@@ -277,7 +295,7 @@ class Listings:
         blocking_ids = [row[7] for row in rows if row[7] is not None]  # held_by
         failed_by_id = {row[0]: row for row in (self._query(_FINISH_TIMES, ids=blocking_ids) if blocking_ids else ())}
         for row in rows:
-            code, lane, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3, *_ = row
+            code, lane, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, *_ = row
             # The head is the dead task that holds the partition, or else its first running or first waiting task.
             worker = customer = None
             if row[-1] in lent_by_seq:
@@ -307,7 +325,7 @@ class Listings:
                 is_configured=row[-2] is not None,
                 head=head_id,
                 since=head_since,
-                turn=cursor(Turn(h1, k2, k3, code)) if by == "turn" else None,
+                turn=cursor(turns[code]) if turns else None,
             )
 
 

@@ -137,8 +137,8 @@ _FIRST_PARTITION_HEAD = (
 )
 _HAS_PARKED_TASKS = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
-IS_UNLIMITED = "limited=0 AND rate IS NULL AND max_running IS NULL"
-"""The condition that a queue has no limits, so that the head of any ready list may start."""
+IS_UNLIMITED = "limited=0 AND rate IS NULL AND max_running IS NULL AND set_aside IS NULL"
+"""The condition that the head of any ready list of a queue may start, and that a claim would change nothing else."""
 _JOIN_QUEUE = "CROSS JOIN taskmq_queues q LOOKUP q.queue_id=x"
 _FLOOR = f"top-{CATCH_UP}"
 _ORDER = f"band DESC, CASE WHEN service>{_FLOOR} THEN service ELSE {_FLOOR} END, name"
@@ -209,7 +209,8 @@ def ranking_query(dialect: Dialect, lines: str, *, first_only: bool) -> str:
         f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
     )
     return f"""{_with_heads(dialect, lines)}
-SELECT * FROM (SELECT name, CASE WHEN {_HAS_PARKED_TASKS} THEN 0 ELSE {earliest_timer} END AS moment,
+SELECT * FROM (SELECT name,
+    CASE WHEN {_HAS_PARKED_TASKS} OR set_aside IS NOT NULL THEN 0 ELSE {earliest_timer} END AS moment,
     coalesce({first_expiry(partial=dialect.supports_skip_scan)}, {NEVER}) AS expiry,
     -1 AS band, 0.0 AS service, 0.0 AS top
   FROM rare {_JOIN_QUEUE} {_COMPUTE_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}

@@ -7,6 +7,8 @@
 -- @include format           the string formats of tasks, partitions and queues, and their patterns
 -- @include window           a sliding window of starts
 -- @include budget           the budget of a limit key
+-- @include details          the state of a partition that earlier versions do not know
+-- @include time_share       the length of a turn in a queue that shares time
 -- @include clocks           the clocks that order the turns of partitions
 -- @include queue            a queue: settings, state, rate
 -- @include task             tasks as tables
@@ -15,8 +17,10 @@
 -- @include key_line         which waiting task gets a key's room
 -- @include limits           storing limit keys and their parked tasks
 -- @include partitions       partitions: eligibility and serving order
+-- @include granted_tasks    starting tasks that have had their turns at limit keys first
 -- @include ready_lists      ready lists and timers
 -- @include customers        lending the heads of orders to their customers
+-- @include set_aside        delaying the tasks that no worker can run
 -- @include ending           finishing tasks and reaping leases
 -- @include steps            workflow steps and their dependencies
 -- @include commit           turning all changes into commands

@@ -38,8 +38,9 @@ end
 -- Return a partition's sort key in the heap: a score, and a string that breaks ties.
 local function heap_key(candidate, view)
   local member, score = view.members[view.at + 1], view.scores[view.at + 1]
-  if candidate.aging then return ordered.ready_score(score), member end
-  return priority_score(member) + view.tag, view.code
+  if not candidate.aging then return priority_score(member) + view.tag, view.code end
+  if candidate.clocks then return view.tag, view.code end
+  return ordered.ready_score(score), member
 end
 
 -- Return whether this claim cannot run the task. Such a head hides its whole partition.
@@ -63,9 +64,9 @@ local function compete(candidate, view)
   local member = view_head(view)
   if member == nil or view.room == 0 then return end
   if candidate.clocks and view.f.plain then
-    view.tag = candidate.clocks:unpartitioned_tag(priority_in(member))
+    view.tag = candidate.clocks:unpartitioned_tag(Clocks.priority_of(candidate.q, member))
   elseif candidate.clocks then
-    candidate.clocks:stamp(view, priority_in(member))
+    candidate.clocks:stamp(view, Clocks.priority_of(candidate.q, member))
   end
   if candidate.gated and hides(candidate, member) then return end
   view.heap_score, view.heap_text = heap_key(candidate, view)
@@ -96,11 +97,16 @@ local function ready_list_reader(partition, page)
 end
 
 local function new_view(candidate, partition, read)
-  return {
+  local view = {
     c = candidate, f = partition, code = partition.code, tag = partition.tag, weight = partition.weight,
     ordered = partition.ordered, room = partition_room(partition), members = {}, scores = {}, at = 0, taken = 0,
-    given = 0, read = read, tag_priority = partition.tag_priority
+    given = 0, read = read, tag_priority = partition.tag_priority, places = partition.places
   }
+  if candidate.q.share == 'time' then view.durations, view.running = partition.durations, partition.running end
+  if candidate.q.limited and details.of(candidate.q, partition).granted then
+    view.read, view.forget_granted = granted_tasks.reorder(candidate.q, partition, read, candidate.runs)
+  end
+  return view
 end
 
 -- Read up to `page_size` more partitions in serving order. Returns false at the end.
@@ -115,8 +121,8 @@ local function read_partitions(candidate, page_size)
   load_partitions(candidate.q, codes)
   for i = 1, #codes do
     local partition = get_partition(candidate.q, codes[i])
-    if not candidate.aging then
-      partition.tag = partition.tag or scores[i] - floor(scores[i] / PRIORITY_STEP) * PRIORITY_STEP
+    if candidate.clocks then
+      partition.tag = partition.tag or Clocks.tag_in(candidate.q, scores[i])
       partition.turn_score = partition.turn_score or scores[i]
     end
     local view = new_view(candidate, partition, ready_list_reader(partition, candidate.page))
@@ -199,9 +205,12 @@ function Candidate.take(candidate)
   local view = pop(candidate)
   local member = take_next(candidate, view)
   if candidate.clocks then
-    candidate.clocks:take_turn(priority_in(member), view.tag)
+    local queue = candidate.q
+    if queue.share == 'time' then time_share.record_start(queue, view.f.plain and view.f or view) end
+    local priority = Clocks.priority_of(queue, member)
+    candidate.clocks:take_turn(priority, view.tag)
     view.tag_priority = nil -- a partition is stamped when it can start its next task
-    if view.f.plain then candidate.clocks:stamp_unpartitioned(priority_in(member)) end
+    if view.f.plain then candidate.clocks:stamp_unpartitioned(priority) end
   end
   if not view.ordered then candidate.again = view end
   return member, view
@@ -234,7 +243,7 @@ function queue_candidate(queue, runs, page)
   local candidate = setmetatable({
     q = queue, name = queue.name, weight = queue.weight, served = queue.served, room = room(queue), taken = 0,
     gated = gated, band = 0, is_line = queue.flows == 0 and not gated, runs = runs, page = page, aging = aging,
-    clocks = queue.flows > 0 and not aging and Clocks.of_queue(queue), heap = {}, first = 1, views = {}, parked = {}
+    clocks = Clocks.are_used(queue) and Clocks.of_queue(queue), heap = {}, first = 1, views = {}, parked = {}
   }, Candidate)
   if queue.flows > 0 then candidate.turns = walk(sets_of_specs(queue, 'turns', runs), 2, page) end
   local ready_lists = sets_of_specs(queue, 'line', runs)
@@ -320,7 +329,11 @@ function write_back(candidate)
     if i == 0 then view = candidate.plain end
     if view and view.at > 0 then
       local partition = view.f
-      if not partition.plain then partition.tag, partition.tag_priority = view.tag, view.tag_priority end
+      if not partition.plain then
+        partition.tag, partition.tag_priority, partition.places = view.tag, view.tag_priority, view.places
+        partition.durations = view.durations or partition.durations
+      end
+      if view.forget_granted then view.forget_granted(view.members, view.at) end
       update_eligibility(queue, partition)
     end
   end

@@ -7,10 +7,23 @@
 
 local PRIORITY_STEP = 2 ^ 49 -- the score increment of one priority: score = (9 - priority) * step + seq or tag
 local Clocks = {
+  IDLE_BLOCK = '--------', -- the blocked_seq of a block that ends when a task enters the partition
   TURN_STEP = 2 ^ 24, -- the tag increment of one turn
   MAX_TIME = 2 ^ 48 -- maintenance reduces a clock that has passed this time, long before it reaches PRIORITY_STEP
 }
 Clocks.__index = Clocks
+
+-- Return whether a queue has partitions, and is strict or has the setting `share`.
+function Clocks.are_used(queue) return queue.flows > 0 and (queue.aging == 0 or queue.share) end
+
+-- Return the priority at which a ready member competes for turns.
+function Clocks.priority_of(queue, member) return queue.aging > 0 and '0' or priority_in(member) end
+
+-- Return the tag in a score of the serving order. An earlier version stores none in an aging queue.
+function Clocks.tag_in(queue, score)
+  if queue.aging > 0 then return score < PRIORITY_STEP and score or 0 end
+  return score - floor(score / PRIORITY_STEP) * PRIORITY_STEP
+end
 
 -- Return the clocks of a queue. `minimum` is `v` in its state, and `text` is the key's value if it has been read.
 function Clocks.of(name, minimum, text)
@@ -20,6 +33,7 @@ end
 -- Return the clocks of a loaded queue (queue.lua), which `commit` stores.
 function Clocks.of_queue(queue)
   queue.clocks = queue.clocks or Clocks.of(queue.name, queue.v)
+  queue.clocks.timed_queue = queue.share == 'time' and queue
   return queue.clocks
 end
 
@@ -38,23 +52,34 @@ function Clocks.set(clocks, field, value)
   if clocks:get(field) ~= value then clocks.values[field], clocks.is_changed = value > 0 and value or nil, true end
 end
 
--- Return the tag of a partition that joins the current round at its end.
-function Clocks.next_tag(clocks, priority, weight)
+-- Return the tag of a partition that joins the current round at its end. `turn_length` overrides that of the weight.
+function Clocks.next_tag(clocks, priority, weight, turn_length)
   local time = max(clocks:get(priority), clocks.minimum) + 1
   clocks:set(priority, time)
-  return time + floor(Clocks.TURN_STEP / weight + 0.5)
+  return time + (turn_length or floor(Clocks.TURN_STEP / weight + 0.5))
 end
 
 -- Stamp a partition that can start a task of this priority, unless it is already waiting at that priority.
 function Clocks.stamp(clocks, partition, priority)
-  if partition.tag_priority ~= priority then
-    partition.tag, partition.tag_priority = clocks:next_tag(priority, partition.weight), priority
+  if partition.tag_priority == priority then return end
+  local queue = clocks.timed_queue
+  local tag = clocks:next_tag(priority, partition.weight, queue and time_share.turn_length(queue, partition))
+  if partition.places or partition.tag_priority then
+    local places = {}
+    for other_priority, place in pairs(partition.places or NONE) do places[other_priority] = place end
+    if partition.tag_priority then places[partition.tag_priority] = partition.tag end
+    tag, places[priority] = min(tag, places[priority] or tag), nil
+    partition.places = next(places) and places or nil
   end
+  partition.tag, partition.tag_priority = tag, priority
 end
 
 function Clocks.unpartitioned_tag(clocks, priority) return clocks:get('u' .. priority) end
 
-function Clocks.stamp_unpartitioned(clocks, priority) clocks:set('u' .. priority, clocks:next_tag(priority, 1)) end
+function Clocks.stamp_unpartitioned(clocks, priority)
+  local queue = clocks.timed_queue
+  clocks:set('u' .. priority, clocks:next_tag(priority, 1, queue and time_share.turn_length(queue, queue.plain)))
+end
 
 -- Advance a clock to the tag of the partition whose turn it is.
 function Clocks.take_turn(clocks, priority, tag)

@@ -56,6 +56,7 @@ local function commit_queue(queue)
       queue.due, queue.specs)
   end
   if queue.clocks then queue.clocks:save(sets) end
+  if queue.plain.stored_details then details.save(queue, queue.plain) end
   if queue.service_changed then
     sets[#sets + 1], sets[#sets + 2] =
       queue_key('served', queue.name), as_text.service(queue.served, queue.level, queue.level_at)

@@ -283,6 +283,7 @@ end
 -- counted, and the other tasks are handed back. Of a long run, one call returns only the last tasks, and the partition
 -- waits until all are back. Returns whether this task was among them.
 local function lose(queue, task, guessed)
+  time_share.record_duration(queue, task, nil)
   customers.take_back(queue, task)
   local partition, ids, includes_task = get_partition(queue, partition_code(task)), {task.id}, true
   if partition.ordered then

@@ -14,6 +14,11 @@ local function has_text(live, running, weight) return not live or running > 0 or
 local function is_ordered(code) return byte(code) == 33 end -- '!'
 local function turns_of(keys, name, head) return key_of_spec(keys, name, 'turns', spec_in(head)) end
 
+-- Return whether the partitions of a queue take turns by a rule that the fast path lacks.
+function fast_partitions.lacks_rule(settings, state)
+  return state.flows > 0 and settings.share and (settings.aging > 0 or settings.share == 'time')
+end
+
 -- ── publish ──
 
 -- Create the state of an enqueue into partitions: the ZADD for each code, and the codes in order of first use.
@@ -101,8 +106,11 @@ end
 local Candidate = {ordered = false}
 Candidate.__index = Candidate
 
+-- Return a queue with partitions as a candidate, or nil if it has tasks that are set aside.
 function fast_partitions.begin(candidate)
-  candidate.views, candidate.view, candidate.clocks = {}, false, Clocks.of(candidate.name, candidate.state.v)
+  local values = redis.call('MGET', candidate.keys.clocks, queue_key('aside', candidate.name))
+  if values[2] then return nil end
+  candidate.views, candidate.view, candidate.clocks = {}, false, Clocks.of(candidate.name, candidate.state.v, values[1])
   candidate.plain_view =
     candidate.plain_live and {plain = true, tag = 0, head = nil, gave = false}
   candidate.codes, candidate.scores, candidate.texts, candidate.turn, candidate.turns_read, candidate.all_turns_read =

@@ -10,8 +10,9 @@
 --     something_due           something in the queue is due
 --     limit_seen              the queue has ever had a task with a limit
 --     aging_with_partitions   partitions in an aging queue
+--     shares_time             partitions in a queue that shares time
 --     special_partition       a partition is stopped, or has delayed retries, parked tasks, a max_running,
---                             settings of an operator or tasks with customers
+--                             settings of an operator, tasks with customers or details
 --     changed_by_hand         a partition is in a state that no script produces
 --   publish
 --     more_than_1000_messages
@@ -41,6 +42,7 @@
 --     digest_of_queues        a digest replaces the names of many queues; reserve.lua calls again with a few
 --     same_queue              a queue is named twice
 --     unknown_queue           one of the queues was never used
+--     tasks_set_aside         one of the queues has tasks that no worker could run
 --     rate                    one of the queues has a rate
 --     nothing_found           there is no task to claim, so the caller must know when the next one is due
 --     second_turn             a parallel partition might have a second turn in this claim
@@ -122,6 +124,7 @@ function fast_path.publish(ARGV)
   local values = redis.call('MGET', keys.conf, keys.state, keys.seq)
   local settings, state = is_idle(values[1], values[2])
   if not state or settings.max_queued or (step == 8 and (state.flows == 0 or settings.aging > 0)) then return nil end
+  if fast_partitions.lacks_rule(settings, state) then return nil end
   local spec = redis.call('HGET', keys.specs, ARGV[7])
   if not spec then return nil end
 
@@ -233,6 +236,7 @@ local function candidates_of(names, values, page)
   for i = 1, #names do
     local settings, state = is_idle(values[3 * i - 2], values[3 * i - 1], true)
     if not state or settings.rate or (state.flows > 0 and settings.aging > 0) then return nil end
+    if fast_partitions.lacks_rule(settings, state) then return nil end
     if state.live and not settings.paused then
       local served, bucket = 0, ',,'
       if values[3 * i] then
@@ -248,8 +252,8 @@ local function candidates_of(names, values, page)
         members = NONE, at = 0, read = 0, read_all = false, -- the state of its ready list
         clocks = false, plain_live = state.plain_live, views = false, changes = false
       }
-      candidates[#candidates + 1] =
-        state.flows > 0 and fast_partitions.begin(candidate) or setmetatable(candidate, Candidate)
+      if state.flows > 0 and not fast_partitions.begin(candidate) then return nil end
+      candidates[#candidates + 1] = state.flows > 0 and candidate or setmetatable(candidate, Candidate)
     end
   end
   return candidates
@@ -489,6 +493,7 @@ function fast_path.settle(ARGV)
   local position, n, before_tasks, ended_steps = 4 + queue_count, 0, 2 * queue_count, nil
   while position <= argument_count do
     local kind = byte(ARGV[position])
+    if kind == 116 then break end -- t
     if kind ~= 65 and kind ~= 97 then return nil end -- A, a
     positions[n + 1] = position
     for id, ago in gmatch(ARGV[position + 1], pattern.ID_AND_AGO) do
@@ -507,7 +512,7 @@ function fast_path.settle(ARGV)
   for i = 1, queue_count do
     local queue_ends = ends[i]
     queue_ends.settings, queue_ends.state = is_idle(values[2 * i - 1], values[2 * i])
-    if not queue_ends.state then return nil end
+    if not queue_ends.state or fast_partitions.lacks_rule(queue_ends.settings, queue_ends.state) then return nil end
   end
 
   local sets, lives = {'MSET', nil, nil}, slot_name and ended_steps and {}
@@ -580,8 +585,9 @@ function ack_as_text(id, epoch, ago, result)
   if not record then return false end
   local text, lease, spec, deleted_at, texts = as_text.succeeded(id, record, epoch, ago, result)
   if not text or texts.partition or texts.limit or (slot_name and is_step(id)) then return false end
-  if is_step(id) then steps.ended[#steps.ended + 1] = {id = id, succeeded = true} end
   local queue = load_queue(texts.queue)
+  if queue.share == 'time' and queue.flows > 0 then return false end
+  if is_step(id) then steps.ended[#steps.ended + 1] = {id = id, succeeded = true} end
   raw[id] = text
   local n = #sets
   sets[n + 1], sets[n + 2] = shared_prefix .. 't:' .. id, text

@@ -326,21 +326,22 @@ end
 -- "0,16777217,1,,0,,,0,1;;;2251799813685249 5-------0-0<id>". partitions.lua explains the fields.
 -- In an ordered partition, `parked` is the first parked task and `run` lists the running tasks in order. Each is "score
 -- ready-member", separated by spaces. A leading 0 in the weight means that the partition has a field in overrides:<q>,
--- and a leading 0 in `aside` that it has had a task with a customer. Older versions ignore both.
+-- a leading 0 in the tag that it has one in details:<q>, and a leading 0 in `aside` that it has had a task with a
+-- customer. Older versions ignore these marks.
 
 pattern.PARTITION = '^(%d),(%d+),(%d+),(%d*),(%d+),(%d*),([^,]*),(%d),(%d+);([^;]*);([^;]*);(.*)$'
 pattern.RATED_MEMBER = '^([%d,]+)%z(.*)%z(%d+)$' -- limits.lua
 pattern.SCORE_AND_MEMBER = '(%S+) (%S+)'
 
 -- A simple partition (see fast_partitions.lua). Captures live, tag, weight, running and run.
-pattern.SIMPLE_PARTITION = '^([01]),(%d+),([1-9]%d*),,0,,,0,(%d+);;;(.*)$'
+pattern.SIMPLE_PARTITION = '^([01]),([1-9]%d*),([1-9]%d*),,0,,,0,(%d+);;;(.*)$'
 pattern.FIRST_OF_RUN = '^%d+ (%S+) ?()' -- captures its member and the offset of the next one
 
-function as_text.partition(partition)
+function as_text.partition(partition, has_details)
   local run = {}
   for i = 1, #partition.run do run[i] = int_text(partition.run[i][1]) .. ' ' .. partition.run[i][2] end
-  return (partition.live and '1,' or '0,') .. int_text(partition.tag) .. (partition.declared and ',0' or ',')
-    .. int_text(partition.weight) .. ','
+  return (partition.live and '1,' or '0,') .. (has_details and '0' or '') .. int_text(partition.tag)
+    .. (partition.declared and ',0' or ',') .. int_text(partition.weight) .. ','
     .. (partition.max_running and int_text(partition.max_running) or '') .. (partition.has_customers and ',0' or ',')
     .. int_text(partition.aside) .. ','
     .. (partition.blocked_until and int_text(partition.blocked_until) or '') .. ','
@@ -375,6 +376,7 @@ end
 pattern.STATE = '^(%d+),(%d+),(%d+),(%d),(%d+),(%d),(%d),(%d*),([01]*)$'
 pattern.RANKED = '^0%d'
 pattern.SETTINGS = '^(%d),(%d*),(%d*),(%d*),(%d*),(%d),(%d*),(%d*),(%d*),(%d*)\n'
+pattern.SHARE = '"share":"(%a+)"' -- in the JSON
 pattern.CONFIGURED = '\n.'
 pattern.SERVICE = '^([^,]*),(%d*),(%d*)$'
 pattern.SERVED_AND_REST = '^([^,]*)(.*)$'

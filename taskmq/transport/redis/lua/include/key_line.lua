@@ -542,7 +542,7 @@ local function grant_front(key, list, front, parked_tasks)
   if #grants > MAX_GRANTS then table.remove(grants, 1) end
   local turns = turns_of(key, list.queue, task.priority)
   if front.weight then turns.clock, list.last_tag = max(turns.clock, front.tag), max(list.last_tag, front.tag) end
-  pass_turn_on(key, list, front, parked_tasks.make_ready(list, front), parked_tasks)
+  pass_turn_on(key, list, front, parked_tasks.make_ready(list, front, nil, true), parked_tasks)
 end
 
 -- Return the due list of a queue to look at next, and the number of the key's lists. Stale fronts are read first.

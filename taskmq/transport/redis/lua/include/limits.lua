@@ -481,7 +481,7 @@ end
 -- tasks have left the lists, and whether a further key may return a task.
 -- `describe(task)` returns the weight of a parked task's partition, whether the task could start, whether the partition
 -- has a max_running, and the spec of the partition's first ready task if that task is ahead.
--- `move(task)` moves it to its ready list, and `move(task, time)` delays it.
+-- `move(task, nil, is_granted)` moves it to its ready list, and `move(task, time)` delays it.
 function limits.serve(queue, claim_limit, maximum, describe, move)
   local parked_tasks, moved_count = {set_tag = set_tag}, 0
   function parked_tasks.front(list)
@@ -493,8 +493,8 @@ function limits.serve(queue, claim_limit, maximum, describe, move)
       can_start = can_start, has_max_running = has_max_running, spec_ahead = spec_ahead
     }
   end
-  function parked_tasks.make_ready(list, front, postponed_until)
-    move(load_task(id_in(front.task.member)), postponed_until)
+  function parked_tasks.make_ready(list, front, postponed_until, is_granted)
+    move(load_task(id_in(front.task.member)), postponed_until, is_granted)
     return queue.aging == 0 and first_of_lane(queue, list, front.task.lane) or nil
   end
   local keys, has_more = due_keys(queue, claim_limit)

@@ -92,6 +92,7 @@ local function rank_queue(ranking, name, conf, state, served)
   local band, due_at = band_of(name, queue_state, settings.aging > 0), queue_state.due
   -- an empty queue is opened to retire it
   if queue_state.limited or settings.rate or not (band or due_at) then due_at = 0 end
+  if queue_state.flows > 0 and set_aside.has_tasks(name) then due_at = 0 end
   ranking.fresh[OPEN][name] = due_at
   if not band or settings.paused then return end
   local service = (served and tonumber(match(served, '^[^,]*')) or 0) / settings.weight

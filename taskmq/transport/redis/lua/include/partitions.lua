@@ -5,7 +5,8 @@
 -- line:<spec>:<q>         the same for unpartitioned tasks
 -- turns:<spec>:<q>        ZSET of the eligible partitions, by the spec of their heads: the serving order.
 --                         Strict: the score is (9 - priority) * 2^49 + tag, and the member is the code.
---                         Aging: the score is dispatch_at, and the member is turn_member in format.lua
+--                         Aging: the score is dispatch_at, or the tag if the queue has the setting `share`, and the
+--                         member is turn_member in format.lua
 -- flows:<q>               HASH code → state string (format.lua), only for a partition that is running, waiting or
 --                         stopped, or has a weight
 --                           live           it is in the serving order
@@ -83,7 +84,7 @@ function forget(partition)
     partition.run, partition.running = false, false, 0, 1, nil, 0, NONE, 0
   partition.blocked_until, partition.blocked_seq, partition.paused, partition.held_by, partition.parked,
     partition.parked_score, partition.tag_priority = nil, nil, false, nil, nil, nil, nil
-  partition.has_customers = nil
+  partition.has_customers, partition.places, partition.granted, partition.durations = nil, nil, nil, nil
 end
 
 -- Return the partition for a code. Its `exists` field may be false.
@@ -111,6 +112,7 @@ function get_partition(queue, name)
       partition.declared = {weight = tonumber(declared_weight), max_running = tonumber(declared_max_running)}
     end
     if #aside > 1 and byte(aside) == 48 then partition.has_customers = true end -- '0'
+    if #tag > 1 and byte(tag) == 48 then details.load(queue, partition) end -- '0'
     if held_by ~= '' then partition.held_by = held_by end
     if parked ~= '' then
       local score, member = match(parked, pattern.SCORE_AND_MEMBER)
@@ -128,15 +130,15 @@ function get_partition(queue, name)
   end
   if partition.live and head then
     partition.tag_priority, partition.turn_set, partition.turn_member =
-      priority_in(head), turn_entry(queue, partition, head)
+      Clocks.priority_of(queue, head), turn_entry(queue, partition, head)
   end
   return partition
 end
 
 function tag_of(queue, partition)
   if partition.tag == nil then
-    local score = queue.aging == 0 and redis.call('ZSCORE', partition.turn_set.key, partition.turn_member)
-    partition.tag = score and score - floor(score / PRIORITY_STEP) * PRIORITY_STEP or 0
+    local score = Clocks.are_used(queue) and redis.call('ZSCORE', partition.turn_set.key, partition.turn_member)
+    partition.tag = score and Clocks.tag_in(queue, tonumber(score)) or 0
   end
   return partition.tag
 end
@@ -179,9 +181,14 @@ end
 function partition_or_new(queue, name)
   local partition = get_partition(queue, name)
   if not partition.exists then
-    if queue.flows == 0 then queue.plain.live = has_ready_tasks(queue, queue.plain) end
+    if queue.flows == 0 then
+      queue.plain.live = has_ready_tasks(queue, queue.plain)
+      if queue.share == 'time' then time_share.forget_unpartitioned_starts(queue) end
+    end
     partition.exists, queue.flows, queue.dirty = true, queue.flows + 1, true
     touch(queue, partition)
+  elseif partition.blocked_seq == Clocks.IDLE_BLOCK then
+    unblock(queue, partition)
   end
   return partition
 end
@@ -189,9 +196,45 @@ end
 -- Give an eligible partition a new tag if it needs one.
 local function stamp(queue, partition)
   if not partition.plain then
-    Clocks.of_queue(queue):stamp(partition, priority_in(zfirst(partition.line)))
+    if partition.tag_priority then tag_of(queue, partition) end -- the tag may become a place
+    Clocks.of_queue(queue):stamp(partition, Clocks.priority_of(queue, (zfirst(partition.line))))
   elseif not partition.live then
-    Clocks.of_queue(queue):stamp_unpartitioned(priority_in(walk(sets_of_specs(queue, 'line'), 1, 1)()))
+    Clocks.of_queue(queue):stamp_unpartitioned(Clocks.priority_of(queue, (walk(sets_of_specs(queue, 'line'), 1, 1)())))
+  end
+end
+
+-- Record the end of a delivery in a queue that shares time, before a lent task returns to its order.
+function time_share.record_duration(queue, task, duration)
+  if queue.share ~= 'time' or queue.flows == 0 then return end
+  local flow, clocks = get_partition(queue, partition_code(task)), Clocks.of_queue(queue)
+  time_share.record_end(queue, flow, duration, task.texts)
+  local function corrected_tag(priority, tag)
+    return time_share.corrected_tag(queue, flow, tag, max(clocks:get(priority), clocks.minimum))
+  end
+  if flow.plain then
+    for priority in gmatch('0123456789', '.') do
+      clocks:set('u' .. priority, corrected_tag(priority, clocks:unpartitioned_tag(priority)))
+    end
+  elseif flow.tag_priority then
+    flow.tag = corrected_tag(flow.tag_priority, tag_of(queue, flow))
+  end
+end
+
+-- Give the partitions of an aging queue the turns that its setting `share` calls for, in their serving order. This
+-- covers up to `maximum` partitions of each spec whose scores are at least `min_score`.
+function Clocks.renew_turns(queue, min_score, maximum)
+  local entries = {}
+  for _, turns in ipairs(sets_of_specs(queue, 'turns')) do
+    local reply = redis.call('ZRANGEBYSCORE', turns.key, min_score, '+inf', 'WITHSCORES', 'LIMIT', '0', maximum)
+    for i = 1, #reply, 2 do entries[#entries + 1] = {member = reply[i], score = tonumber(reply[i + 1])} end
+  end
+  table.sort(entries, function(a, b) return sorts_before(a.score, a.member, b.score, b.member) end)
+  for _, entry in ipairs(entries) do
+    local partition = get_partition(queue, code_in_turn(true, entry.member))
+    if partition.live then
+      partition.tag_priority = nil
+      update_eligibility(queue, partition)
+    end
   end
 end
 
@@ -210,7 +253,7 @@ function update_eligibility(queue, partition)
   local can_start = is_eligible(queue, partition)
   if not can_start then
     partition.tag_priority = nil
-  elseif queue.aging == 0 then
+  elseif Clocks.are_used(queue) then
     stamp(queue, partition)
   end
   if can_start and not partition.live then
@@ -231,6 +274,8 @@ function update_eligibility(queue, partition)
   if not can_start and partition.running == 0 and partition.aside == 0 and not stopped(partition)
     and not partition.declared and not has_ready_tasks(queue, partition)
   then
+    local kept_until = time_share.kept_until(partition)
+    if kept_until > now then return block(queue, partition, kept_until, Clocks.IDLE_BLOCK) end
     forget(partition)
     queue.flows, queue.dirty = queue.flows - 1, true
   end
@@ -246,7 +291,11 @@ function sync(queue)
     if partition.live then
       local head, head_score = zfirst(partition.line)
       set, member = turn_entry(queue, partition, head)
-      score = queue.aging > 0 and ordered.ready_score(head_score) or priority_score(head) + tag_of(queue, partition)
+      if queue.aging == 0 then
+        score = priority_score(head) + tag_of(queue, partition)
+      else
+        score = queue.share and tag_of(queue, partition) or ordered.ready_score(head_score)
+      end
     end
     if partition.turn_set and (partition.turn_set ~= set or partition.turn_member ~= member) then
       zrem(partition.turn_set, partition.turn_member)
@@ -255,13 +304,14 @@ function sync(queue)
       zadd(set, member, score)
     end
     partition.turn_set, partition.turn_member, partition.turn_score = set, member, score
+    local has_details = details.save(queue, partition)
     local needs_state = partition.exists and (not partition.live or partition.running > 0 or partition.aside > 0
       or partition.weight ~= 1 or partition.max_running or partition.parked or partition.declared
-      or partition.has_customers)
+      or partition.has_customers or has_details)
     queue.texts = queue.texts or {}
     if needs_state then
       tag_of(queue, partition)
-      queue.texts[partition.code], partition.stored = as_text.partition(partition), true
+      queue.texts[partition.code], partition.stored = as_text.partition(partition, has_details), true
     elseif partition.stored then
       queue.texts[partition.code], partition.stored = false, false
     end

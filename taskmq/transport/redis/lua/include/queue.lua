@@ -49,7 +49,7 @@ local function parse_settings(text)
     conf = text, paused = paused == '1', weight = tonumber(weight) or 1, aging = tonumber(aging) or 0,
     max_running = tonumber(max_running), max_queued = tonumber(max_queued), hold = hold == '1', lease = tonumber(lease),
     rate = tonumber(rate), token_cost = tonumber(token_cost), burst = tonumber(burst),
-    is_window = burst ~= nil and sub(burst, 1, 1) == '0'
+    is_window = burst ~= nil and sub(burst, 1, 1) == '0', share = match(text, pattern.SHARE)
   }
 end
 
@@ -197,16 +197,6 @@ function changes.mark_read(digest, names, ttl)
   return command
 end
 
-local DUE = {'delayed', 'retries', 'blocks', 'leases', 'expiring'}
-local function refresh_due_time(queue)
-  local due_at
-  for i = 1, 5 do
-    local _, score = zfirst(queue_set(queue, DUE[i]))
-    if score and (not due_at or score < due_at) then due_at = score end
-  end
-  if due_at ~= queue.due then queue.due, queue.dirty = due_at, true end
-end
-
 -- ── specs and their ready lists ──
 
 local function spec_number(queue, name)
@@ -279,6 +269,9 @@ function limits.window.of_queue(queue)
   return {size = queue.burst, period = period, starts = queue.level or 0, last = last}
 end
 
+local room, count_starts, next_start_at
+do
+
 local function level_now(queue)
   local full = queue.token_cost * queue.burst
   if not queue.level then return full end
@@ -286,7 +279,7 @@ local function level_now(queue)
 end
 
 -- Return how many of the queue's tasks may start now, or nil if there is no limit.
-local function room(queue)
+function room(queue)
   local maximum
   if queue.max_running then maximum = max(0, queue.max_running - running(queue)) end
   if queue.rate then
@@ -297,7 +290,7 @@ local function room(queue)
   return maximum
 end
 
-local function count_starts(queue, n)
+function count_starts(queue, n)
   if queue.is_window and n > 0 then
     local window = limits.window.add(limits.window.of_queue(queue), n, now)
     queue.level, queue.level_at, queue.service_changed = window.starts, window.last, true
@@ -306,7 +299,7 @@ local function count_starts(queue, n)
   end
 end
 
-local function next_start_at(queue)
+function next_start_at(queue)
   if not queue.rate then return nil end
   if queue.is_window then
     local window = limits.window.of_queue(queue)
@@ -316,10 +309,26 @@ local function next_start_at(queue)
   if missing > 0 then return now - floor(-missing / queue.rate) end
 end
 
+end
+
 -- ── checking for work ──
 
+local refresh_due_time, next_due_time
+do
+
+local DUE = {'delayed', 'retries', 'blocks', 'leases', 'expiring'}
+
+function refresh_due_time(queue)
+  local due_at
+  for i = 1, 5 do
+    local _, score = zfirst(queue_set(queue, DUE[i]))
+    if score and (not due_at or score < due_at) then due_at = score end
+  end
+  if due_at ~= queue.due then queue.due, queue.dirty = due_at, true end
+end
+
 -- Return when the next task becomes due or the rate next allows a start, or nil.
-local function next_due_time(queue)
+function next_due_time(queue)
   local next_at = next_start_at(queue)
   if queue.limited then -- a token for a parked task also counts
     for _, kind in ipairs({'opening', 'resuming'}) do
@@ -332,6 +341,8 @@ local function next_due_time(queue)
     if due_at and (not next_at or due_at < next_at) then next_at = due_at end
   end
   return next_at
+end
+
 end
 
 -- Return whether a claim could find a ready task, or a parked task to unpark.

@@ -73,7 +73,8 @@ end
 function wait_for_slot(queue, partition, member, score, numbers, texts)
   count_aside(queue, partition, 1)
   if partition.ordered then ordered.add_parked(queue, partition, score, member) end
-  limits.park(queue, member, ordered.ready_score(score), numbers, texts, partition.weight)
+  limits.park(queue, member, ordered.ready_score(score), numbers, texts,
+    time_share.weight_at_key(queue, partition, texts))
 end
 
 function park(queue, task, partition)
@@ -99,7 +100,9 @@ function enter(queue, task, settings)
   end
   if task.texts.limit then
     if not queue.limited then queue.limited, queue.dirty = true, true end
-    if not partition.ordered and not limits.admits(queue, task) then
+    -- A task joins the line of its key only from the front of its flow (policy/granted_tasks.py).
+    local may_park = not partition.ordered and not (Clocks.are_used(queue) and has_ready_tasks(queue, partition))
+    if may_park and not limits.admits(queue, task) then
       park(queue, task, partition)
       return update_eligibility(queue, partition)
     end
@@ -121,6 +124,7 @@ function leave(queue, task, partition)
   if task.state == 'W' then
     zrem(ready_list_of(queue, task, partition), ready_member(task))
     if task.texts.customer and partition.ordered then zrem(behind_set(queue, task), ready_member(task)) end
+    if task.texts.limit then granted_tasks.remove(queue, partition, ready_member(task)) end
     out_of_place(queue, task)
   elseif task.state == 'P' then
     unpark(queue, task, partition)
@@ -139,10 +143,12 @@ function drop(queue, task, partition)
   local removed = state == 'P' and queue.aging == 0 and limits.as_parked(queue, task)
   leave(queue, task, partition)
   if state == 'W' then limits.revoke(queue, task) end
-  if state == 'W' or state == 'P' then limits.advance_lane(queue, task, partition.weight, removed) end
+  if state == 'W' or state == 'P' then
+    limits.advance_lane(queue, task, time_share.weight_at_key(queue, partition, task.texts), removed)
+  end
   if task.numbers.lent then customers.end_loan(queue, task) end
   -- the block was its delay
-  if partition.ordered and partition.blocked_until and partition.blocked_seq == task.seq then
+  if partition.ordered and (partition.blocked_seq == task.seq or partition.blocked_seq == Clocks.IDLE_BLOCK) then
     unblock(queue, partition)
   end
 end
@@ -164,8 +170,14 @@ function release_missed_slots(queue)
         if not member then break end
         if has_limit(queue, spec_in(member)) then ids[#ids + 1] = id_in(member) end
       end
+      for _, member in ipairs(partition.granted or NONE) do ids[#ids + 1] = id_in(member) end
+      if partition.granted and not partition.plain then touch(queue, partition) end
+      partition.granted = nil
       load_tasks(ids)
-      for index = 1, #ids do limits.revoke(queue, load_task(ids[index])) end
+      for index = 1, #ids do
+        local task = load_task(ids[index])
+        if task then limits.revoke(queue, task) end
+      end
     end
   end
 end
@@ -270,16 +282,19 @@ function return_parked(queue, claim_limit, maximum)
   if not queue.limited then return 0 end
   local function describe(task)
     local partition = get_partition(queue, partition_code(task))
-    local has_max_running = partition.max_running ~= nil
-    return partition.weight, could_start(partition, task), has_max_running, spec_ahead(queue, partition, task)
+    local weight, has_max_running = time_share.weight_at_key(queue, partition, task.texts), partition.max_running ~= nil
+    return weight, could_start(partition, task), has_max_running, spec_ahead(queue, partition, task)
   end
-  local function move(task, postponed_until)
+  local function move(task, postponed_until, is_granted)
     local partition = get_partition(queue, partition_code(task))
     leave(queue, task, partition)
     if postponed_until then
       postpone(queue, task, partition, postponed_until)
     else
       make_ready(queue, task, partition)
+    end
+    if is_granted and not partition.ordered and Clocks.are_used(queue) then
+      granted_tasks.add(queue, partition, ready_member(task))
     end
     update_eligibility(queue, partition)
   end

@@ -1,0 +1,68 @@
+-- The state of a partition that does not fit into its string in flows:<q>, whose format earlier versions parse.
+--
+-- details:<q>  HASH code → fields, each preceded by a tab and its letter. The unpartitioned tasks have the code "".
+--                p  "priority tag": an entry of `places` (policy/partition_fairness.py)
+--                g  a ready member: an entry of `granted`, in order (granted_tasks.lua)
+--                d  "estimate measured_at": its `durations` (time_share.lua)
+--                k  "estimate key": an entry of `durations.by_key`, in order
+--                q  "estimate unpartitioned_starts": the queue's `durations`, only for the code ""
+--
+-- A leading 0 in a partition's tag (format.lua) says that it has details. An earlier version drops that mark when it
+-- changes the partition, which then continues without them.
+
+local details = {}
+
+-- Read the details of a partition into its table.
+function details.load(queue, partition)
+  local text = redis.call('HGET', queue_key('details', queue.name), partition.code) or ''
+  partition.stored_details = text
+  for letter, value in gmatch(text, '\t(%a)([^\t]*)') do
+    local first, second = match(value, '^(%S+) (.*)$')
+    if letter == 'p' then
+      partition.places = partition.places or {}
+      partition.places[first] = tonumber(second)
+    elseif letter == 'g' then
+      partition.granted = partition.granted or {}
+      partition.granted[#partition.granted + 1] = value
+    elseif letter == 'd' then
+      partition.durations = {estimate = tonumber(first), measured_at = tonumber(second), by_key = {}}
+    elseif letter == 'k' then
+      table.insert(partition.durations.by_key, {key = second, estimate = tonumber(first)})
+    elseif letter == 'q' then
+      partition.queue_durations = {estimate = tonumber(first), unpartitioned_starts = tonumber(second)}
+    end
+  end
+end
+
+-- Return a partition with its details. Those of the unpartitioned tasks are read on first use.
+function details.of(queue, partition)
+  if partition.plain and not partition.stored_details then details.load(queue, partition) end
+  return partition
+end
+
+function details.text(partition)
+  local fields, durations, queue_durations = {}, partition.durations, partition.queue_durations
+  for priority, tag in pairs(partition.places or NONE) do fields[#fields + 1] = format('\tp%s %d', priority, tag) end
+  table.sort(fields, bytes_precede)
+  for _, member in ipairs(partition.granted or NONE) do fields[#fields + 1] = '\tg' .. member end
+  if durations then
+    fields[#fields + 1] = format('\td%d %d', durations.estimate, durations.measured_at)
+    for _, entry in ipairs(durations.by_key) do fields[#fields + 1] = format('\tk%d ', entry.estimate) .. entry.key end
+  end
+  if queue_durations then
+    fields[#fields + 1] = format('\tq%d %d', queue_durations.estimate, queue_durations.unpartitioned_starts)
+  end
+  return concat(fields)
+end
+
+-- Write the details of a partition if they have changed. Returns whether it has any.
+function details.save(queue, partition)
+  if not (partition.stored_details or partition.places or partition.granted or partition.durations) then return false end
+  local text = details.text(partition)
+  if text ~= (partition.stored_details or '') then
+    local key = queue_key('details', queue.name)
+    if text == '' then write('HDEL', key, partition.code) else write('HSET', key, partition.code, text) end
+    partition.stored_details = text
+  end
+  return text ~= ''
+end

@@ -1,0 +1,108 @@
+"""Set aside the tasks that no live worker can run, and return them. policy/set_aside.py has the rule."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from taskmq.policy import set_aside
+from taskmq.policy.order import HANDLER_ID, SEQ
+from taskmq.policy.partition_fairness import IDLE_BLOCK
+from taskmq.transport.base import Reserve
+from taskmq.transport.sql.constants import COUNT_RETRYING, DUE
+from taskmq.transport.sql.operations.queue_state import QueueState
+from taskmq.transport.sql.operations.removal import remove_from_queue
+from taskmq.transport.sql.rows import PartitionRow, TaskRow, json_or_null
+
+DELAY_TASKS = f"UPDATE taskmq_tasks SET state={DUE}, due_at=:until, retry_at=:until WHERE seq IN #seqs"
+DELAYED_SEQS = f"""
+SELECT seq FROM taskmq_tasks WHERE queue_id=:queue AND state={DUE} AND due_at=:until ORDER BY due_at, seq LIMIT :count
+"""
+BLOCKED_IDS = """
+SELECT flow_id FROM taskmq_flows WHERE queue_id=:queue AND blocked_until IS NOT NULL AND blocked_until=:until
+LIMIT :count
+"""
+
+
+def update_set_aside(queue_state: QueueState, claim: Reserve, now: int) -> bool:
+    """Set aside and return one batch of tasks for this claim. Return whether the claim must be repeated."""
+    row = queue_state.row
+    delays = msgspec.json.decode(row.set_aside or "{}", type=set_aside.Delays)
+    labels = set_aside.labels_in(row.name, claim.set_aside)
+    returned_labels = set_aside.labels_to_return(delays, labels, claim.handlers)
+    if returned_labels and not _return_tasks(queue_state, delays[returned_labels[0]], now):
+        del delays[returned_labels[0]]
+    labels_by_id = {
+        handler_id: label
+        for (name, version, _), handler_id in queue_state.handlers.items()
+        if (label := set_aside.handler_label(name, version)) in labels
+    }
+    partitions = _hidden_partitions(queue_state, labels_by_id) if queue_state.partitioned else []
+    if partitions:
+        _set_tasks_aside(queue_state, partitions, labels_by_id, delays, now)
+    if row.set_aside != (text := json_or_null(delays)):
+        row.set_aside, row.dirty = text, True
+    return bool(partitions or returned_labels)
+
+
+def _return_tasks(queue_state: QueueState, until: int, now: int) -> bool:
+    """Make one batch of the timers that end at ``until`` due. Return whether there may be more."""
+    if until <= now:
+        return False
+    session = queue_state.session
+    parameters = {"queue": queue_state.row.queue_id, "until": until, "count": session.batch}
+    if seqs := [seq for (seq,) in session.query(DELAYED_SEQS, **parameters)]:
+        session.execute(DELAY_TASKS, seqs=seqs, until=now)
+    flow_ids = [flow_id for (flow_id,) in session.query(BLOCKED_IDS, **parameters)]
+    queue_state.load_ids(flow_ids)
+    for order in (queue_state.by_id[flow_id] for flow_id in flow_ids):
+        if order.blocked_until == until:
+            order.blocked_until, order.dirty = now, True
+    return max(len(seqs), len(flow_ids)) == session.batch
+
+
+def _hidden_partitions(queue_state: QueueState, labels_by_id: Mapping[int, str]) -> list[PartitionRow]:
+    """Return the first eligible partitions whose heads have these handlers, sorted by code."""
+    for handler_id in labels_by_id:
+        queue_id = queue_state.row.queue_id
+        for row in queue_state.session.partitions_in_turn(queue_id, 0, set_aside.MAX_SET_ASIDE, handler_id):
+            queue_state.keep(row)
+    partitions = [
+        partition
+        for partition in queue_state.by_id.values()
+        if partition.live and partition.head and partition.head[HANDLER_ID] in labels_by_id
+    ]
+    return sorted(partitions, key=lambda partition: partition.code)[: set_aside.MAX_SET_ASIDE]
+
+
+def _set_tasks_aside(
+    queue_state: QueueState,
+    partitions: list[PartitionRow],
+    labels_by_id: Mapping[int, str],
+    delays: set_aside.Delays,
+    now: int,
+) -> None:
+    session = queue_state.session
+    parallel_ids = [partition.flow_id for partition in partitions if not partition.ordered]
+    first_keys = session.heads(parallel_ids, 0, set_aside.depth(len(partitions)))
+    first_keys |= {order.flow_id: [order.head] for order in partitions if order.ordered and order.head}
+    keys = [key for partition in partitions for key in first_keys.get(partition.flow_id, ())]
+    seqs = [key[SEQ] for key in keys if key[HANDLER_ID] in labels_by_id]
+    tasks_by_seq = {task.seq: task for task in session.tasks_by_seq(seqs)}
+    queue_state.load_codes([task.code or "" for task in tasks_by_seq.values()])
+    delayed_tasks: dict[int, list[TaskRow]] = {}
+    for task in map(tasks_by_seq.__getitem__, seqs):
+        until = set_aside.delay_end(delays, labels_by_id[task.handler_id], now)
+        if (order := queue_state.by_code[task.code or ""]).ordered:
+            queue_state.block(order, until, IDLE_BLOCK)
+            queue_state.update_eligibility(order)
+        else:
+            delayed_tasks.setdefault(until, []).append(task)
+    with remove_from_queue(queue_state, [task for tasks in delayed_tasks.values() for task in tasks]):
+        for until, tasks in delayed_tasks.items():
+            session.execute(DELAY_TASKS, seqs=[task.seq for task in tasks], until=until)
+            for task in tasks:
+                queue_state.count(task.handler_id, task.priority, into=COUNT_RETRYING)
+                queue_state.lane(task.lane).n_wait += 1
+    queue_state.finish_operation()
