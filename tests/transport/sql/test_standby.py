@@ -59,3 +59,18 @@ def test_few_workers_claim_immediately_and_another_takes_over_when_one_stops():
     workers.stopped.update(workers.waiters)
     for waiters in workers.waiters:
         waiters.wake()
+
+
+@pytest.mark.parametrize("is_taken", [True, False])
+def test_standby_leaves_the_task_of_a_later_notification_to_the_others(is_taken):
+    waiters, results = Waiters(), [NEVER, HAS_WORK, NEVER if is_taken else HAS_WORK]
+    waiters.record_claim(QUEUES, waiters.stamp(QUEUES), None, CLAIM_TIME, emptied=False, won=False)
+    for start_count in (1, 2):
+        waiters.record_poll(QUEUES, start_count)
+    for delay in (1, 1 + CLAIM_TIME):
+        threading.Timer(delay, waiters.signal, [QUEUES]).start()
+
+    def poll():
+        return results.pop(0) if results else NEVER
+
+    assert waiters.wait(poll, QUEUES, 2, lambda: 0, lambda: 60, trusting=True) is not is_taken

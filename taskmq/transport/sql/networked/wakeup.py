@@ -6,7 +6,8 @@ no task, it skips the first query. A process that has recently taken a task also
 If it twice finds nothing, it goes back to querying, so idle workers do not contend for the queue's lock.
 
 Every process gets each notification. A process is on *standby* if its polls show that others have started tasks since
-it last took one. It then lets them go first, and polls only after the time of a few claims.
+it last took one. It then lets them go first, and polls only after the time of a few claims. If another
+notification arrives meanwhile, the others get that time again.
 """
 
 from __future__ import annotations
@@ -136,13 +137,13 @@ class Waiters:
         def poll_unless_known() -> int:
             nonlocal is_first
             was_first, is_first = is_first, False
-            if trusting and self._is_on_standby and not was_first and self._wakes == wakes:
-                delay = min(STANDBY_CLAIMS * self._claim_duration, MAX_STANDBY_DELAY)
-                time.sleep(delay * system_random.uniform(0.5, 1.0))
+            # A changed stamp means that these queues were signalled after the claim began.
+            is_signalled = claim is not None and self.stamp(queues) != claim.stamp
+            if trusting and self._is_on_standby and (is_signalled or not was_first) and self._wakes == wakes:
+                return self._poll_on_standby(poll, queues)
             if claim is None:
                 return poll()
-            # A changed stamp means that these queues were signalled after the claim began.
-            if self.stamp(queues) != claim.stamp:
+            if is_signalled:
                 if self._trusted_notifications <= 0 or self._wakes != wakes:
                     return poll()
                 self._trusted_notifications -= 1
@@ -154,6 +155,17 @@ class Waiters:
             return pause() if due == NEVER else min(pause(), (due - now()) / 1e6)
 
         return self._until(poll_unless_known, queues, timeout, seconds)
+
+    def _poll_on_standby(self, poll: Callable[[], int], queues: Collection[str]) -> int:
+        """Poll after a delay. Do so twice if the work that is found may be that of a later notification."""
+        stamp = self.stamp(queues)
+        delay = min(STANDBY_CLAIMS * self._claim_duration, MAX_STANDBY_DELAY) * system_random.uniform(0.5, 1.0)
+        time.sleep(delay)
+        due = poll()
+        if due != HAS_WORK or self.stamp(queues) == stamp:
+            return due
+        time.sleep(delay)
+        return poll()
 
     def watch(self, poll: Callable[[], bool], timeout: float) -> bool:
         """Call ``poll`` immediately and then at growing intervals, until it returns True or the timeout expires."""
