@@ -25,7 +25,7 @@ from bench.instructions import checkout_of
 from bench.peers import HOME, PEERS
 from bench.stores import STORES, new_url, read_words, redis_of, server_of
 
-HERE = Path(__file__).resolve().parent
+FOLDER = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")
 PARTS = ("customers", "backlog", "overload", "idle", "peers")
 MEASURES: dict[str, tuple[str, Format]] = {
@@ -44,7 +44,7 @@ Runs = Sequence[Figures]
 
 def taskmq_program(name: str, checkout: Path) -> Program:
     """Return the program that uses the package in this folder."""
-    return Program(name, [sys.executable, str(HERE / "with_taskmq.py")], {"PYTHONPATH": str(checkout)})
+    return Program(name, [sys.executable, str(FOLDER / "with_taskmq.py")], {"PYTHONPATH": str(checkout)})
 
 
 def node_program(name: str) -> Program:
@@ -54,7 +54,7 @@ def node_program(name: str) -> Program:
         folder.mkdir(parents=True, exist_ok=True)
         options = ["--silent", "--no-fund", "--no-audit", "--ignore-scripts", "--prefix", str(folder)]
         subprocess.run(["npm", "install", *options, *NODE_PACKAGES], check=True)
-    return Program(name, ["node", str(HERE / "with_node.js"), name], {"NODE_PATH": str(folder / "node_modules")})
+    return Program(name, ["node", str(FOLDER / "with_node.js"), name], {"NODE_PATH": str(folder / "node_modules")})
 
 
 def peer_programs(store: str) -> list[Program]:
@@ -62,7 +62,7 @@ def peer_programs(store: str) -> list[Program]:
     if store != "postgresql":
         return [node_program("groupmq")] if store == "redis" else []
     python = next(peer for peer in PEERS[store] if peer.name == "procrastinate").python()
-    procrastinate = Program("procrastinate", [python, str(HERE / "with_procrastinate.py")], {})
+    procrastinate = Program("procrastinate", [python, str(FOLDER / "with_procrastinate.py")], {})
     return [node_program("graphile-worker"), procrastinate]
 
 
@@ -175,7 +175,7 @@ def main() -> None:
     stores, milliseconds = read_words([word for word in arguments.words if word not in PARTS], 5000, STORES)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the running fleet is stopped too
     with ExitStack() as stack:
-        programs = [taskmq_program("taskmq", HERE.parent.parent)]
+        programs = [taskmq_program("taskmq", FOLDER.parent.parent)]
         if arguments.against:
             programs.append(taskmq_program(arguments.against, stack.enter_context(checkout_of(arguments.against))))
         for store in stores:

@@ -253,7 +253,9 @@ class Prefetch:
         for _, key, handler_id, n, returns_due in self.due_lists or ():
             if n > 0:
                 counts[handler_id, Limit(key, n)] += returns_due
-        with_tokens = self.rows(queries.LISTS_WITH_TOKENS) or ()
+        # A claim serves only some keys, and first those that were already due.
+        spare_key_count = self._parameters["max_due_keys"] * len(queues) - len(self.due_lists or ())
+        with_tokens = (self.rows(queries.LISTS_WITH_TOKENS) or [])[: max(0, spare_key_count)]
         for _, handler_id, key, terms in with_tokens:
             if terms != TIMER_TERMS:  # these terms name no list
                 counts[handler_id, with_terms(key, terms)] += max(2, MAX_PARKED // len(with_tokens))
