@@ -62,14 +62,14 @@ def test_a_step_is_counted_though_its_stage_was_just_forgotten(
         app.start(callback.using(after=[member.step(n) for n in range(3)]).step())
     deliveries = claim(store)
     assert acknowledge(store, deliveries[:1]) == [True]
-    fits = FastPath.is_worth_trying
+    prepare = FastPath.prepare
 
-    def then_forget(path: FastPath, items: Sequence[Settlement], claim_params: Reserve | None) -> bool:
-        fit = fits(path, items, claim_params)
+    def then_forget(path: FastPath, items: Sequence[Settlement], claim_params: Reserve | None) -> object:
+        successes = prepare(path, items, claim_params)
         workflows._stage_cache.clear()
-        return fit
+        return successes
 
-    monkeypatch.setattr(FastPath, "is_worth_trying", then_forget)
+    monkeypatch.setattr(FastPath, "prepare", then_forget)
     assert acknowledge(store, deliveries[1:]) == [True, True]
     assert [delivery.handler for delivery in claim(store)] == ["callback"]
 

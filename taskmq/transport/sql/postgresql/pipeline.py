@@ -240,11 +240,11 @@ class Exchanger:
                 self._names[key] = self._fresh[key]
             elif error is None:
                 sent.count = result.command_tuples or 0
-                if status == pq.ExecStatus.TUPLES_OK:
+                if result.nfields:
                     self._loader.set_pgresult(result)
                     sent.rows = self._loader.load_rows(0, result.ntuples, tuple)
                 else:
-                    sent.rows = []
+                    sent.rows = [()] * result.ntuples
         if error is None or self._pgconn.status == pq.ConnStatus.OK:
             self._next()  # the result of the sync
         return error
