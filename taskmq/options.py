@@ -111,7 +111,7 @@ class TaskOptions(TypedDict, total=False):
     * ``aliases``: Former names. The handler also runs tasks that were enqueued under them.
     * ``queue``: The queue for its tasks. Defaults to ``"default"``.
     * ``priority``: From 0 (the default) to 9 (the most urgent).
-    * ``retry``: When to retry a failed attempt. Defaults to ``Retry()``.
+    * ``retry``: When to retry a failed attempt. Defaults to the app's ``retry``.
     * ``timeout``: The time limit for one attempt, at most 7 days.
     * ``soft_timeout``: Raise an exception inside the handler after this long, so that it can clean up. A function needs
       the ``processes`` pool for this; an ``async def`` is interrupted in every pool.

@@ -125,9 +125,10 @@ class Registry:
 
 def _make_task(app: Publisher, function: Callable[..., Any], options: TaskOptions) -> Task[..., Any]:
     task_options = cast(TaskOptions, {name: value for name, value in options.items() if name != BATCHING})
+    task_options.setdefault("retry", app.config._default_retry)
     if isinstance(settings := options.get(BATCHING), Batching):
         return batch_task(app, function, task_options, settings)
-    return (AsyncTask if gives_coroutine(function) else Task)(app, function, options)
+    return (AsyncTask if gives_coroutine(function) else Task)(app, function, task_options)
 
 
 def wrapped_options(function: Any) -> TaskOptions:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import math
 from typing import NamedTuple
 
+from taskmq.policy.retry import Retry
+
 
 class Defaults(NamedTuple):
     """The meanings that differ between releases. The default of each field applies without the setting.
@@ -35,6 +37,7 @@ class Defaults(NamedTuple):
     * ``compares_encrypted_values``: A repeated call or message with another encrypted value is a conflict.
     * ``recomputes_limits``: A worker calls a limit function whose code has changed for the waiting tasks.
     * ``logs_changes``: A worker warns where a program of 1.1 may rely on a meaning that only ``"1.1"`` restores.
+    * ``retry``: The retry policy of an app that sets none.
     """
 
     steps_inherit: bool = True
@@ -59,6 +62,7 @@ class Defaults(NamedTuple):
     compares_encrypted_values: bool = True
     recomputes_limits: bool = True
     logs_changes: bool = True
+    retry: Retry = Retry()
 
 
 class _Unset(str):
@@ -105,7 +109,9 @@ BY_VERSION = {
     ),
     "1.1": _VERSION_1_1,
     "1.2": _VERSION_1_2,
-    "1.3": _VERSION_1_2._replace(keeps_seen_last_attempt=False, recomputes_limits=False),
+    "1.3": _VERSION_1_2._replace(
+        keeps_seen_last_attempt=False, recomputes_limits=False, retry=Retry(max_attempts=50, cap="30m")
+    ),
 }
 
 

@@ -11,17 +11,20 @@ from typing import Any
 import click
 
 from taskmq._actions.deletions import delete_tasks
+from taskmq._actions.early_start import run_now
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.erased_limit_keys import remaining_limit_keys
 from taskmq._actions.replays import discarded_names
 from taskmq._diagnostics.search import full_id
 from taskmq._long_tasks import messages
 from taskmq._utils.durations import TEN_YEARS, seconds
+from taskmq._utils.paging import pages_of
+from taskmq._utils.text import counted
 from taskmq._utils.validation import MAX_CODE_BYTES
 from taskmq.app import App
 from taskmq.cli.checkpoints import parse_value, show_task, start_over_option
 from taskmq.cli.completion import complete_handlers, complete_queues
-from taskmq.cli.errors import FAILED, OK
+from taskmq.cli.errors import FAILED, NOT_FOUND, OK, CliError
 from taskmq.cli.formatters import (
     cancel_outcome,
     check_ids,
@@ -36,7 +39,7 @@ from taskmq.cli.output import RowLimit, echo_json, json_option
 from taskmq.cli.partition import intended_code
 from taskmq.cli.target import Target, opened_app, opened_store, target_options
 from taskmq.cli.terminal import echo
-from taskmq.control import TaskQuery
+from taskmq.control import PAGE, TaskQuery
 from taskmq.handle import find_task
 from taskmq.state import TaskState
 from taskmq.transport.idempotency import original_limit
@@ -265,12 +268,36 @@ def retry(
 
 @command.command("run")
 @target_options
-@click.argument("task_ids", metavar="ID...", nargs=-1, required=True, callback=check_ids)
+@click.argument("task_ids", metavar="[ID]...", nargs=-1, callback=check_ids)
+@_filter_options
 @json_option
-def run(target: Target, task_ids: tuple[str, ...], as_json: bool) -> int:
+def run(target: Target, task_ids: tuple[str, ...], as_json: bool, **filters: Any) -> int:
     """Run delayed or retrying tasks now.
 
     The tasks become due, and workers run them. Pauses, limits and the order of partitions still apply.
+
+    Pass IDs or filters. Filters select only retrying tasks, unless you pass --state scheduled.
     """
-    with opened_store(target) as store:
-        return echo_outcomes(run_now_outcomes(store, full_ids(store, task_ids)), as_json)
+    if bool(task_ids) == any(value not in (None, ()) for value in filters.values()):
+        raise click.UsageError("pass either IDs or filters, such as --queue NAME, or --state retrying for all backoffs")
+    if task_ids:
+        with opened_store(target) as store:
+            return echo_outcomes(run_now_outcomes(store, full_ids(store, task_ids)), as_json)
+    states = filters.pop("states") or (TaskState.RETRYING,)
+    if not set(states) <= {TaskState.RETRYING, TaskState.SCHEDULED}:
+        raise click.UsageError(
+            "only retrying and scheduled tasks have a delay; for failed ones, use taskmq failed retry"
+        )
+    with opened_app(target) as app:
+        # All ids are listed first, because a task that fails again would otherwise match a second time.
+        matching_ids = list(dict.fromkeys(task.id for task in _matching_tasks(app, states, **filters)))
+        due_count = sum(sum(run_now(app.store, page)) for page in pages_of(matching_ids[::-1], PAGE))
+    if not due_count:
+        raise CliError(
+            "no task that matches the filters has a delay that can be ended; see taskmq task list", NOT_FOUND
+        )
+    if as_json:
+        echo_json({"due": due_count})
+    else:
+        echo(f"{counted(due_count, 'task is', 'tasks are')} due now")
+    return OK

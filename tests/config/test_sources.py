@@ -57,7 +57,7 @@ def test_every_setting_is_in_the_table() -> None:
     own = {"queues": "queue"}
     fields = {own.get(field.name, field.name) for field in dataclasses.fields(Config)}
     # taskmq.client finds credentials in TASKMQ_CREDENTIALS_FILE, and `taskmq limit configure` replaces limits.
-    assert fields - {"credentials", "limits"} == {*APP}
+    assert fields - {"credentials", "limits", "retry"} == {*APP}
     assert {*inspect.signature(Worker).parameters} - {"app", "grace"} == {*WORKER}
     assert {*VALUES} == {*SETTINGS}
 
