@@ -217,6 +217,24 @@ FAULTS = {
         "pass",
         tests("conformance/test_memory.py", "sequence_after_a_lost_lease"),
     ),
+    "memory: a customer's backlog omits its orders": PlantedFault(
+        "transport/memory/backlogs.py",
+        "counts.get(code, 0) + is_in_order",
+        "0",
+        seeds("a_partition_s_backlog_is_that_of_its_tasks", "calm", "OrderedPartition,ParallelPartition"),
+    ),
+    "memory: an order with a running task has room for another": PlantedFault(
+        "transport/memory/backlogs.py",
+        "len(partition.running) + (partition.lent is not None)",
+        "0",
+        seeds("a_queue_s_age_and_demand_are_those_of_its_tasks", "calm", "OrderedPartition"),
+    ),
+    "memory: a purge misses the head that an order has lent": PlantedFault(
+        "transport/memory/inspect.py",
+        "params.partition is None or params.partition in (task.code, task.customer))",
+        "params.partition is None or params.partition in (task.lane, task.customer) or not params.states)",
+        seeds("no_task_starts_after_its_purge", "calm"),
+    ),
     "memory: a limit's slot is never released": PlantedFault(
         "transport/memory/settle.py",
         "self._limits.release(task.limit)",

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
+from itertools import count
 from random import Random
 from typing import Any
 
@@ -21,6 +22,7 @@ from taskmq import App, TaskInfo, TaskNotFound, TaskState, TransportError
 from taskmq._utils.clock import SystemClock
 from taskmq.transport.endings import DEATH_LEASE
 from taskmq.transport.registry import open_store
+from tests.simulation import backlogs
 from tests.simulation.application import QUEUES, UNSERVED_QUEUE, create_app
 from tests.simulation.celery_tasks import HANDLERS as CELERY_HANDLERS
 from tests.simulation.celery_tasks import CeleryProgram, choose_calls
@@ -33,6 +35,8 @@ from tests.simulation.scenario import Scenario
 from tests.transport.sql.fleet_kit import join_fleet
 
 LISTING_INTERVAL = 2.5
+BACKLOG_LISTINGS = (0, 2, 5, 9)
+"""The numbers of the listings at which the counts and ages are also read."""
 QUIET_TIME = 12.0
 """Seconds without a change, besides one lease after a crash, after which the remaining tasks count as blocked."""
 MAX_PHASE_TIME = 600.0
@@ -72,6 +76,10 @@ class Run:
         self.world.spawn(self._list_tasks_regularly, "listing")
         producers = [self._start_client("producer", partial(self._produce, share)) for share in (0, 1)]
         producers += [self._start_client("backlog", partial(self._keep_backlog, item)) for item in scenario.backlogs]
+        if scenario.purged_partition is not None:
+            producers.append(
+                self._start_client("purger", partial(backlogs.purge_midway, self, scenario.purged_partition))
+            )
         if self.celery is not None:
             producers.append(self._start_client("celery", partial(self.celery.produce, choose_calls(self.random))))
         if self.generated is not None:
@@ -84,6 +92,7 @@ class Run:
         self._diagnose()
         self._remove_obstacles()
         self._read_results()
+        backlogs.observe_purged_tasks(self, self._inspector)
 
     # ── processes ──
 
@@ -241,9 +250,11 @@ class Run:
             self._listed.wait()
 
     def _list_tasks_regularly(self) -> None:
-        while True:
+        for number in count():
             time.sleep(LISTING_INTERVAL)
             self.list_tasks()
+            if number in BACKLOG_LISTINGS:
+                backlogs.observe_backlogs(self, self._inspector)
             with self._listed:
                 self._listed.notify_all()
 
@@ -269,6 +280,7 @@ class Run:
             quiet_until = max([0.0, *changes, *crashes]) + (QUIET_TIME if tasks else 2 * LISTING_INTERVAL)
 
     def _diagnose(self) -> None:
+        backlogs.observe_backlogs(self, self._inspector)
         tasks = self._unfinished_tasks()
         findings = " ".join(finding.text for finding in self._inspector.doctor(write=False)) if tasks else ""
         self.list_tasks()

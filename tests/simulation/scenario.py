@@ -56,6 +56,8 @@ class Scenario:
     programs: Sequence[int] = ()
     """The seeds of the generated handlers that also run (generated_handlers.py)."""
     cancel_delay: float | None = None
+    purged_partition: str | None = None
+    """The order or the customer that an operator fills and then purges (backlogs.py)."""
     fault: CallFault | None = None
 
     def describe(self) -> str:
@@ -82,6 +84,7 @@ def scenario_of(seed: int, store: str, conditions: str | None = None, favourites
         preempt_every=random.choice((0, 300, 3000)),
         has_recurring_schedule=random.random() < 0.4,
         has_celery_tasks=not is_endless and seed % 3 == 2,
+        purged_partition=None if is_endless else {1: "!leaving", 2: "leaving"}.get(seed % 4),
     )
     if is_endless:
         scenario.backlogs, scenario.load_time = [Backlog("heavy"), Backlog("light")], 25.0
