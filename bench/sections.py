@@ -166,6 +166,7 @@ OTHER_BENCHMARKS = {
     "children": "children relative to a workflow, and the delay of events",
     "celery_bridge": "a Celery project on taskmq, relative to Celery's own worker",
     "dashboard": "each dashboard page among two million tasks",
+    "customer_backlogs": "a customer's page and a scrape of the metrics, with a million tasks and with 20,000",
     "dashboard_customers": "each dashboard page with many partitions and a large workflow",
     "search": "searches among a million finished tasks",
     "tenants": "a light application on a server that another one floods",

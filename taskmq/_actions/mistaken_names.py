@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from taskmq._actions.stopped_customers import partition_info
+from taskmq._actions.stopped_customers import find_partition
 from taskmq._utils.validation import MAX_CODE_BYTES
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.transport.base import Store
@@ -20,7 +20,7 @@ def check_pause(store: Store, queue: str, code: str, *, is_pausing: bool) -> Non
         return
     with suppress(ConfigError):  # RabbitMQ may list no partitions, and a server's token may not read them
         orders = store.partitions(queue, [f"!{code}"], stopped=not is_pausing, limit=1)
-        if any(is_pausing or order.paused for order in orders) and not _exists(store, queue, code):
+        if any(is_pausing or order.paused for order in orders) and not find_partition(store, queue, code):
             raise InvalidArgument(
                 f"queue {queue} has no partition {code!r}, but it has an ordered one of that name: pass {f'!{code}'!r}"
             )
@@ -29,7 +29,7 @@ def check_pause(store: Store, queue: str, code: str, *, is_pausing: bool) -> Non
 def check_partition_pattern(store: Store, queue: str, code: str) -> None:
     """Raise InvalidArgument if a code has a ``*`` and no partition has exactly that code."""
     with suppress(ConfigError):
-        if "*" in code and not _exists(store, queue, code):
+        if "*" in code and not find_partition(store, queue, code):
             raise InvalidArgument(
                 f"queue {queue} has no partition {code!r}, and patterns are not supported: name one partition, "
                 f"as taskmq partition list {queue} shows it"
@@ -43,7 +43,3 @@ def check_limit_pattern(store: Store, key: str) -> None:
             f"no task uses the limit key {key!r}, and only configure and reset take a prefix: name one key, "
             "as taskmq limit list shows it, or pause the queue"
         )
-
-
-def _exists(store: Store, queue: str, code: str) -> bool:
-    return partition_info(store, queue, code, maximum=1) is not None

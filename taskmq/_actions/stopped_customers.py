@@ -18,16 +18,20 @@ from taskmq.transport.limit_rules import DefinesLimits
 from taskmq.transport.markers import supports
 
 
-def partition_info(store: Store, queue: str, code: str, maximum: int | None = None) -> PartitionInfo | None:
+def partition_info(store: Store, queue: str, code: str) -> PartitionInfo | None:
     """Return a partition's complete status, or None if it has no waiting task, no stopped order and no state."""
-    infos = store.partitions(queue, [code], limit=None if maximum is None else 1)
-    (info,) = complete_partitions(store, infos or [_without_state(queue, code)], maximum)
-    if infos:
-        return info
-    if not info.waiting and not _has_stopped_order(store, queue, code):
-        return None
+    return next(iter(complete_partitions(store, find_partition(store, queue, code, limit=None))), None)
+
+
+def find_partition(store: Store, queue: str, code: str, limit: int | None = 1) -> list[PartitionInfo]:
+    """Return the partition of ``partition_info``, or none, as the store would list it. A ``limit`` caps its count."""
+    if infos := store.partitions(queue, [code], limit=limit):
+        return infos
+    info = _without_state(queue, code)
+    if not complete_partitions(store, [info], 1)[0].waiting and not _has_stopped_order(store, queue, code):
+        return []
     declared = _declared_settings(store, queue, code)
-    return replace(info, weight=declared.weight or 1, max_running=declared.max_running)
+    return [replace(info, weight=declared.weight or 1, max_running=declared.max_running)]
 
 
 def stopped_customers(store: Store, queue: str, stopped_partitions: Iterable[PartitionInfo]) -> list[PartitionInfo]:

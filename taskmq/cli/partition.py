@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from taskmq._actions.mistaken_names import check_partition_pattern
-from taskmq._actions.stopped_customers import partition_info, stopped_customers
+from taskmq._actions.stopped_customers import find_partition, stopped_customers
 from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._utils.text import counted
 from taskmq._utils.validation import MAX_CODE_BYTES, check_code, check_name
@@ -48,7 +48,7 @@ def intended_code(store: Store, queues: Sequence[str], code: str) -> str:
     if check_code(code).startswith("!") or len(code.encode()) == MAX_CODE_BYTES:
         return code
     active = {partition.code for queue in queues for partition in store.partitions(queue, [code, f"!{code}"])}
-    if active != {f"!{code}"} or any(partition_info(store, queue, code, maximum=1) for queue in queues):
+    if active != {f"!{code}"} or any(find_partition(store, queue, code) for queue in queues):
         return code
     echo(f"taskmq: using the ordered partition !{code}", err=True)
     return f"!{code}"

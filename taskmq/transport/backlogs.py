@@ -9,10 +9,12 @@ A *rank* is ``MAX_PRIORITY`` minus a priority, so a strict queue's ready lists a
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from taskmq._utils.validation import MAX_PRIORITY
+from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK
 from taskmq.queue import Limit
 from taskmq.transport.base import MAX_COUNTED
 from taskmq.transport.markers import marked_by
@@ -23,6 +25,8 @@ MAX_STARTABLE = 1000
 """The ceiling of the number of tasks that could start now."""
 AGE_SAMPLE = 20
 """How many tasks of each priority give a partition's age. A task that was delayed can precede older ones."""
+MAX_RETENTIONS = 8
+"""The number of retention periods that are searched for recently finished tasks."""
 
 
 class ActivePartition(NamedTuple):
@@ -83,6 +87,14 @@ class ReadsBacklogs(Protocol):
 
     def partition_backlogs(self, queue: str, codes: Sequence[str], maximum: int | None) -> list[PartitionBacklog]:
         """Return the result of ``read_partition_backlogs``."""
+        ...
+
+    def recently_finished(self, queue: str, period: int, count: int) -> list[str]:
+        """Return the ids of up to ``count`` tasks that have finished within ``period``, latest first.
+
+        Stores index finished tasks only by their deletion time. They search it for the default retention periods, and
+        for those of a sample of the tasks.
+        """
         ...
 
 
@@ -159,6 +171,12 @@ def read_partition_backlogs(reader: BacklogReader, codes: Sequence[str], maximum
         for code in {task.partition or "", task.customer or ""} & backlogs.keys():
             add_task(code, task, task.retry_at is None)  # a partition counts its retries already
     return [backlogs[code] for code in codes]
+
+
+def common_retentions(sample: Iterable[int | None]) -> list[int]:
+    """Return the default retention periods, and the most common ones of a sample."""
+    most_common = Counter(filter(None, sample)).most_common(MAX_RETENTIONS)
+    return sorted({DEFAULT_RETENTION_OK, DEFAULT_RETENTION_BAD, *(retention for retention, _ in most_common)})
 
 
 def _first_of_each_priority(reader: BacklogReader, codes: Sequence[str], count: int) -> Iterator[tuple[str, ReadyTask]]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from taskmq.policy.limits import UNTIL_RESUMED
-from taskmq.transport.base import Backlog, Finding, LimitInfo
+from taskmq.transport.base import MAX_COUNTED, Backlog, Finding, LimitInfo
 from taskmq.web.context import PageContext
 from taskmq.web.formatting import clock, count, plain
 
@@ -17,7 +17,8 @@ class Blockage(NamedTuple):
     """A limit key or a partition whose ready tasks cannot start.
 
     ``cause`` is a sentence without its period, and ``since`` is when the longest-waiting task became due. ``link`` is
-    the text and URL of the page with details. ``paused_key`` is the key of a paused limit.
+    the text and URL of the page with details. ``paused_key`` is the key of a paused limit. ``is_capped`` says that the
+    count of ``tasks`` has stopped at its ceiling.
     """
 
     cause: str
@@ -26,6 +27,7 @@ class Blockage(NamedTuple):
     queues: frozenset[str]
     link: tuple[str, str]
     paused_key: str | None = None
+    is_capped: bool = False
 
 
 def find_blockages(context: PageContext) -> list[Blockage]:
@@ -91,4 +93,5 @@ def _of_partitions(context: PageContext) -> Iterator[Blockage]:
             since=since,
             queues=frozenset([info.queue]),
             link=("See the partition", context.url("/partitions", queue=info.queue, code=info.code)),
+            is_capped=info.waiting >= MAX_COUNTED,
         )

@@ -20,6 +20,7 @@ from taskmq._utils.ids import is_step
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
 from taskmq.state import UNKNOWN
+from taskmq.transport.base import MAX_COUNTED
 from taskmq.web import formatting
 from taskmq.web.actions import notice
 from taskmq.web.context import Page, PageContext, link, queue_path
@@ -114,7 +115,7 @@ def _templates() -> Environment:
         "terms": describe_limit,
     }
     templates.tests["step"] = is_step
-    templates.globals["count"] = formatting.count
+    templates.globals |= {"count": formatting.count, "max_counted": MAX_COUNTED}
     return templates
 
 

@@ -14,6 +14,7 @@ from taskmq.outcome import Ack, Dead, Retry
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.backlogs import MAX_STARTABLE
 from taskmq.transport.base import Reserve, Settle, Settlement
+from taskmq.web.activity import read_activity
 from tests.sizes import extended
 from tests.stores import STORES
 
@@ -105,6 +106,20 @@ def test_counts_stop_at_their_ceilings(app):
     assert app.queue("default").stats().startable == MAX_STARTABLE
     infos = complete_partitions(app.store, app.store.partitions("default", ["bolt"]), 5)
     assert [info.waiting for info in infos] == [5]
+
+
+@pytest.mark.parametrize("retention", [None, 600])
+def test_shares_and_durations_cover_the_latest_attempts_however_old_their_tasks(app, clock, retention, monkeypatch):
+    monkeypatch.setattr("taskmq.web.activity.MAX_STARTS", 4)
+    enqueue(app, 4, partition="behind", ordered_by="x", retention=retention)
+    enqueue(app, 9, partition="quick", priority=5, retention=retention)
+    for seconds in [1] * 10 + [3] * 3:
+        (delivery,) = claim(app, 1)
+        clock.advance(seconds)
+        app.store.settle(Settle(items=[Settlement(delivery, Ack(), seconds * SECOND)]))
+    activity = read_activity(app.store, "default")
+    assert (activity.share("behind"), activity.time_share("behind")) == ("100%", "100%")
+    assert sorted(activity.durations["behind"]) == [SECOND, 3 * SECOND, 3 * SECOND, 3 * SECOND]
 
 
 def act_at_random(app, clock, rng, deliveries):

@@ -126,6 +126,27 @@ def test_search_and_retry_work_with_keyboard_only(browser: Browser, shop: tuple[
     assert handle.state() == "QUEUED"
 
 
+def test_slow_customer_is_found_explained_and_released(browser: Browser, shop: tuple[App, str]) -> None:
+    app, address = shop
+    app.store.heartbeat(worker(fairness=True), 600_000_000)
+    app.queue("hooks").configure(on_dead="hold")
+    deliver = app.ref("shop.deliver", queue="hooks", partition="acme", ordered_by="endpoint-1")
+    app.enqueue_many(deliver.message() for _ in range(5))
+    end(app, "hooks", Dead("failed", "410 Gone"), 1)
+    with signed_in(browser, address) as page:
+        until(lambda: page.goto("/") and "acme" in page.inner_text("main"))
+        page.keyboard.press("/")
+        page.keyboard.type("acme")
+        page.keyboard.press("Enter")
+        page.wait_for_url("**/partitions?queue=hooks&code=acme")
+        assert "wait in the order !endpoint-1" in page.inner_text(".why")
+        assert Axe().run(page).violations_count == 0
+        page.click("[data-key=remedies] button")
+        page.wait_for_url("**done=release_head**")
+    assert app.partition("hooks", "acme").info().waiting == 5
+    app.partition("hooks", "acme").purge()
+
+
 def test_focus_and_selection_survive_a_refresh(browser: Browser, shop: tuple[App, str]) -> None:
     app, address = shop
     with signed_in(browser, address) as page:

@@ -9,6 +9,7 @@ import pytest
 from taskmq import App, Limit, Partition, Retry
 from taskmq._workflows.runtime import ROOT
 from taskmq.outcome import Ack, Dead, Defer, DeferLimit
+from taskmq.outcome import Retry as RetryOutcome
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Dashboard
 from taskmq.web.http import Request
@@ -291,3 +292,70 @@ def test_a_key_whose_tasks_cost_more_than_its_budget_is_listed(app):
             page = text(visitor.get(url))
             assert "Budget too low: 5 tasks cost more than the whole budget" in page
             assert "to come" not in page
+
+
+def enqueue_orders(app):
+    """Give customer-42 a running order with 30 tasks behind it, and customer-43 a held and a retrying order."""
+    app.queue("default").configure(on_dead="hold")
+    for customer, order, count in (("customer-42", "slow", 31), ("customer-43", "gone", 5), ("customer-43", "down", 8)):
+        enqueue(app, count, customer, ordered_by=order)
+    deliveries = {delivery.partition: delivery for delivery in claim(app)}
+    outcomes = {"!gone": Dead("failed", "410 Gone"), "!down": RetryOutcome(600_000_000, "503 Unavailable")}
+    app.store.settle(Settle(items=[Settlement(deliveries[code], outcome, 1000) for code, outcome in outcomes.items()]))
+
+
+def test_customer_s_page_names_the_order_behind_which_its_tasks_wait(app):
+    enqueue_orders(app)
+    enqueue(app, 7, queue="exports")
+    with opened(app) as visitor:
+        page = text(visitor.get(CUSTOMER))
+    assert "Its oldest tasks wait in the order !slow : running. An order runs one task at a time." in page
+    assert "cancelling it, and a timeout for ask" in page
+    assert "Backlog 30 " in page
+    assert re.search(r"Slowest orders .* !slow Running 30 ", page)
+    assert re.search(r"In each queue .* default 30 .* exports 7 ", page)
+
+
+def test_customer_whose_orders_are_stopped_is_listed_found_and_released(app):
+    enqueue_orders(app)
+    own_page = "/partitions?queue=default&code=customer-43"
+    with opened(app) as visitor:
+        listing, overview = text(visitor.get("/partitions")), text(visitor.get("/"))
+        assert "2 partitions." in listing
+        assert "!gone Order of customer-43" in listing
+        assert "customer-43 Its orders are stopped 12 " in listing
+        assert re.search(r"Customers who wait longest .* customer-42 .* 30 .* customer-43 .* 12 ", overview)
+        assert visitor.get("/search?q=customer-43").headers["location"] == own_page
+        assert own_page in links(visitor.get("/partitions?q=R-43"))
+        page = visitor.get(own_page)
+        assert re.search(r"in the order !gone : blocked by a failed task.* 410 Gone", text(page))
+        assert re.search(r"Stopped orders .* !gone .* 4 .* !down .* 8 .* 503 Unavailable", text(page))
+        visitor.post("/do/release_head", **dict(forms(page))["/do/release_head"])
+    assert [delivery.partition for delivery in claim(app)] == ["!gone"]
+
+
+@pytest.mark.parametrize("app", ["sqlite"], indirect=True)
+def test_count_at_its_ceiling_says_so(app):
+    enqueue(app, 10_001, ordered_by="x")
+    with opened(app) as visitor:
+        assert all("10,000+" in text(visitor.get(url)) for url in ("/", "/partitions", CUSTOMER))
+    assert app.partition("default", "customer-42").info().waiting == 10_001
+
+
+def test_idle_customer_is_configured_on_its_page(app):
+    enqueue(app, partition="other")
+    with opened(app) as visitor:
+        form = dict(forms(visitor.get(CUSTOMER)))["/do/configure_partition"]
+        page = visitor.follow(visitor.post("/do/configure_partition", **form | {"weight": "1", "max_running": "3"}))
+    assert "Running 0 of 3" in text(page)
+
+
+def test_names_of_customers_and_orders_stay_text(app):
+    enqueue(app, 3, EVIL, ordered_by=EVIL)
+    claim(app)
+    with opened(app) as visitor:
+        detail = next(link for link in links(visitor.get("/partitions")) if "code=" in link)
+        for page in map(visitor.get, ("/", detail)):
+            assert "alert" in text(page)
+            assert b"<script>alert" not in page.body
+            assert "\u202e" not in page.body.decode()

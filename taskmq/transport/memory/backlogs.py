@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from heapq import nlargest
 from itertools import islice
 
 from taskmq.policy.order import SEQ, Key
@@ -22,6 +23,12 @@ class MemoryBacklogs(MemoryCore):
     def partition_backlogs(self, queue: str, codes: Sequence[str], maximum: int | None) -> list[PartitionBacklog]:
         with self._lock:
             return backlogs.read_partition_backlogs(self._backlog_reader(queue), codes, maximum)
+
+    def recently_finished(self, queue: str, period: int, count: int) -> list[str]:
+        with self._lock:
+            since = self._now() - period
+            times = ((task.finished_at or 0, task.id) for task in self._tasks.values() if task.queue.name == queue)
+            return [task_id for finished_at, task_id in nlargest(count, times) if finished_at > since]
 
     def _backlog_reader(self, queue: str) -> _Reader:
         return _Reader(self._queues.get(queue) or QueueRecord(queue, self._limits), self._now())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from heapq import merge
+from heapq import nlargest
 from itertools import islice
 
 from taskmq._utils.validation import MAX_PRIORITY
@@ -19,7 +19,7 @@ from taskmq.transport.backlogs import (
 from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import parked_lines
-from taskmq.transport.redis.listing import HEADER_BYTES, PRIORITY, SEQ, PartitionState, RedisListings, members
+from taskmq.transport.redis.listing import HEADER_BYTES, PRIORITY, SEQ, PartitionState, RedisListings
 from taskmq.transport.redis.records import config, queue_state
 
 
@@ -31,6 +31,26 @@ class RedisBacklogs(RedisListings):
 
     def partition_backlogs(self, queue: str, codes: Sequence[str], maximum: int | None) -> list[PartitionBacklog]:
         return backlogs.read_partition_backlogs(_Reader(self, queue), codes, maximum)
+
+    def recently_finished(self, queue: str, period: int, count: int) -> list[str]:
+        now, (leases, done) = self.now(), (self._at_queue(queue).of_queue(name, queue) for name in ("leases", "done"))
+
+        def read_numbers(commands: Sequence[Command], letter: bytes) -> dict[str, int]:
+            ids = [member[-32:].decode() for reply in self._commands(commands) for member in reply]
+            records = self._read_records([(queue, task_id) for task_id in ids], HEADER_BYTES)
+            return {task_id: record.cold.get(letter, 0) for task_id, record in zip(ids, records, strict=True) if record}
+
+        samples = [
+            ("ZRANGE", leases, 0, MAX_PAGE_SIZE),
+            ("ZRANGE", done, 0, AGE_SAMPLE),
+            ("ZRANGE", done, -AGE_SAMPLE, -1),
+        ]
+        ranges = [
+            ("ZREVRANGEBYSCORE", done, now + retention, now + retention - period, "LIMIT", 0, count)
+            for retention in backlogs.common_retentions(read_numbers(samples, b"t").values())
+        ]
+        finishes = ((finished_at, task_id) for task_id, finished_at in read_numbers(ranges, b"f").items())
+        return [task_id for finished_at, task_id in nlargest(count, finishes) if finished_at > now - period]
 
 
 class _Reader:
@@ -65,13 +85,9 @@ class _Reader:
     def active_partitions(self) -> list[ActivePartition]:
         (running_tasks,) = self._tasks([("ZRANGE", self._key_of("leases"), 0, MAX_SCANNED - 1)])
         codes = [code for task in running_tasks for code in (task.partition, task.customer) if code]
-        turn_sets = [self._keys.of_spec("turns", spec, self._queue) for spec in self._specs]
-        blocks, *turns = self._store._commands(
-            [("ZRANGE", key, 0, MAX_PARTITIONS - 1, "WITHSCORES") for key in (self._key_of("blocks"), *turn_sets)]
-        )
-        next_turns = islice(merge(*map(members, turns)), MAX_PARTITIONS)
-        codes += [(member[SEQ + 1 :] if self.is_aging else member).decode() for _, member in next_turns]
-        codes += [member[SEQ:].decode() for member in blocks[::2]]
+        codes += self._store._next_codes(self._queue, MAX_PARTITIONS)
+        blocks = self._store._runner.command("ZRANGE", self._key_of("blocks"), 0, MAX_PARTITIONS - 1)
+        codes += [member[SEQ:].decode() for member in blocks]
         states = dict(self._states(list(dict.fromkeys(codes))))
         states |= islice(self._paused_or_held(), MAX_PARTITIONS)
         return [

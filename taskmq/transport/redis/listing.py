@@ -215,6 +215,10 @@ class RedisListings(RedisInspect):
         matches = (info for info, is_stopped in infos if is_stopped or not stopped)
         return list(islice(matches, limit))
 
+    def _next_codes(self, queue: str, count: int) -> list[str]:
+        """Return the codes of the next partitions in turn."""
+        return [turn.code for turn, _ in islice(_Queue(self, queue).turns(None), count)]
+
     def _partitions_of(self, queue: str, codes: Sequence[bytes]) -> list[tuple[PartitionInfo, bool]]:
         """Return the existing partitions with these codes, and whether each is stopped."""
         partition_infos: list[tuple[PartitionInfo, bool]] = []

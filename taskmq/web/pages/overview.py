@@ -6,7 +6,10 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from heapq import nsmallest
 
+from taskmq._actions.stopped_customers import find_partition
+from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._diagnostics.doctor.checks import reports_pause
 from taskmq._diagnostics.doctor.workflows import reports_failed_steps
 from taskmq.errors import ConfigError
@@ -17,6 +20,7 @@ from taskmq.web.context import Page, PageContext, queue_path
 from taskmq.web.formatting import HOUR, MINUTE, count, number
 from taskmq.web.history import HOURS, Point, Ring, Sample, series
 from taskmq.web.http import Refused
+from taskmq.web.pages.partition_status import Row, describe_partitions
 from taskmq.web.queue_order import Served, order
 
 MAX_QUEUES = 200
@@ -24,6 +28,7 @@ MAX_QUEUES = 200
 MAX_RETRIED = 100
 """Maximum number of failed workflows that one click retries."""
 MAX_BLOCKAGES = 5
+MAX_CUSTOMERS = 5
 SORTS = ("turn", "failed", "waiting", "name")
 LONG = 10 * MINUTE
 QUARTER = 15 * MINUTE
@@ -60,10 +65,10 @@ def overview(context: PageContext) -> Page:
     if findings and failed_workflows:
         findings = [finding for finding in findings if not reports_failed_steps(finding)]
     blockages = find_blockages(context)
-    served = _sort_queues(order(context.snapshot, causes_by_queue(blockages, findings or ())), sort)
+    waits = {queue.name: context.longest_waits(queue) for queue in context.snapshot.queues}
+    served = _sort_queues(order(context.snapshot, causes_by_queue(blockages, findings or ())), sort, waits)
     failed_counts = context.failed_counts()
     findings = findings and [_recount(finding, failed_counts) for finding in findings]
-    waits = {queue.name: context.longest_waits(queue) for queue in context.snapshot.queues}
     paused = {queue.name for queue in context.snapshot.queues if queue.config.paused}
     total = sum(rates.values(), Point()) if rates else None
     return Page(
@@ -74,6 +79,7 @@ def overview(context: PageContext) -> Page:
             "advice": FINDING_ADVICE,
             "blockages": blockages[:MAX_BLOCKAGES],
             "more_blockages": len(blockages[MAX_BLOCKAGES:]),
+            "slowest": _slowest_customers(context),
             "queues": served[:MAX_QUEUES],
             "more": max(0, len(served) - MAX_QUEUES),
             "ready": sum(queue.ready for queue in context.snapshot.queues),
@@ -102,6 +108,24 @@ def overview(context: PageContext) -> Page:
     )
 
 
+def _slowest_customers(context: PageContext) -> list[Row]:
+    """Return the customers and other partitions whose tasks have waited longest, without those of paused queues."""
+    paused_queues = {queue.name for queue in context.snapshot.queues if queue.config.paused}
+    waits = (
+        (since, queue, code)
+        for queue, backlog in (context.backlogs.get() or {}).items()
+        for code, since in backlog.since_by_customer.items()
+        if queue not in paused_queues and queue in context.snapshot.by_name
+    )
+    rows: list[Row] = []
+    with context.part("the customers who wait longest"):
+        for _, queue, code in nsmallest(MAX_CUSTOMERS, waits):
+            rows += describe_partitions(context, find_partition(context.store, queue, code))
+    return sorted(
+        (row for row in rows if row.partition.waiting), key=lambda row: row.partition.waiting_since or context.now
+    )
+
+
 def _recount(finding: Finding, failed_counts: Counter[str]) -> Finding:
     """Give a finding about many failed tasks the page's own count, because doctor also counts their workflows."""
     if finding.check != "dead-letters" or finding.queue is None:
@@ -127,7 +151,10 @@ def _count_paused(context: PageContext, findings: Sequence[Finding]) -> int:
     with context.part("the paused partitions"):
         for name in filter(None, queues[:MAX_BLOCKAGES]):
             partitions = context.store.partitions(name, stopped=True, limit=MAX_PAGE_SIZE)
-            paused_counts[name] += sum(partition.waiting for partition in partitions if partition.paused)
+            paused_counts[name] += sum(
+                info.waiting
+                for info in complete_partitions(context.store, [info for info in partitions if info.paused])
+            )
     return sum(
         queue.ready if queue.config.paused else min(queue.ready, paused_counts[queue.name])
         for queue in context.snapshot.queues
@@ -145,11 +172,11 @@ def _title(findings: Sequence[Finding] | None, has_failed_workflows: bool, has_b
     return "Some tasks wait for a limit" if has_blockages else "No problems found"
 
 
-def _sort_queues(served: list[Served], sort: str) -> list[Served]:
+def _sort_queues(served: list[Served], sort: str, waits: Mapping[str, Mapping[int, int]]) -> list[Served]:
     if sort == "failed":
         return sorted(served, key=lambda entry: (-entry.queue.dead, entry.queue.name))
     if sort == "waiting":
-        return sorted(served, key=lambda entry: (-(entry.queue.oldest_ready_age or 0), entry.queue.name))
+        return sorted(served, key=lambda entry: (-max(waits[entry.queue.name].values(), default=0), entry.queue.name))
     if sort == "name":
         return sorted(served, key=lambda entry: entry.queue.name)
     if len(served) > MAX_QUEUES:  # keep queues with failures or work within the limit

@@ -8,10 +8,12 @@ from contextlib import suppress
 from functools import cache, cached_property
 from typing import Any, NamedTuple, cast
 
+from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._diagnostics.explain import blocking_reason
 from taskmq.errors import ConfigError
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import (
+    MAX_COUNTED,
     MAX_PAGE_SIZE,
     MAX_SCANNED,
     Find,
@@ -62,12 +64,14 @@ _LABELS = {
 
 
 def describe_partitions(context: PageContext, partitions: Sequence[PartitionInfo]) -> list[Row]:
-    """Return a row for each partition."""
+    """Return a row for each partition of one queue, with its complete backlog."""
+    own_backlogs = {partition.code: partition.waiting for partition in partitions}
+    partitions = complete_partitions(context.store, partitions, MAX_COUNTED)
     head_ids = list(dict.fromkeys(partition.head for partition in partitions if partition.head is not None))
     tasks = {task.id: task for task in context.store.get(head_ids) if task is not None}
     heads = {partition.code: tasks[partition.head] for partition in partitions if partition.head in tasks}
     deadline = time.monotonic() + PARKED_SCAN_SECONDS
-    for position, partition in enumerate(item for item in partitions if item.head is None and item.waiting):
+    for position, partition in enumerate(item for item in partitions if item.head is None and own_backlogs[item.code]):
         if position >= MIN_PARKED_SCANS and time.monotonic() >= deadline:
             break
         if (task := _parked_task(context, partition) or _retrying_task(context, partition)) is not None:
@@ -76,7 +80,8 @@ def describe_partitions(context: PageContext, partitions: Sequence[PartitionInfo
     rows = []
     for partition in partitions:
         head = heads.get(partition.code)
-        status = _own_status(context, partition) or _head_status(store, partition, head)
+        is_all_in_orders = bool(partition.waiting) and not own_backlogs[partition.code]
+        status = _own_status(context, partition, head, is_all_in_orders) or _head_status(store, partition, head)
         rows.append(Row(partition, head, status, _longest_wait(context, partition, head)))
     return rows
 
@@ -104,19 +109,29 @@ def _retrying_task(context: PageContext, partition: PartitionInfo) -> TaskInfo |
 
 
 def _longest_wait(context: PageContext, partition: PartitionInfo, head: TaskInfo | None) -> str:
-    if partition.since is not None and partition.waiting:
-        return span(context.now - partition.since)
+    if (since := partition.waiting_since or partition.since) is not None and partition.waiting:
+        return span(max(0, context.now - since))
     if head is None or head.state is TaskState.RETRYING or not partition.waiting:
         return "–"
     return f"{'over ' if partition.waiting > MAX_PAGE_SIZE else ''}{span(context.now - head.available_at)}"
 
 
-def _own_status(context: PageContext, partition: PartitionInfo) -> Status | None:
+def _own_status(
+    context: PageContext, partition: PartitionInfo, head: TaskInfo | None, is_all_in_orders: bool
+) -> Status | None:
     if partition.held_by is not None:
         return Status("Blocked by a failed task", "bad")
     if partition.paused:
         return Status("Paused", "warn", "an operator has paused this partition")
     if partition.blocked_until is None:
+        if is_all_in_orders and partition.running:
+            return Status("Waiting in its orders", "warn", "its tasks wait behind earlier tasks of their orders")
+        if is_all_in_orders:
+            return Status("Its orders are stopped", "bad")
+        if partition.running and partition.ordered and head is not None and head.started_at is not None:
+            return Status("Running", "", f"its first task has run for {span(max(0, context.now - head.started_at))}")
+        if not partition.running and not partition.waiting:
+            return Status("No waiting or running tasks")
         return Status("Running") if partition.running and (partition.ordered or not partition.waiting) else None
     if partition.blocked_until >= UNKNOWN:
         return Status("Waiting for steps")
@@ -133,6 +148,8 @@ def _head_status(store: Store, partition: PartitionInfo, head: TaskInfo | None) 
             return Status(label, "warn", reason.text)
         if head is not None and (reason := blocking_reason(store, head)).rule in _LABELS:
             return Status(_LABELS[reason.rule], "warn", reason.text)
+    if partition.waiting and partition.max_running is not None and partition.running >= partition.max_running:
+        return Status(_LABELS["partition_full"], "warn")  # the head has started since the partition was read
     return Status("Waiting for its turn" if partition.waiting else "Running")
 
 
@@ -144,6 +161,7 @@ class _PageStore:
         self._partitions = {(partition.queue, partition.code): partition for partition in partitions}
         self._limit_keys = sorted({task.limit.key for task in heads if task.limit is not None})
         self.now = cache(context.store.now)
+        self._read_partition = cache(lambda queue, code: context.store.partitions(queue, [code], limit=1))
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._context.store, name)
@@ -167,7 +185,10 @@ class _PageStore:
         return self._context.snapshot.workers
 
     def partitions(self, queue: str, codes: Sequence[str]) -> list[PartitionInfo]:
-        return [self._partitions[queue, code] for code in codes if (queue, code) in self._partitions]
+        listed = [self._partitions[queue, code] for code in codes if (queue, code) in self._partitions]
+        return listed or [
+            info for code in codes if not code.startswith("!") for info in self._read_partition(queue, code)
+        ]
 
     def limits(self, keys: Sequence[str]) -> list[LimitInfo]:
         if not set(keys) <= set(self._limit_keys):

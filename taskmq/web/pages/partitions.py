@@ -1,32 +1,24 @@
-"""The partition pages: a queue's partitions with the reasons why they wait, a search, and one partition."""
+"""The partition pages: a queue's partitions with the reasons why they wait, and a search."""
 
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 
-from taskmq._diagnostics.explain import reasons
+from taskmq._actions.stopped_customers import find_partition, stopped_customers
+from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._utils.escaping import restore_invisible
 from taskmq._utils.validation import MAX_CODE_BYTES, check_code
-from taskmq.errors import ConfigError
-from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import MAX_PAGE_SIZE, Line, PartitionInfo, QueueStats
-from taskmq.transport.limit_control import ControlsLimits
-from taskmq.transport.markers import supports
-from taskmq.web.activity import Activity, read_activity
+from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, PartitionInfo
 from taskmq.web.context import Page, PageContext
-from taskmq.web.failures import is_failed_root
-from taskmq.web.pages.hints import Remedy, remedies
+from taskmq.web.pages.partition import partition_page, queue_activity
 from taskmq.web.pages.partition_status import describe_partitions
 
 PAGE_SIZE = 50
 MAX_LISTED_BY_NAME = 10_000
 """More partitions are listed by name only on request, because Redis reads all names for each page."""
-MAX_LISTED_TASKS = 10
-MAX_OTHER_QUEUES = 20
 SEARCH_SECONDS = 0.1
-_OTHER_STATES = (TaskState.FAILED, TaskState.RETRYING, TaskState.WAITING)
-"""The states of the tasks that a partition's page lists."""
+LAST_ORDER = "!\U0010ffff"
+"""A code that sorts after those of ordered partitions."""
 
 
 def partitions(context: PageContext) -> Page:
@@ -39,7 +31,7 @@ def partitions(context: PageContext) -> Page:
         return Page("partitions.html", "Partitions", {"queue": None, "names": []}, "/partitions")
     queue, store = context.queue(name), context.store
     if "code" in parameters:
-        return _partition(context, queue, check_code(parameters["code"]), names)
+        return partition_page(context, queue, check_code(parameters["code"]), names)
     text = restore_invisible(parameters.get("q", "").strip())
     stopped: list[PartitionInfo] = []
     turns: list[PartitionInfo] = []
@@ -53,12 +45,10 @@ def partitions(context: PageContext) -> Page:
         stopped = store.partitions(name, stopped=True, after=parameters.get("after"), limit=PAGE_SIZE)
         listed = turns = store.partitions(name, by="turn", after=parameters.get("turn"), limit=PAGE_SIZE)
         if by_name:
-            listed = store.partitions(name, after=parameters.get("from"), limit=PAGE_SIZE)
-            cursor = listed[-1].code if len(listed) == PAGE_SIZE else None
-            listed = [partition for partition in listed if partition.customer is None]  # the customer has the row
-            if cursor is not None and "from" not in parameters:  # orders sort first, and may fill the page
-                listed += [partition for partition in turns if partition.code > cursor and len(listed) < PAGE_SIZE]
-    activity = _activity(context, name)
+            listed, cursor = _page_by_name(context, name, parameters.get("from"))
+            listed += [] if "from" in parameters else stopped_customers(store, name, stopped)
+            listed.sort(key=lambda partition: (partition.ordered, partition.code))
+    activity = queue_activity(context, name)
     failures = [(code, count) for code, count in activity.failures.most_common() if code and _matches(text, code)]
     variables = {
         "queue": queue,
@@ -66,7 +56,8 @@ def partitions(context: PageContext) -> Page:
         "text": text,
         "rows": describe_partitions(context, listed),
         "stopped": describe_partitions(context, stopped),
-        "turns": turns if by_name else [],
+        "turns": complete_partitions(store, turns, MAX_COUNTED) if by_name else [],
+        "is_complete": by_name and cursor is None and not text and parameters.keys().isdisjoint({"from", "after"}),
         "by_name": by_name,
         "activity": activity,
         "failures": failures[:PAGE_SIZE],
@@ -77,22 +68,19 @@ def partitions(context: PageContext) -> Page:
     return Page("partitions.html", f"Partitions of {name}", variables, "/partitions")
 
 
-def _activity(context: PageContext, queue: str) -> Activity:
-    store = context.store
-    with context.part("the recent starts"):
-        return context.activity.get(queue, lambda: read_activity(store, queue))
-    return Activity()
-
-
 def _matches(text: str, code: str) -> bool:
     return text.casefold() in code.casefold()
 
 
 def _find_exact(context: PageContext, queue: str, text: str) -> list[PartitionInfo]:
-    """Return the parallel and the ordered partition with exactly this name."""
-    return context.store.partitions(
-        queue, [code for code in (text, f"!{text}") if len(code.encode()) <= MAX_CODE_BYTES]
-    )
+    """Return the partitions with exactly this name, and the customers of stopped orders whose names contain it."""
+    store, codes = context.store, [code for code in (f"!{text}", text) if len(code.encode()) <= MAX_CODE_BYTES]
+    stopped = store.partitions(queue, stopped=True, limit=MAX_PAGE_SIZE) if store.capabilities.customers else []
+    others = [info for info in stopped if info.customer not in (None, text) and _matches(text, info.customer or "")]
+    return [
+        *(info for code in codes for info in find_partition(store, queue, code)),
+        *stopped_customers(store, queue, others),
+    ]
 
 
 def _search(
@@ -119,43 +107,15 @@ def _search(
             return list(matches.values()), after if len(page) == MAX_PAGE_SIZE else None
 
 
-def _partition(context: PageContext, queue: QueueStats, code: str, names: list[str]) -> Page:
-    """Show one partition: why its next task waits, its settings, and its tasks that are not ready."""
-    row = next(iter(describe_partitions(context, context.store.partitions(queue.name, [code]))), None)
-    suggestions: list[Remedy] = []
-    if row is not None and row.head is not None and row.head.state is TaskState.QUEUED:
-        with context.part("what it waits for"):
-            own_page = context.url("/partitions", queue=queue.name, code=code)
-            suggestions = remedies(context, row.head, reasons(context.store, row.head))
-            suggestions = [remedy._replace(link=None) if remedy.link == own_page else remedy for remedy in suggestions]
-    tasks: dict[TaskState, list[TaskInfo]] = {state: [] for state in _OTHER_STATES}
-    other_queues = []
-    with context.part("its tasks"), suppress(ConfigError):
-        tasks = {state: _tasks_in(context, queue, code, state) for state in _OTHER_STATES}
-        other_queues = [
-            name
-            for name in names[:MAX_OTHER_QUEUES]
-            if name != queue.name
-            and (context.store.partitions(name, [code]) or _tasks_in(context, context.queue(name), code))
-        ]
-    variables = {
-        "queue": queue,
-        "code": code,
-        "row": row,
-        "remedies": suggestions,
-        "activity": _activity(context, queue.name),
-        "failed": [task for task in tasks[TaskState.FAILED] if not is_failed_root(task)][:MAX_LISTED_TASKS],
-        "delayed": tasks[TaskState.RETRYING][:MAX_LISTED_TASKS],
-        "workflows": [task for task in tasks[TaskState.WAITING] if task.epoch][:MAX_LISTED_TASKS],
-        "other_queues": other_queues,
-        "can_configure": supports(context.store, ControlsLimits),
-    }
-    return Page("partition.html", f"Partition {code}", variables, "/partitions")
-
-
-def _tasks_in(
-    context: PageContext, queue: QueueStats, code: str, state: TaskState = TaskState.FAILED
-) -> list[TaskInfo]:
-    if not queue.counts["dead" if state is TaskState.FAILED else state.lower()]:
-        return []
-    return context.store.line(Line(queue=queue.name, state=state, partition=code, limit=PAGE_SIZE, brief=True)).tasks
+def _page_by_name(context: PageContext, queue: str, after: str | None) -> tuple[list[PartitionInfo], str | None]:
+    """Return a page of partitions and its cursor. Ordered partitions come last, and only if they have no customer."""
+    listed: list[PartitionInfo] = []
+    if after is None or after > LAST_ORDER:
+        listed = context.store.partitions(queue, after=after or LAST_ORDER, limit=PAGE_SIZE)
+        if len(listed) == PAGE_SIZE:
+            return listed, listed[-1].code
+        after = None
+    orders = [info for info in context.store.partitions(queue, after=after, limit=PAGE_SIZE) if info.code <= LAST_ORDER]
+    return listed + [info for info in orders if info.customer is None], orders[-1].code if len(
+        orders
+    ) == PAGE_SIZE else None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from taskmq._actions.stopped_customers import find_partition
 from taskmq._diagnostics.search import id_part
 from taskmq._utils.validation import MAX_CODE_BYTES
 from taskmq.errors import ConfigError
@@ -28,6 +29,7 @@ def search(context: PageContext) -> Response:
     if text and text.isprintable() and len(text.encode()) <= MAX_CODE_BYTES:
         for queue in [queue.name for queue in context.snapshot.queues if queue.partitions][:MAX_QUEUES]:
             with suppress(ConfigError):
-                if store.partitions(queue, [text]):
-                    return redirect(context.url("/partitions", queue=queue, code=text))
+                for code in (text, f"!{text}")[: 1 + (len(text.encode()) < MAX_CODE_BYTES)]:
+                    if find_partition(store, queue, code):
+                        return redirect(context.url("/partitions", queue=queue, code=code))
     return redirect(context.url("/tasks", q=text))

@@ -7,6 +7,7 @@ for ``ix_taskmq_tasks_customer``, because a database may lack that index until `
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from heapq import nlargest
 from itertools import islice
 from typing import Any
 
@@ -37,7 +38,7 @@ CROSS JOIN taskmq_flows f LOOKUP (f.queue_id=:queue_id AND f.code=r.name)"""
     ),
     f"{_FLOW} FROM taskmq_flows f WHERE queue_id=:queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT {MAX_PARTITIONS}",
     f"""{_FLOW} FROM taskmq_flows f ALONG ix_taskmq_flows_turn WHERE queue_id=:queue_id AND elig=0 AND ({STOPPED})
-ORDER BY code, flow_id LIMIT {MAX_PARTITIONS}""",
+AND (hseq IS NOT NULL OR paused=1) ORDER BY code, flow_id LIMIT {MAX_PARTITIONS}""",
 )
 
 _TASKS = """SELECT lane, priority, available_at, retry_at, code, customer, limit_key, limit_n, batch, s1, s2, seq
@@ -59,6 +60,14 @@ ORDER BY available_at LIMIT :count) s"""
 _PARKED_SINCE = f"""SELECT min(available_at) FROM (SELECT available_at FROM taskmq_tasks
 WHERE lane=:lane AND state={PARKED} ORDER BY handler_id, limit_key, limit_n, s1, s2, seq LIMIT {MAX_PAGE_SIZE}) s"""
 
+_RETENTIONS = (
+    f"SELECT retention FROM taskmq_tasks WHERE queue_id=:queue_id AND state={RUNNING} LIMIT {MAX_PAGE_SIZE}",
+    f"SELECT retention FROM taskmq_history ORDER BY id DESC LIMIT {MAX_PAGE_SIZE}",
+)
+_FINISHED = f"""SELECT finished_at, id FROM (SELECT finished_at, id, queue_id FROM taskmq_history
+WHERE delete_at>:earliest AND delete_at<=:latest ORDER BY delete_at DESC LIMIT {MAX_SCANNED}) s
+WHERE queue_id=:queue_id AND finished_at>:since ORDER BY finished_at DESC LIMIT :count"""
+
 
 class SqlBacklogs:
     """``ReadsBacklogs`` for the SQL store."""
@@ -74,6 +83,10 @@ class SqlBacklogs:
         return self._engine.read(
             lambda queries: backlogs.read_partition_backlogs(_Reader(queries, queue, now), codes, maximum), long=True
         )
+
+    def recently_finished(self, queue: str, period: int, count: int) -> list[str]:
+        now = self._engine.clock.now()
+        return self._engine.read(lambda queries: _Reader(queries, queue, now).finished_ids(period, count), long=True)
 
 
 class _Reader:
@@ -134,6 +147,14 @@ class _Reader:
 
     def outside_ready_lists(self, codes: Sequence[str], maximum: int | None) -> list[PartitionBacklog]:
         return [self._outside_ready_list(code, maximum or NEVER) for code in codes]
+
+    def finished_ids(self, period: int, count: int) -> list[str]:
+        """Return the result of ``recently_finished``."""
+        since, finishes = self._now - period, set[tuple[int, str]]()
+        for retention in backlogs.common_retentions(row[0] for text in _RETENTIONS for row in self._query(text)):
+            times = {"earliest": since + retention, "latest": self._now + retention + MAX_CLOCK_ERROR}
+            finishes.update((row[0], row[1]) for row in self._query(_FINISHED, since=since, count=count, **times))
+        return [task_id for _, task_id in nlargest(count, finishes)]
 
     def _outside_ready_list(self, code: str, maximum: int) -> PartitionBacklog:
         lane, retrying_or_parked = next(iter(self._query(_LANE, code=code)), (0, 0))

@@ -1,0 +1,164 @@
+"""The page of one partition or customer, which answers why its tasks wait."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from statistics import median_low
+
+from taskmq._actions.stopped_customers import find_partition
+from taskmq._diagnostics.explain import reasons
+from taskmq.errors import ConfigError
+from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.transport.base import MAX_PAGE_SIZE, Line, PartitionInfo, QueueStats
+from taskmq.transport.limit_control import ControlsLimits
+from taskmq.transport.markers import supports
+from taskmq.web.activity import Activity, read_activity, read_durations
+from taskmq.web.context import Page, PageContext
+from taskmq.web.failures import is_failed_root
+from taskmq.web.formatting import plain
+from taskmq.web.pages.hints import Button, Remedy, remedies
+from taskmq.web.pages.partition_status import Row, describe_partitions
+
+MAX_LISTED = 10
+"""The number of rows in each table of tasks or orders."""
+MAX_QUEUES = 20
+MAX_STOPPED_PAGES = 5
+MAX_NAME_LENGTH = 80
+_OTHER_STATES = (TaskState.FAILED, TaskState.RETRYING, TaskState.WAITING)
+"""The states of the tasks that the page lists."""
+
+
+def partition_page(context: PageContext, queue: QueueStats, code: str, names: list[str]) -> Page:
+    """Show one partition: why its tasks wait, its backlog in each queue, its orders, its settings and its tasks."""
+    row = _row(context, queue.name, code)
+    activity = queue_activity(context, queue.name)
+    durations = activity.durations.get(code, ())
+    tasks: dict[TaskState, list[TaskInfo]] = {state: [] for state in _OTHER_STATES}
+    rows_by_queue = {queue.name: row}
+    stopped_orders: list[Row] = []
+    slow_orders: list[Row] = []
+    with context.part("its tasks"), suppress(ConfigError):
+        tasks = {state: _tasks_in(context, queue, code, state) for state in _OTHER_STATES}
+        for name in (name for name in names[:MAX_QUEUES] if name != queue.name):
+            if (other_row := _row(context, name, code)) or _tasks_in(context, context.queue(name), code):
+                rows_by_queue[name] = other_row
+        if row is not None and not row.partition.ordered and context.store.capabilities.customers:
+            stopped_orders, slow_orders = _orders(context, queue, row)
+        durations = durations or read_durations(context.store, queue.name, code)
+    blocking_order = _blocking_order(row, [*stopped_orders, *slow_orders])
+    suggestions: list[Remedy] = []
+    if (cause := blocking_order or row) is not None:
+        with context.part("what it waits for"):
+            own_page = context.url("/partitions", queue=queue.name, code=code)
+            suggestions = [*_remedies(context, cause, activity, code)]
+            suggestions = [remedy._replace(link=None) if remedy.link == own_page else remedy for remedy in suggestions]
+    variables = {
+        "queue": queue,
+        "code": code,
+        "row": row,
+        "blocking_order": blocking_order,
+        "remedies": suggestions,
+        "activity": activity,
+        "durations": durations and (median_low(durations), max(durations)),
+        "rows_by_queue": rows_by_queue,
+        "stopped_orders": stopped_orders,
+        "slow_orders": slow_orders,
+        "failed": [task for task in tasks[TaskState.FAILED] if not is_failed_root(task)][:MAX_LISTED],
+        "delayed": tasks[TaskState.RETRYING][:MAX_LISTED],
+        "workflows": [task for task in tasks[TaskState.WAITING] if task.epoch][:MAX_LISTED],
+        "can_configure": supports(context.store, ControlsLimits),
+    }
+    return Page("partition.html", f"Partition {code}", variables, "/partitions")
+
+
+def queue_activity(context: PageContext, queue: str) -> Activity:
+    """Return the cached activity of a queue, which is empty if it cannot be read."""
+    store = context.store
+    with context.part("the recent starts"):
+        return context.activity.get(queue, lambda: read_activity(store, queue))
+    return Activity()
+
+
+def _row(context: PageContext, queue: str, code: str) -> Row | None:
+    return next(iter(describe_partitions(context, find_partition(context.store, queue, code))), None)
+
+
+def _tasks_in(
+    context: PageContext, queue: QueueStats, code: str, state: TaskState = TaskState.FAILED
+) -> list[TaskInfo]:
+    if not queue.counts[{TaskState.FAILED: "dead", TaskState.QUEUED: "ready"}.get(state, state.lower())]:
+        return []
+    return context.store.line(Line(queue=queue.name, state=state, partition=code, brief=True)).tasks
+
+
+def _orders(context: PageContext, queue: QueueStats, customer: Row) -> tuple[list[Row], list[Row]]:
+    """Return a customer's stopped orders and its other orders, each beginning with the one that has waited longest."""
+    code = customer.partition.code
+    stopped = [info for info in _stopped_partitions(context, queue.name) if info.customer == code]
+    heads = [*_tasks_in(context, queue, code, TaskState.RUNNING), *_tasks_in(context, queue, code, TaskState.QUEUED)]
+    codes = {task.partition for task in (*heads, customer.head) if task and task.customer and task.partition}
+    codes -= {info.code for info in stopped}
+    active = context.store.partitions(queue.name, sorted(codes), limit=MAX_PAGE_SIZE) if codes else []
+    return _oldest_rows(context, stopped), _oldest_rows(context, [info for info in active if info.waiting])
+
+
+def _oldest_rows(context: PageContext, orders: Sequence[PartitionInfo]) -> list[Row]:
+    rows = describe_partitions(context, sorted(orders, key=lambda info: info.since or context.now)[:MAX_LISTED])
+    return sorted(rows, key=lambda row: row.partition.waiting_since or context.now)
+
+
+def _stopped_partitions(context: PageContext, queue: str) -> Iterator[PartitionInfo]:
+    after = None
+    for _ in range(MAX_STOPPED_PAGES):
+        page = context.store.partitions(queue, stopped=True, after=after, limit=MAX_PAGE_SIZE)
+        yield from page
+        if len(page) < MAX_PAGE_SIZE:
+            return
+        after = page[-1].code
+
+
+def _blocking_order(customer: Row | None, orders: Sequence[Row]) -> Row | None:
+    """Return the order with the customer's oldest task, if the order is the reason why that task waits."""
+    if customer is None or customer.partition.paused or customer.partition.blocked_until is not None:
+        return None
+    oldest = min(orders, key=lambda row: row.partition.waiting_since or UNKNOWN, default=None)
+    if oldest is None or (oldest.partition.waiting_since or UNKNOWN) > (customer.partition.waiting_since or UNKNOWN):
+        return None
+    order, info = oldest.partition, customer.partition
+    if order.paused or order.held_by is not None or order.blocked_until is not None:
+        return oldest
+    # If the next tasks of other orders wait too, more slots would help before a faster order does.
+    is_held_back = info.head is not None and info.max_running is not None and info.running >= info.max_running
+    return oldest if order.running and not is_held_back else None
+
+
+def _remedies(context: PageContext, row: Row, activity: Activity, code: str) -> Iterator[Remedy]:
+    """Suggest how to let the next task of a partition start."""
+    partition, head = row.partition, row.head
+    if head is None:
+        return
+    target, task_page = {"queue": partition.queue, "code": partition.code}, context.url(f"/tasks/{head.id}")
+    if partition.held_by is not None:
+        yield Remedy("Fixing the error of its failed task", task_page, button=Button("release_head", "Retry", target))
+    elif head.state is TaskState.RETRYING and partition.ordered and not partition.paused:
+        yield Remedy(
+            "Fixing the error of its first task", task_page, button=Button("run_task", "Run now", {"task": head.id})
+        )
+    elif head.state is TaskState.RUNNING and partition.waiting and not partition.paused:
+        yield Remedy(f"If its first task hangs: cancelling it, and a timeout for {head.handler}", task_page)
+        yield Remedy("If its tasks arrive faster than they run: a quicker handler, or an ordered_by with more values")
+    elif head.state is TaskState.QUEUED:
+        rules = reasons(context.store, head)
+        if [rule.rule for rule in rules if rule.rule is not None] == ["turn"]:
+            yield from _fairness_remedies(context, partition.queue, code, activity)
+        yield from remedies(context, head, rules)
+
+
+def _fairness_remedies(context: PageContext, queue: str, code: str, activity: Activity) -> Iterator[Remedy]:
+    """Name another partition that has had most of the workers' time."""
+    for other_code, worker_time in activity.worker_time.most_common(1):
+        if other_code not in (None, code) and 2 * worker_time > activity.worker_time.total():
+            share, name = activity.time_share(other_code), plain(other_code or "", MAX_NAME_LENGTH)
+            text = f"A maximum of running tasks for {name}, which has had {share} of the workers' time"
+            yield Remedy(text, context.url("/partitions", queue=queue, code=other_code))
