@@ -17,7 +17,13 @@ from taskmq._utils.clock import SECOND, SystemClock, monotonic
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
-from taskmq._utils.envelope import fingerprints_of, with_fingerprints, without_ciphertext, without_limit_origin
+from taskmq._utils.envelope import (
+    fingerprints_of,
+    with_fingerprints,
+    without_ciphertext,
+    without_inheritance_mark,
+    without_limit_origin,
+)
 from taskmq.queue import Limit, Partition
 
 if TYPE_CHECKING:
@@ -179,11 +185,12 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
             return self._content_digest(self.content)
         fingerprints = fingerprints_of(self.body)
         body = with_fingerprints(self.body, fingerprints[:1]) if len(fingerprints) > 1 else self.body
-        partition = self.partition
+        own_body = without_inheritance_mark(body)
+        partition = self.partition if own_body == body else None
         now = self.run_after == Moment(0, relative=True)
         content = (
             (self.handler, self.version) if self.version else self.handler,
-            without_ciphertext(without_limit_origin(body)),
+            without_ciphertext(without_limit_origin(own_body)),
             self.priority,
             None if now else self.run_after,
             (partition.code, partition.weight, partition.max_running) if partition else None,

@@ -98,7 +98,7 @@ class Leave(Yield, frozen=True, tag="leave"):
 
 
 class WithLimit(Yield, frozen=True, tag="with_limit"):
-    """Return a task that has no limit, and give it a limit and a new body. Only ``DefinesLimits`` stores get this."""
+    """Return a task that has no limit, and give it a limit and a new body. See ``DefinesLimits`` for the stores."""
 
     limit: Limit
     body: bytes
@@ -117,7 +117,7 @@ class Dead(msgspec.Struct, frozen=True, tag="dead"):
         _make_storable(self, "reason", "error", "traceback")
 
 
-Outcome = Ack | Retry | Defer | Yield | Dead | Await | Leave | Rerun | Suspend | DeferLimit
+Outcome = Ack | Retry | Defer | Yield | Dead | Await | Leave | Rerun | Suspend | DeferLimit | WithLimit
 
 
 def blocked_by(outcome: Outcome, partition: str | None) -> bool:

@@ -253,6 +253,7 @@ class TaskInfo(Record, frozen=True, kw_only=True):
     damaged: bool = False
     """Its stored body cannot be read in full, so ``args`` and ``kwargs`` may be missing."""
     _call_digest: str | None = None
+    _enqueued_attempts: int = 0
 
     def __post_init__(self) -> None:
         if self.key is not None and self.key.startswith(DEBOUNCE_MARK):

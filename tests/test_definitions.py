@@ -98,4 +98,5 @@ def test_every_outcome_has_its_released_metric_label() -> None:
         "retry",
         "defer",
         "defer",
+        "yield",
     ]

@@ -7,6 +7,7 @@ import (
 	"log"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 )
@@ -35,6 +36,17 @@ func wait(ctx context.Context, payload json.RawMessage) (any, error) {
 	}
 }
 
+// join takes positional arguments and a keyword argument.
+func join(_ context.Context, args, kwargs json.RawMessage) (any, error) {
+	var words []string
+	options := struct{ Separator string }{" "}
+	if err := json.Unmarshal(args, &words); err != nil {
+		return nil, err
+	}
+	err := json.Unmarshal(kwargs, &options)
+	return strings.Join(words, options.Separator), err
+}
+
 func fail(context.Context, json.RawMessage) (any, error) { return nil, TypeError("as it should") }
 
 func main() {
@@ -51,6 +63,7 @@ func main() {
 	}
 	handlers := map[string]Handler{"greet": greet, "wait": wait, "fail": fail}
 	worker := NewWorker(credentials.URL, credentials.Token, os.Args[1:], handlers, 10)
+	worker.WithArguments = map[string]ArgumentsHandler{"join": join}
 	told := make(chan os.Signal, 1)
 	signal.Notify(told, syscall.SIGTERM)
 	go func() {

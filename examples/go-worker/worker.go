@@ -21,6 +21,9 @@ import (
 // Handler runs a task. The context ends when the result is not wanted any more.
 type Handler func(ctx context.Context, payload json.RawMessage) (result any, err error)
 
+// ArgumentsHandler runs a task with any positional and keyword arguments, as a Python App can pass them.
+type ArgumentsHandler func(ctx context.Context, args, kwargs json.RawMessage) (result any, err error)
+
 // Delivery is a task in one epoch: what messages are about.
 type Delivery struct {
 	TaskID string `json:"task_id"`
@@ -31,6 +34,8 @@ type task struct {
 	Delivery
 	Handler   string
 	Payload   json.RawMessage
+	Args      json.RawMessage
+	Kwargs    json.RawMessage
 	ReserveMS int `json:"reserve_ms"`
 	TimeoutMS int `json:"timeout_ms"`
 	Run       *struct{ ID string }
@@ -69,6 +74,9 @@ type held struct {
 
 // Worker takes tasks of a server.
 type Worker struct {
+	// WithArguments has further handlers by name. Set it before Run.
+	WithArguments map[string]ArgumentsHandler
+
 	url, token string
 	queues     []string
 	handlers   map[string]Handler
@@ -199,6 +207,9 @@ func (w *Worker) hello() fields {
 	capabilities := []fields{}
 	for handler := range w.handlers {
 		capabilities = append(capabilities, fields{"handler": handler})
+	}
+	for handler := range w.WithArguments {
+		capabilities = append(capabilities, fields{"handler": handler, "arguments": true})
 	}
 	hello := fields{
 		"type": "hello", "protocol": 1, "worker_id": fmt.Sprintf("go-%d", os.Getpid()), "capabilities": capabilities,
@@ -343,7 +354,13 @@ func (w *Worker) handle(ctx context.Context, task task) fields {
 		ctx, stop = context.WithTimeout(ctx, time.Duration(task.TimeoutMS)*time.Millisecond)
 		defer stop()
 	}
-	result, err := w.handlers[task.Handler](ctx, task.Payload)
+	var result any
+	var err error
+	if handler, takesArguments := w.WithArguments[task.Handler]; takesArguments {
+		result, err = handler(ctx, task.Args, task.Kwargs)
+	} else {
+		result, err = w.handlers[task.Handler](ctx, task.Payload)
+	}
 	var data json.RawMessage
 	if err == nil {
 		data, err = json.Marshal(result)

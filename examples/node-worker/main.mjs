@@ -1,11 +1,12 @@
 // npm install && TASKMQ_CREDENTIALS_FILE=credentials.json node main.mjs QUEUE...
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Worker } from "./worker.mjs";
+import { Worker, withArguments } from "./worker.mjs";
 
 const handlers = {
   greet: async (name) => `Hello ${name}!`,
   wait: async (ms, { signal }) => sleep(ms, "waited", { signal }), // a cancelled task ends at once
+  join: withArguments(async ({ args, kwargs }) => args.join(kwargs.separator ?? " ")),
   fail: () => Promise.reject(new TypeError("as it should")),
 };
 

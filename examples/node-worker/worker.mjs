@@ -7,6 +7,9 @@ const FINAL = [401, 403, 1000, 1002, 1003, 1007, 4001, "UNAUTHENTICATED", "PERMI
 const now = () => performance.now();
 const name = ({ task_id, epoch }) => `${task_id} ${epoch}`;
 
+/** Mark a handler that takes any positional and keyword arguments, as a Python App can pass them. */
+export const withArguments = (handler) => Object.assign(handler, { takesArguments: true });
+
 export class Worker {
   #held = new Map(); // deliveries by name, from dispatch to finished
   #busy = 0; // places that are taken: also by a handler whose task is lost
@@ -19,7 +22,8 @@ export class Worker {
   #leaving = false; // it claims no more
   #left = false;
 
-  /** handlers: name → async (payload, { task, signal }) => result. The signal says that the result is not wanted. */
+  /** handlers: name → async (payload, { task, signal }) => result. The signal says that the result is not wanted.
+   *  A handler that is wrapped in withArguments gets { args, kwargs } instead of the payload. */
   constructor({ url, token, queues, handlers, capacity = 10 }) {
     Object.assign(this, { url: url.replace(/^http/, "ws"), token, queues, handlers, capacity });
   }
@@ -69,7 +73,7 @@ export class Worker {
   }
 
   #hello() {
-    const capabilities = Object.keys(this.handlers).map((handler) => ({ handler }));
+    const capabilities = Object.entries(this.handlers).map(([handler, run]) => ({ handler, arguments: run.takesArguments }));
     const worker = { worker_id: `node-${process.pid}`, capabilities, capacity: this.capacity, resource_keys: true };
     const deliveries = [...this.#held.values()].map((held) => held.delivery);
     const resume = this.#welcome && { session_id: this.#welcome.session_id, deliveries };
@@ -136,7 +140,8 @@ export class Worker {
 
   async #handle(task, signal) {
     try {
-      const result = (await this.handlers[task.handler](task.payload, { task, signal })) ?? null;
+      const input = task.args ? { args: task.args, kwargs: task.kwargs } : task.payload;
+      const result = (await this.handlers[task.handler](input, { task, signal })) ?? null;
       if (JSON.stringify(result).length > 3e5) throw new RangeError("the result is too large"); // or is no JSON
       return { outcome: "success", result };
     } catch (error) {

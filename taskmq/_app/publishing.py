@@ -7,6 +7,8 @@ from functools import partial
 from typing import Any, Protocol
 
 from taskmq._handlers.hooks import Hooks
+from taskmq._handlers.inheritance import running_customer, with_customer
+from taskmq._handlers.running import current_context
 from taskmq._utils.envelope import may_have_external_id
 from taskmq._utils.validation import short
 from taskmq.debounce import for_store
@@ -38,6 +40,8 @@ class PublishingApp(Protocol):
 def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) -> list[Message]:
     """Check the messages, convert them for the store, and call the hooks."""
     batch = list(messages)
+    if current_context.get(None) is not None and (customer := running_customer(app)) is not None:
+        batch = [with_customer(app, item, customer) if isinstance(item, Message) else item for item in batch]
     needs_debouncing = has_budget = has_customer = False
     for message in batch:
         if not isinstance(message, Message):

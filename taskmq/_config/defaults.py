@@ -36,6 +36,7 @@ class Defaults(NamedTuple):
     * ``combines_partition_and_order``: ``using(partition=…)`` keeps a handler's order, and the other way round.
     * ``compares_encrypted_values``: A repeated call or message with another encrypted value is a conflict.
     * ``recomputes_limits``: A worker calls a limit function whose code has changed for the waiting tasks.
+    * ``enqueues_inherit_customer``: A task that a handler enqueues inherits the customer of the running task.
     * ``logs_changes``: A worker warns where a program of 1.1 may rely on a meaning that only ``"1.1"`` restores.
     * ``retry``: The retry policy of an app that sets none.
     """
@@ -61,6 +62,7 @@ class Defaults(NamedTuple):
     combines_partition_and_order: bool = True
     compares_encrypted_values: bool = True
     recomputes_limits: bool = True
+    enqueues_inherit_customer: bool = False
     logs_changes: bool = True
     retry: Retry = Retry()
 
@@ -110,7 +112,10 @@ BY_VERSION = {
     "1.1": _VERSION_1_1,
     "1.2": _VERSION_1_2,
     "1.3": _VERSION_1_2._replace(
-        keeps_seen_last_attempt=False, recomputes_limits=False, retry=Retry(max_attempts=50, cap="30m")
+        keeps_seen_last_attempt=False,
+        recomputes_limits=False,
+        retry=Retry(max_attempts=50, cap="30m"),
+        enqueues_inherit_customer=True,
     ),
 }
 

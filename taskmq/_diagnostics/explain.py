@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
+from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
 from taskmq._diagnostics.state_names import is_deferred
 from taskmq._long_tasks.listing import list_checkpoints, warning_of
 from taskmq._utils.ids import number_of
@@ -81,12 +82,13 @@ def describe_limit(limit: Limit) -> str:
     return "; ".join(terms)
 
 
-def reasons(store: Store, task: TaskInfo) -> list[Reason]:
+def reasons(store: Store, task: TaskInfo, new_workers: Sequence[WorkerInfo] = ()) -> list[Reason]:
     """Evaluate each rule that decides when the task runs, in the order in which the rules apply.
 
-    A task that is finished, running or waiting for workflow steps has only one reason.
+    A task that is finished, running or waiting for workflow steps has only one reason. ``new_workers`` are those that
+    the store may not list yet.
     """
-    return list(_reasons(store, task))
+    return list(_reasons(store, task, new_workers))
 
 
 def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
@@ -107,7 +109,7 @@ def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
     return f"its workers have {counted(free, 'free slot')}"
 
 
-def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
+def _reasons(store: Store, task: TaskInfo, new_workers: Sequence[WorkerInfo] = ()) -> Iterator[Reason]:
     if task.state.terminal:
         yield Reason("state", _describe_end(task) + _describe_warning(store, task), "ended")
         return
@@ -141,7 +143,7 @@ def _reasons(store: Store, task: TaskInfo) -> Iterator[Reason]:
     customer = next(iter(store.partitions(task.queue, [task.customer])), None) if task.customer else None
     if customer is not None:
         yield from _partition_state(store, task, customer)
-    workers = [worker for worker in store.workers() if covers(worker.queues, task.queue)]
+    workers = [worker for worker in (*store.workers(), *new_workers) if covers(worker.queues, task.queue)]
     if workers:
         yield _handler_known(task, workers)
     if task.state is TaskState.RETRYING and suspension is None:
@@ -349,7 +351,9 @@ def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | No
 
 def _handler_known(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
     """Evaluate whether any worker of the task's queue has its handler, regardless of earlier attempts."""
-    if any(not worker.handlers or task.handler in worker.handlers for worker in workers):
+    if capable_workers := [worker for worker in workers if not worker.handlers or task.handler in worker.handlers]:
+        if not any(can_claim(worker, task) for worker in capable_workers):
+            return Reason("handler", *why_unclaimable(task, capable_workers))
         return Reason("handler", f"a worker of its queue knows the handler {task.handler}")
     names = ", ".join(worker.id for worker in workers)
     text = f"no worker of its queue knows the handler {task.handler}: {names}{_similar_handlers(task.handler, workers)}"

@@ -52,9 +52,11 @@ class Context(LongTaskMethods):
     """Information about the running task, and its checkpoints. Call ``current()`` inside a handler to get it."""
 
     # One is created for every task, so nothing is copied: the properties read the delivery and the envelope.
-    __slots__ = ("_cancel_seen", "_cancelled", "_keeps_result", "_log", "_opened")
+    __slots__ = ("_cancel_seen", "_cancelled", "_heritage", "_keeps_result", "_log", "_opened")
 
     _host: Host | None
+    _heritage: Any
+    """What the task passes on to the tasks that it enqueues. It is set by the first of them (inheritance.py)."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The options that children and workflow steps inherit from their parent task, or from ``app.start``."""
+"""The options that children, steps and enqueued tasks inherit from the running task, or from ``app.start``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from taskmq._config.defaults import Defaults
-from taskmq._utils.envelope import Envelope
+from taskmq._handlers.named_options import removes_customer
+from taskmq._handlers.running import current_context
+from taskmq._utils.envelope import HTTP_HEADER, Envelope
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import encode as encode_envelope
 from taskmq.errors import PayloadTooLarge
@@ -19,7 +21,7 @@ from taskmq.queue import Partition
 from taskmq.transport import aborted
 from taskmq.transport.base import Store
 
-_OWN_HEADERS = frozenset({"http", "traceparent", "tracestate", "baggage", "sentry-trace"})
+_OWN_HEADERS = frozenset({HTTP_HEADER, "traceparent", "tracestate", "baggage", "sentry-trace"})
 """The headers that describe one enqueue: the server's fields of a submit, and the trace context."""
 
 
@@ -109,3 +111,26 @@ def inherit(message: Message, heritage: Heritage, *, sets_priority: bool, takes_
         partition=message.partition or (heritage.partition if message.debounce is None else None),
         priority=message.priority if sets_priority or heritage.priority is None else heritage.priority,
     )
+
+
+def running_customer(app: Any) -> Partition | None:
+    """Return the customer that a task inherits if it is enqueued now. The store is read once for each attempt."""
+    context = current_context.get(None)
+    if context is None or context._delivery.partition is None or not app.config._defaults.enqueues_inherit_customer:
+        return None
+    if not hasattr(context, "_heritage"):
+        context._heritage = Heritage.of(app._open_store(), context._delivery, Envelope())
+    heritage: Heritage = context._heritage
+    return heritage.partition
+
+
+def with_customer(app: Any, message: Message, customer: Partition) -> Message:
+    """Return a message that a handler enqueues with the inherited customer, unless its call or handler decides."""
+    if removes_customer(message):
+        return message
+    has_customers = app._enqueue_store.capabilities.customers
+    is_taken = has_customers and takes_customer(app.handlers.get(message.handler), app.config._defaults)
+    heir = inherit(message, Heritage(customer), sets_priority=True, takes_customer=is_taken)
+    if message.key is None or heir.partition == message.partition:
+        return heir
+    return replace(heir, body=encode_envelope(replace(decode_envelope(heir.body), has_inherited_partition=True)))

@@ -31,6 +31,14 @@ def named_fields(message: Message | None) -> set[str]:
     return {_FIELD_BY_OPTION[option] for option in getattr(message, "_named_options", ())}
 
 
+def removes_customer(message: Message) -> bool:
+    """Return whether a message's call has passed ``partition=None``."""
+    options: frozenset[str] = getattr(message, "_named_options", frozenset())
+    return (
+        "partition" in options and message.customer is None and (message.partition is None or "ordered_by" in options)
+    )
+
+
 @cache
 def _subclass(base: type[Message], options: frozenset[str]) -> Any:
     members = {

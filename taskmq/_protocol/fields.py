@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import reduce
 from operator import or_
 from types import NoneType, UnionType
@@ -43,6 +44,11 @@ Count = Annotated[int, Meta(ge=1, le=MAX_COUNT)]
 DelayMs = Annotated[int, Meta(ge=0, le=TEN_YEARS_MS)]
 Positive = Annotated[int, Meta(ge=1, le=TEN_YEARS_MS)]
 Keep = Annotated[int, Meta(ge=0, le=365 * DAY_MS)]
+
+
+def is_traceparent(text: str) -> bool:
+    """Return whether a text is a valid ``TraceParent``."""
+    return re.match(_TRACE, text) is not None
 
 
 def defaults_of(model: type[msgspec.Struct]) -> dict[str, Any]:

@@ -186,5 +186,18 @@ class Listing(msgspec.Struct, frozen=True):
     line: Line
 
 
+class Now(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A request for the store's time. With ``lists_features``, servers after 1.2 respond with ``Features`` instead."""
+
+    lists_features: bool = False
+
+
+class Features(msgspec.Struct, frozen=True):
+    """What a server supports beyond version 1.2. An older one would ignore or reject the fields of these features."""
+
+    customers: bool = False
+    handler_options: bool = False
+
+
 class Nothing(msgspec.Struct, frozen=True):
     """No arguments."""

@@ -58,15 +58,19 @@ class TaskFields(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     handler_version: Version = "v1"
     payload_version: Version = "v1"
     payload: FreeJson = None
+    args: list[FreeJson] | UnsetType = UNSET
+    kwargs: dict[str, FreeJson] | UnsetType = UNSET
     priority: Annotated[int, Meta(ge=0, le=MAX_PRIORITY)] = 0
     expires_ms: Positive | UnsetType = UNSET
     deadline_ms: Positive | UnsetType = UNSET
     timeout_ms: Annotated[int, Meta(ge=1, le=WEEK_MS)] | UnsetType = UNSET
     soft_timeout_ms: Annotated[int, Meta(ge=1, le=WEEK_MS)] | UnsetType = UNSET
-    max_attempts: Annotated[int, Meta(ge=1, le=MAX_ATTEMPTS)] = DEFAULT_MAX_ATTEMPTS
+    max_attempts: Annotated[int, Meta(ge=1, le=MAX_ATTEMPTS)] | UnsetType = UNSET
     retry: RetryPolicy = msgspec.field(default_factory=RetryPolicy)
     partition: Text255 | UnsetType = UNSET
     partition_weight: Annotated[int, Meta(ge=1, le=MAX_WEIGHT)] = 1
+    partition_max_running: Count | UnsetType = UNSET
+    ordered_by: Text255 | UnsetType = UNSET
     resource_key: Text255 | UnsetType = UNSET
     resource_max_running: Count | UnsetType = UNSET
     resource_rate: StartRate | UnsetType = UNSET
@@ -96,6 +100,7 @@ class DispatchedOptions(msgspec.Struct, kw_only=True):
 class ShownOptions(DispatchedOptions, kw_only=True):
     """The options that task objects show exactly as they were submitted."""
 
+    partition_max_running: int | None = None
     resource_max_running: int | None = None
 
 
@@ -107,8 +112,8 @@ NOT_CONTENT = frozenset({"queue_id", "queue", "idempotency_key", "key_until", "t
 """The fields that may differ between two submissions with the same idempotency key."""
 
 SHOWN_FIELDS = tuple(name for name in Submit.__struct_fields__ if name in ShownOptions.__struct_fields__)
-DEFAULTS = defaults_of(Submit) | {"delay_ms": 0}
-"""The values that mean the same as omitting a field. Stored digests depend on them, so they must never change."""
+DEFAULTS = defaults_of(Submit) | {"delay_ms": 0, "max_attempts": DEFAULT_MAX_ATTEMPTS}
+"""The values that digests treat as an omitted field. Stored digests depend on them, so they must never change."""
 RETRY_DEFAULTS = defaults_of(RetryPolicy)
 
 

@@ -52,6 +52,7 @@ from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound
 from taskmq.message import Message
 from taskmq.options import Fields, PublishOptions, check_options
 from taskmq.policy.workflow import Edge, When, arrange, as_waiting
+from taskmq.queue import Partition
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport import aborted, customers, idempotency
 from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo
@@ -373,6 +374,8 @@ class Plan:
     """Whether the steps inherit the priority, tags and headers of ``app.start``. They always get its partition."""
     compares_encrypted_values = True
     """Whether an idempotency key compares the encrypted arguments of the steps."""
+    customer: Partition | None = None
+    """The customer of the running task, for a workflow that is started without the option ``partition``."""
     reports_abort = False
     """Whether the root reaches the ``aborted`` hooks."""
 
@@ -529,6 +532,14 @@ class Plan:
 
     def _root(self, workflow: str, options: PublishOptions) -> Message:
         """Validate the options of ``app.start`` and return the root's message. This also sets ``heritage``."""
+        root = self._own_root(workflow, options)
+        if self.customer is None or "partition" in options:
+            return root
+        self.heritage = self.heritage._replace(partition=self.customer)
+        return msgspec.structs.replace(root, partition=self.customer)
+
+    def _own_root(self, workflow: str, options: PublishOptions) -> Message:
+        """Return the root without an inherited customer, which does not count as content for its key."""
         fields = check_options(options)
         for name, value in options.items():
             if name not in _ROOT_OPTIONS and value is not None:
@@ -593,7 +604,10 @@ class Plan:
     def _contents(self, root: Message) -> Iterator[Message]:
         """Yield the content that an idempotency key compares: the root and the steps, without the workflow's id."""
         envelope = msgspec.structs.replace(decode_envelope(root.body), returned=self.returned(""), fingerprints=())
-        yield msgspec.structs.replace(root, body=encode_envelope(envelope), content=None, bare_content=None)
+        partition = None if root.partition is self.customer else root.partition
+        yield msgspec.structs.replace(
+            root, body=encode_envelope(envelope), partition=partition, content=None, bare_content=None
+        )
         for call in self.calls:
             yield call.message("", gated=False)
 

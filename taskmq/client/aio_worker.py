@@ -53,9 +53,9 @@ class AsyncWorker:
         await self.drain(25.0)
         await self.stop()
 
-    def handler(self, name: str, *, version: str = "v1") -> Callable[[H], H]:
+    def handler(self, name: str, *, version: str = "v1", arguments: bool = False) -> Callable[[H], H]:
         """Return a decorator that registers a function or coroutine function as the handler ``name``."""
-        return self._core.handler(name, version=version)
+        return self._core.handler(name, version=version, arguments=arguments)
 
     async def start(self) -> None:
         """Connect and start running tasks in the background."""

@@ -98,7 +98,8 @@ _TIMES = (
     *("available_at", "expires_at", "deadline", "created_from", "created_to"),
     *("start_at", "end_at", "anchor_at", "at", "after"),
 )
-_DEFAULTS = DEFAULTS | {"retry": {}}
+_DEFAULTS = {name: value for name, value in DEFAULTS.items() if name != "max_attempts"} | {"retry": {}}
+"""The values to omit. Without ``max_attempts``, a task would get the attempts of its handler."""
 _QUEUE_DEFAULTS = defaults_of(QueueSettings)
 
 
@@ -113,7 +114,8 @@ def _python_type(annotation: Any) -> Any:
 _TYPES = {
     field.name: kind
     for field in msgspec.structs.fields(Submit)
-    if field.name not in (*_TIMES, *_DURATIONS.values()) and (kind := _python_type(field.type)) is not Any
+    if field.name not in (*_TIMES, *_DURATIONS.values(), "args", "kwargs")
+    and (kind := _python_type(field.type)) is not Any
 }
 _KEY = re.compile(r"[!-~]([ -~]{0,510}[!-~])?\Z")
 
@@ -158,7 +160,8 @@ def submission(handler: str, options: Mapping[str, Any]) -> dict[str, Any]:
         kind = _TYPES.get(name)
         if kind is not None and type(value) is not kind and (value is not None or name == "handler"):
             raise invalid(f"{name} must be {kind.__name__}, not {value!r:.60}", name)
-    check_names(options.get("payload"), "payload")
+    for name in ("payload", "args", "kwargs"):
+        check_names(options.get(name), name)
     fields = {"handler": handler, **fields_of(options)}
     if "retry" in fields:
         fields["retry"] = _without(fields["retry"], RETRY_DEFAULTS)

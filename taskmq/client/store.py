@@ -9,7 +9,7 @@ from __future__ import annotations
 import ssl
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import asdict, fields
+from dataclasses import asdict, fields, replace
 from functools import cache, partial
 from http import HTTPStatus
 from queue import SimpleQueue
@@ -124,11 +124,12 @@ class ServerStore(ServerEndings):
 
     name = "server"
     capabilities = Capabilities(
-        durable=True, shared=True, reruns=True, debounce=True, batches=True, topics=True, fairness=True
+        durable=True, shared=True, reruns=True, debounce=True, batches=True, topics=True, fairness=True, customers=True
     )
     limitations: Mapping[str, str] = LIMITATIONS
     max_batch_bytes = MAX_REQUEST_BYTES
     max_page_size = store_api.MAX_TASKS
+    stores_handler_options = True
     _client: Client
 
     def __init__(self, connect: Callable[[], Client]) -> None:
@@ -138,7 +139,7 @@ class ServerStore(ServerEndings):
         self._watching: set[SimpleQueue[Any]] = set()
         renew_in_forks(self, ServerStore._renew)
         try:
-            self.now()
+            self._read_features()
         except BaseException as error:
             self.close()
             if isinstance(error, NotFound) or (isinstance(error, OutcomeUnknown) and error.status):
@@ -147,6 +148,14 @@ class ServerStore(ServerEndings):
                     "which has no path unless a proxy adds one"
                 ) from error
             raise
+
+    def _read_features(self) -> None:
+        """Ask the server what it supports, which also checks the URL and the token."""
+        kind: Any = int | store_api.Features
+        response = self._request("now", store_api.Now(lists_features=True), kind, idempotent=True)
+        features = response if isinstance(response, store_api.Features) else store_api.Features()
+        self.capabilities = replace(self.capabilities, customers=features.customers)
+        self.stores_handler_options = features.handler_options
 
     def _renew(self) -> None:
         """Create a new client, so that a forked process does not use its parent's connections."""
@@ -380,7 +389,7 @@ class ServerStore(ServerEndings):
         return self._interruptible(ask, self._watching)
 
     def now(self) -> int:
-        return self._request("now", store_api.Nothing(), int, idempotent=True)
+        return self._request("now", store_api.Now(), int, idempotent=True)
 
     def workers(self) -> list[WorkerInfo]:
         return self._request("workers", store_api.Nothing(), list[WorkerInfo], idempotent=True)

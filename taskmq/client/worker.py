@@ -96,6 +96,7 @@ class Worker:
         self._handlers: dict[tuple[str, str], Handler] = {}
         for name, function in (handlers or {}).items():
             self._handlers[name if isinstance(name, tuple) else (name, "v1")] = function
+        self._capability_options: dict[tuple[str, str], dict[str, bool]] = {}
         self._lock = threading.RLock()
         self._link = Connection(client, self._lock, self._hello, self._on_welcome, self._on_message)
         self._in_flight = InFlightTasks(self._link.send, self._lock)
@@ -115,11 +116,16 @@ class Worker:
         self._failure: BaseException | None = None
         self._threads: list[threading.Thread] = []
 
-    def handler(self, name: str, *, version: str = "v1") -> Callable[[H], H]:
-        """Return a decorator that registers a function as the handler ``name``."""
+    def handler(self, name: str, *, version: str = "v1", arguments: bool = False) -> Callable[[H], H]:
+        """Return a decorator that registers a function as the handler ``name``.
+
+        With ``arguments``, the handler reads ``execution.task.args`` and ``kwargs`` instead of the payload. Only such a
+        handler gets the tasks that have several arguments.
+        """
 
         def register(function: H) -> H:
             self._handlers[name, version] = function
+            self._capability_options[name, version] = {"arguments": True} if arguments else {}
             return function
 
         return register
@@ -240,7 +246,10 @@ class Worker:
             "type": "hello",
             "protocol": 1,
             "worker_id": self.worker_id,
-            "capabilities": [{"handler": name, "handler_version": version} for name, version in self._handlers],
+            "capabilities": [
+                {"handler": name, "handler_version": version, **self._capability_options.get((name, version), {})}
+                for name, version in self._handlers
+            ],
             "capacity": self._capacity,
             "resource_keys": True,
             "sdk": "taskmq-python",

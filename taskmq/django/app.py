@@ -15,6 +15,7 @@ from django.db.transaction import atomic
 
 from taskmq._actions.endings import cancel_tasks
 from taskmq._config.sources import configured_value
+from taskmq._handlers.inheritance import running_customer
 from taskmq._long_tasks.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.commands import DJANGO_PROGRAM
 from taskmq._utils.ids import new_workflow
@@ -352,6 +353,7 @@ class DjangoApp(App):
         workflow, plan.raised_priorities = new_workflow(), self._raised_priorities
         plan.steps_inherit = self.config._defaults.steps_inherit
         plan.compares_encrypted_values = self.config._defaults.compares_encrypted_values
+        plan.customer = running_customer(self)
         plan.reports_abort = bool(self.hooks.aborted) and self.config._defaults.reports_aborted_roots
         root, typed = plan._root(workflow, options), typed_by({}, self.config._keyring, decode)
         steps = [call.message(workflow, gated=False, guards=()) for call in plan.calls]

@@ -142,7 +142,7 @@ class Authorizer:
             if sent:
                 return task
             task = replace(task, args=[], kwargs={}, attachment=None, external_id=None, _call_digest=None)
-            return replace(task, tags=[], partition=None, limit=None, key=None)
+            return replace(task, tags=[], partition=None, customer=None, limit=None, key=None)
         has_errors = task.error is not None or task.attempts
         return _without_errors(task) if has_errors and not self.allows_steps(READ, task) else task
 

@@ -17,6 +17,7 @@ OUTCOME_LABELS: dict[type[outcome.Outcome], str] = {
     outcome.Suspend: "defer",
     outcome.Await: "await",
     outcome.Yield: "yield",
+    outcome.WithLimit: "yield",
     outcome.Leave: "leave",
     outcome.Dead: "dead",
 }

@@ -69,10 +69,8 @@ def _resolve(store: ServingStore, delivery: Delivery) -> Delivery | Outcome:
         resolution = resolve_step(store, delivery, envelope)
         if not isinstance(resolution, Arguments):
             return resolution
-        if len(resolution.args) > MAX_ARGUMENT_BYTES:
-            raise InvalidArgument(
-                f"the results that it takes are {len(resolution.args):,} bytes; {MAX_ARGUMENT_BYTES:,} are allowed"
-            )
+        if (size := len(resolution.args) + len(resolution.kwargs)) > MAX_ARGUMENT_BYTES:
+            raise InvalidArgument(f"the results that it takes are {size:,} bytes; {MAX_ARGUMENT_BYTES:,} are allowed")
     except InvalidArgument as error:
         return Dead("arguments", describe(error))
     except TransportError as error:

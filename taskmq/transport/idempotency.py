@@ -50,8 +50,13 @@ def _digest(message: Message, task: TaskInfo) -> str | None:
 def digest_like(message: Message, task: TaskInfo) -> str:
     """Return the digest that a message would have with the labels, the limit and the retry policy of a task."""
     body = encode_envelope(replace(decode_envelope(message.body), retry=task.retry))
-    like_task = replace(message, body=body, limit=original_limit(task), max_attempts=task.max_attempts)
+    like_task = replace(message, body=body, limit=original_limit(task), max_attempts=original_attempts(task))
     return like_task.digest_with(labels(task))
+
+
+def original_attempts(task: TaskInfo) -> int:
+    """Return the ``max_attempts`` that a task was enqueued with, even if it has followed its handler since."""
+    return task._enqueued_attempts or task.max_attempts
 
 
 def original_limit(task: TaskInfo) -> Limit | None:

@@ -30,7 +30,7 @@ def envelope_fields(body: bytes | str | None) -> dict[str, Any]:
     except ValueError:
         return {"damaged": True}
     fields = dict(zip(_COPIED, _copied_values(envelope), strict=True), damaged=False)
-    fields["_call_digest"] = envelope.call_digest
+    fields["_call_digest"], fields["_enqueued_attempts"] = envelope.call_digest, envelope.enqueued_attempts
     for name, kind in (("args", list), ("kwargs", dict)):
         try:
             value = decode_value(getattr(envelope, name))

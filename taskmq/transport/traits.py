@@ -19,6 +19,8 @@ class Traits:
     """Whether ``publish`` accepts more than ``max_batch_bytes``, because it sends a large batch in parts."""
     skips_suspended_tasks: bool = False
     """Whether ``end_delays`` ignores suspended tasks, so that the caller need not read the tasks first."""
+    stores_handler_options: bool = False
+    """Whether the store accepts the outcome ``WithLimit`` although it does not implement ``DefinesLimits``."""
 
     # ── the sandbox and eager mode, which replace the app's real store ──
 

@@ -167,9 +167,10 @@ def test_invalid_input_is_not_sent(wrong: dict[str, Any]) -> None:
 
 def test_default_options_are_omitted() -> None:
     retry = {"backoff": "exponential", "base": 1, "cap": 300, "jitter": True}
-    task = {"priority": 0, "payload": None, "max_attempts": 3, "handler_version": "v1", "payload_version": "v1"}
+    task = {"priority": 0, "payload": None, "handler_version": "v1", "payload_version": "v1"}
     call = calls.submit_task("k", "h", {"queue": "q", **task, "delay": 0, "retention": 604_800, "retry": retry})
     assert json.loads(call.body or b"") == {"queue": "q", "handler": "h"}
+    assert b'"max_attempts":3' in (calls.submit_task("k", "h", {"max_attempts": 3}).body or b"")
     queue = {"order": "aging", "aging_step": 30, "weight": 1, "paused": False, "on_dead": "continue", "lease": 30}
     assert json.loads(calls.create_queue("q", queue).body or b"") == {"name": "q"}
     assert json.loads(calls.update_queue("0" * 32, None, {"weight": 1}).body or b"") == {"weight": 1}

@@ -23,6 +23,12 @@ def wait(execution: Execution) -> str:
     return "waited"
 
 
+def join(execution: Execution) -> str:
+    """Join the positional arguments with a keyword argument."""
+    separator: str = (execution.task.kwargs or {}).get("separator", " ")
+    return separator.join(execution.task.args or [])
+
+
 def fail(_: Execution) -> None:
     """An error."""
     raise TypeError("as it should")
@@ -30,4 +36,6 @@ def fail(_: Execution) -> None:
 
 if __name__ == "__main__":
     with Client() as api:
-        Worker(api, sys.argv[1:], capacity=10, handlers={"greet": greet, "wait": wait, "fail": fail}).run()
+        worker = Worker(api, sys.argv[1:], capacity=10, handlers={"greet": greet, "wait": wait, "fail": fail})
+        worker.handler("join", arguments=True)(join)
+        worker.run()

@@ -89,7 +89,7 @@ def expected_errors(store: str, features: Sequence[type[Feature]]) -> list[str]:
     errors = [*map(STORES[store].get, features), *map(PAIRS.get, combinations(features, 2))]
     has_order = f.OrderedPartition in features or f.Hold in features
     if (has_order or f.Debouncing in features) and f.ParallelPartition in features:
-        is_unsupported = store.startswith(("server", "rabbitmq"))
+        is_unsupported = store.startswith("rabbitmq")
         errors.append("a batch handler takes either partition or" if f.Batch in features else None)
         errors.append("does not support partition together with ordered_by" if is_unsupported else None)
     return [error for error in errors if error is not None]

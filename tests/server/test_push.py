@@ -460,3 +460,12 @@ def test_the_receiver_of_the_manual_verifies_requests(tenant: Running, monkeypat
         assert admin("show", queue_id)["url"] == receiver.url
         assert admin("delete", queue_id)["deleted"] == "true"
         assert tenant.http.get(path_of(tenant)).status_code == 404
+
+
+def test_task_with_several_arguments_is_pushed_with_all_of_them(tenant: Running) -> None:
+    with receiving() as receiver, App(tenant.url, credentials=tenant.credentials()) as app:
+        push(tenant, receiver.url)
+        app.ref("refund", queue="initial", timeout=9).enqueue(7, cents=512)
+        event = receiver.hear().event
+    assert event["data"] == {"args": [7], "kwargs": {"cents": 512}}
+    assert (event["task"]["arguments"], event["task"]["timeout_ms"]) == (True, 9000)

@@ -175,7 +175,7 @@ def test_schedules_are_listed_page_by_page(tenant: Running) -> None:
         ({"task": {**TASK, "delay_ms": 5}}, "task.delay_ms", ""),
         ({"task": {**TASK, "priority": 10}}, "task.priority", ""),
         ({"task": {"handler": "h"}}, "task.queue_id", "exactly one of"),
-        ({"task": {**TASK, "partition": "p"}, "overlap": "queue"}, "task.partition", "takes no partition"),
+        ({"task": {**TASK, "partition": "!p"}, "overlap": "queue"}, "task.partition", "takes no order"),
         ({"task": {**TASK, "payload": "x" * 300_000}}, "task.payload", ""),
     ],
 )  # fmt: skip

@@ -27,6 +27,7 @@ import msgspec
 from taskmq._utils.ids import is_step
 from taskmq.errors import TaskMQError, TransportError
 from taskmq.message import Delivery
+from taskmq.server.arguments import leave_to_other_workers
 from taskmq.server.resources import Resources
 from taskmq.server.workflows import resolve_deliveries
 from taskmq.state import TaskInfo
@@ -191,8 +192,8 @@ def _prepare_result(store: ServingStore, request: _BatchRequest, claim: Reserve,
     if request.given_up:
         hand_back(store, claim.worker, deliveries)
         return reserved, emptied
-    ready = resolve_deliveries(store, deliveries)
-    may_have_more = reserved.more or (bool(deliveries) and not ready)  # all claimed tasks finished on the server
+    ready = leave_to_other_workers(store, claim, resolve_deliveries(store, deliveries))
+    may_have_more = reserved.more or (bool(deliveries) and not ready)  # no claimed task is for this worker
     return msgspec.structs.replace(reserved, deliveries=ready, more=may_have_more), emptied
 
 

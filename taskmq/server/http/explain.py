@@ -1,7 +1,7 @@
 """Explain why a task cannot start, as machine-readable rules. An empty list means that the task is eligible.
 
 The rules are those of ``taskmq.why``. Their texts here contain no names, because the store knows a queue only by its
-id. The rules about workers use the server's own sessions.
+id, and the library's texts can name tasks that the token may not read.
 """
 
 from __future__ import annotations
@@ -9,18 +9,18 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from taskmq._diagnostics.explain import reasons
+from taskmq._diagnostics.explain import Reason, reasons
 from taskmq._protocol.times import format_time
+from taskmq._utils.handler_versions import stored_capabilities
 from taskmq._utils.text import counted
-from taskmq._utils.validation import covers
 from taskmq._workflows.runtime import waits_for
 from taskmq.server.authorization import Authorizer
-from taskmq.server.database.sessions import active
+from taskmq.server.database.sessions import SessionRecord, active
 from taskmq.server.http.serializers import is_reserved
 from taskmq.server.permissions import Identity
 from taskmq.server.resources import Resources
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.server_store import ServingStore
+from taskmq.transport.base import WorkerInfo
 
 Holds = list[dict[str, Any]]
 RULES = {
@@ -41,8 +41,18 @@ RULES = {
     "resource_rate": ("resource_rate", "its resource key has reached its rate limit"),
     "application_max_running": ("application_max_running", "its application is running {}, which is its quota"),
     "application_start_rate": ("application_start_rate", "its application has reached its start rate quota"),
+    "no_worker": ("no_worker", "no worker of its queue is connected"),
+    "handler_unknown": ("handler_unknown", "no connected worker has its handler and version"),
+    "payload_only": (
+        "handler_unknown",
+        'one payload cannot hold its arguments: start taskmq worker, or one with "arguments": true',
+    ),
+    "arguments": ("arguments", "its arguments do not match the handler of the worker that has claimed it"),
 }
 """The API name and text of each rule, in response order."""
+MAX_SESSION_SILENCE = 60_000_000
+"""Microseconds after its last sign of life for which a session counts as connected."""
+_NOT_BLOCKING = (None, "turn", "parked")
 
 
 def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
@@ -57,35 +67,35 @@ def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
     if info.state is TaskState.WAITING:
         readable = Authorizer(identity, store).may_read_workflow(info)
         return [_hold("steps", waits_for(store, info) if readable else "it waits for other steps of its workflow")]
-    reasons_by_rule = {reason.rule: reason for reason in reasons(store, info)}
-    blocking = [
-        _hold(name, text.format(counted(reasons_by_rule[rule].running, "task")), reasons_by_rule[rule].until)
-        for rule, (name, text) in RULES.items()
-        if rule in reasons_by_rule
+    all_reasons = reasons(store, info, _connected_workers(resources, identity.environment_id))
+    reasons_by_rule = {reason.rule: reason for reason in all_reasons if reason.rule not in _NOT_BLOCKING}
+    rules = [rule for rule in RULES if rule in reasons_by_rule] + [
+        rule for rule in reasons_by_rule if rule not in RULES
     ]
-    return blocking + _of_workers(resources, store, identity, info)
+    return [_as_hold(reasons_by_rule[rule]) for rule in rules]
 
 
-def _of_workers(resources: Resources, store: ServingStore, identity: Identity, info: TaskInfo) -> Holds:
-    """Return a rule if no live worker has the handler. Protocol workers, library workers and push targets count."""
-    library_workers = [
-        worker
-        for worker in store.workers()
-        if covers(worker.queues, info.queue) and (worker.pool != "server" or not worker.handlers)
-    ]
-    if any(not worker.handlers or info.handler in worker.handlers for worker in library_workers):
-        return []
+def _connected_workers(resources: Resources, environment_id: str) -> list[WorkerInfo]:
+    """Return the workers of the protocol, which the store lists only some time after their first claim."""
     with resources.database.read() as connection:
-        since = time.time_ns() // 1000 - 60_000_000
-        sessions = active(connection, identity.environment_id, since)
-    if not sessions and not library_workers:
-        return [_hold("no_worker", "no worker is connected")]
-    if not info.version:
-        return [_hold("handler_unknown", "an App has enqueued the task: start taskmq worker with its handler")]
-    pair = [info.handler, info.version]
-    if not any(pair in session.info.get("capabilities", ()) for session in sessions):
-        return [_hold("handler_unknown", "no connected worker has its handler and version")]
-    return []
+        sessions = active(connection, environment_id, time.time_ns() // 1000 - MAX_SESSION_SILENCE)
+    return [_as_worker(session) for session in sessions if session.info.get("capabilities")]
+
+
+def _as_worker(session: SessionRecord) -> WorkerInfo:
+    pairs, with_arguments = session.info["capabilities"], session.info.get("with_arguments", ())
+    versions = stored_capabilities((name, version, [name, version] in with_arguments) for name, version in pairs)
+    return WorkerInfo(
+        id=session.worker_id, host="", pid=0, queues=["*"], pool="server", concurrency=session.info["capacity"],
+        version="", started_at=session.connected_at, handlers=[name for name, _ in pairs],
+        handler_versions=list(versions),
+    )  # fmt: skip
+
+
+def _as_hold(reason: Reason) -> dict[str, Any]:
+    rule = str(reason.rule)
+    name, text = RULES.get(rule, ("other", f"the rule {rule} applies to it: run taskmq why"))
+    return _hold(name, text.format(counted(reason.running, "task")), reason.until)
 
 
 def _hold(rule: str, text: str, until: int | None = None) -> dict[str, Any]:

@@ -58,7 +58,7 @@ class Submission:
     def new_task(self, *, full: bool) -> dict[str, Any]:
         """Serialize the task that this submission has created, with its payload if ``full``."""
         assert self.created_at is not None
-        info = stored_info(self.prepared, self.body.payload, self.created_at, self.queue.settings.aging_us)
+        info = stored_info(self.prepared, self.body, self.created_at, self.queue.settings.aging_us)
         return task_object(info, Lookup({info.queue: self.queue}, {}, {}), full=full)
 
 
@@ -176,7 +176,7 @@ def _with_limit_and_retries_of(task: TaskInfo, fields: Mapping[str, Any]) -> dic
     """Return a submission's fields with the resource fields and the retry policy of a stored task."""
     extras = extras_of(task)
     stored_fields = {
-        "max_attempts": task.max_attempts,
+        "max_attempts": idempotency.original_attempts(task),
         "retry": extras.get("retry"),
         "resource_key": task.limit and task.limit.key,
         "resource_max_running": extras.get("resource_max_running"),

@@ -21,7 +21,7 @@ Code = Annotated[str, Meta(extra_json_schema={"enum": list(CODES)})]
 Rule = Literal[
     "reserved", "steps", "not_due", "behind", "resource_key", "resource_rate", "paused", "max_running", "start_rate",
     "partition_held", "partition_blocked", "application_max_running", "application_start_rate", "no_worker",
-    "handler_unknown",
+    "handler_unknown", "arguments", "other",
 ]  # fmt: skip
 
 
@@ -87,10 +87,13 @@ class TaskObject(ShownOptions, kw_only=True, omit_defaults=True):
     priority: int | None = None
     dispatch_at: Time | None = None
     payload: Any = None
+    args: list[Any] | None = None
+    kwargs: dict[str, Any] | None = None
     expires_at: Time | None = None
     deadline: Time | None = None
     retry: RetryPolicy | None = None
     partition: str | None = None
+    customer: str | None = None
     partition_weight: int | None = None
     resource_key: str | None = None
     resource_rate: StartRate | None = None

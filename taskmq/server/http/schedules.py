@@ -14,6 +14,7 @@ from taskmq._protocol.tasks import DEFAULTS, ENVELOPE_FIELDS, SHOWN_FIELDS, from
 from taskmq._protocol.times import format_time, parse_time
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.handler_versions import api_version, fits_payload
 from taskmq.message import Message
 from taskmq.policy.cron import check_cron, check_zone
 from taskmq.policy.schedule import Cron, Decision, Definition, Interval, Once, Version
@@ -31,8 +32,8 @@ _OUTCOMES = {"fired": "fired", "overlap": "skipped_overlap", "missed": "skipped_
 def read_definition(body: requests.ScheduleDefinition, queue: QueueRecord, now: int, max_payload: int) -> Definition:
     """Convert a request's definition to the stored format, or raise ApiError. ``now`` is the store's time."""
     task = body.task
-    if body.overlap == "queue" and task.partition is not UNSET:
-        raise invalid("a schedule's task takes no partition: overlap=queue assigns one", "task.partition")
+    if body.overlap == "queue" and (task.ordered_by is not UNSET or (task.partition or "").startswith("!")):
+        raise invalid("a schedule's task takes no order: overlap=queue assigns one", "task.partition")
     headers = extra_headers(task, expires_ms=task.expires_ms, deadline_ms=task.deadline_ms)
     expires, deadline = _relative_moment(task.expires_ms), _relative_moment(task.deadline_ms)
     try:
@@ -160,21 +161,23 @@ def trigger_object(trigger: Cron | Interval | Once) -> dict[str, Any]:
 
 
 def _task_object(task: Message, queues: Mapping[str, str]) -> dict[str, Any]:
-    """Serialize a task's non-default fields. Further arguments and options of a library task are omitted."""
+    """Serialize a task's non-default fields. Further options of a library task are omitted."""
     envelope = decode_envelope(task.body)
     extras = read_extras(envelope.headers, None)
-    args = strict_json.loads(bytes(envelope.args))
+    args, kwargs = (strict_json.loads(bytes(part)) for part in (envelope.args, envelope.kwargs))
+    partition = task.customer or task.partition
     fields = {
-        "handler_version": task.version or "v1",
+        "handler_version": api_version(task.version),
         "payload_version": extras.get("payload_version"),
-        "payload": args[0] if args else None,
+        **({"payload": args[0] if args else None} if fits_payload(args, kwargs) else {"args": args, "kwargs": kwargs}),
         "priority": task.priority,
         "expires_ms": task.expires and task.expires.us // 1000,
         "deadline_ms": task.deadline and task.deadline.us // 1000,
         "max_attempts": task.max_attempts,
         "retry": extras.get("retry"),
-        "partition": task.partition and task.partition.code,
-        "partition_weight": task.partition and task.partition.weight,
+        "partition": partition and partition.code,
+        "partition_weight": partition and partition.weight,
+        "ordered_by": task.customer and task.partition and task.partition.code[1:],
         "resource_key": task.limit and task.limit.key,
         "resource_rate": extras.get("resource_rate"),
         "retention_ms": task.retention and task.retention // 1000,
@@ -182,7 +185,9 @@ def _task_object(task: Message, queues: Mapping[str, str]) -> dict[str, Any]:
         **from_stored(envelope, ENVELOPE_FIELDS),
     }
     changed_fields = {
-        name: value for name, value in fields.items() if value is not None and value != DEFAULTS.get(name)
+        name: value
+        for name, value in fields.items()
+        if value is not None and (value != DEFAULTS.get(name) or name in extras)
     }
     queue_field = {"queue": queues[task.queue]} if task.queue in queues else {"queue_id": task.queue}
     return {**queue_field, "handler": task.handler, **changed_fields}

@@ -9,9 +9,9 @@ import msgspec
 
 from taskmq._protocol.tasks import SHOWN_FIELDS
 from taskmq._protocol.times import format_time
-from taskmq._utils.envelope import Tick
+from taskmq._utils.envelope import HTTP_HEADER, Tick
+from taskmq._utils.handler_versions import api_version, fits_payload
 from taskmq.server.database.queues import QueueRecord
-from taskmq.server.http.submissions import EXTRAS
 from taskmq.server.resources import Lookup
 from taskmq.server.schedules import schedule_id
 from taskmq.state import UNKNOWN, Attempt, TaskInfo, TaskState
@@ -37,7 +37,7 @@ _MAX_BLAMED = 10
 def read_extras(headers: Mapping[str, str], tick: Tick | None) -> dict[str, Any]:
     """Return the API fields in a task's envelope. For a scheduled task, durations count from its ``tick``."""
     try:
-        extras: dict[str, Any] = msgspec.json.decode(headers.get(EXTRAS, "{}"))
+        extras: dict[str, Any] = msgspec.json.decode(headers.get(HTTP_HEADER, "{}"))
     except msgspec.DecodeError:
         return {}
     if tick is not None:
@@ -86,7 +86,7 @@ def task_object(info: TaskInfo, lookup: Lookup, *, full: bool = True) -> dict[st
         "queue_id": info.queue,
         "queue": queue.name if queue is not None else info.queue,
         "handler": info.handler,
-        "handler_version": info.version or "v1",
+        "handler_version": api_version(info.version),
         "payload_version": extras.get("payload_version", "v1"),
         "state": state_of(info),
         "attempt": info.attempt,
@@ -102,8 +102,12 @@ def task_object(info: TaskInfo, lookup: Lookup, *, full: bool = True) -> dict[st
         fields["dispatch_at"] = format_time(info.dispatch_at)
     if full and info.args and info.args[0] is not None:
         fields["payload"] = info.args[0]
+    if full and not fits_payload(info.args, info.kwargs):
+        fields |= {"args": info.args, "kwargs": info.kwargs}
     if info.partition is not None:
         fields["partition"] = info.partition
+    if info.customer is not None:
+        fields["customer"] = info.customer
     if info.limit is not None:
         fields["resource_key"] = info.limit.key
     fields |= {name: extras[name] for name in _SHOWN_EXTRAS if name in extras}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import islice, repeat
+from itertools import chain, islice, repeat
 from typing import Any
 
 import msgspec
@@ -22,7 +22,7 @@ from taskmq.options import Fields
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import ApiError, invalid, too_large
 from taskmq.server.http.requests import NewWorkflow, StepFields
-from taskmq.server.http.submissions import extra_headers, make_message
+from taskmq.server.http.submissions import arguments_of, extra_headers, make_message
 
 RESULT = "$result"
 """The only key of an object that refers to another step's result."""
@@ -61,12 +61,16 @@ def _check_size(body: NewWorkflow, max_payload: int) -> None:
     """Reject a workflow that would be expensive to plan or to store, before any of it is built."""
     dependencies = 0
     for index, step in enumerate(body.steps):
-        field = f"steps[{index}].task.payload"
+        name = "payload" if step.task.args is UNSET and step.task.kwargs is UNSET else "args"
+        field, (args, kwargs) = f"steps[{index}].task.{name}", arguments_of(step.task)
         try:
-            strict_json.check_depth(step.task.payload, field)
+            for value in (*args, *kwargs.values()):
+                strict_json.check_depth(value, field)
         except strict_json.NotStrict as error:
             raise invalid(str(error), field) from None
-        path_lengths = list(islice(_references(step.task.payload, 0), MAX_DEPENDENCIES + 1))
+        path_lengths = list(
+            islice(chain(*map(_references, args, repeat(0)), _references(kwargs, 0)), MAX_DEPENDENCIES + 1)
+        )
         dependencies += len(path_lengths)
         if step.after is not UNSET:
             dependencies += sum(map(len, msgspec.structs.astuple(step.after)))
@@ -87,7 +91,10 @@ def _references(value: Any, path_length: int) -> Iterator[int]:
 
 
 def _step(name: str, task: StepFields, after: Any, steps: Steps, queue: QueueRecord, max_payload: int) -> Step:
-    payload = _with_steps(task.payload, steps, ["task", "payload"])
+    args, kwargs = [_with_steps(task.payload, steps, ["task", "payload"])], {}
+    if task.args is not UNSET or task.kwargs is not UNSET:
+        args = _with_steps(task.args or [], steps, ["task", "args"])
+        kwargs = {key: _with_steps(value, steps, ["task", "kwargs", key]) for key, value in (task.kwargs or {}).items()}
     times = {"run_after": task.delay_ms, "expires": task.expires_ms, "deadline": task.deadline_ms}
     headers = extra_headers(task, step=name)
     empty = msgspec.structs.replace(task, payload=None)
@@ -108,10 +115,10 @@ def _step(name: str, task: StepFields, after: Any, steps: Steps, queue: QueueRec
         {field: getattr(envelope, field) for field in ("retry", "headers", *ENVELOPE_FIELDS.values())},
     )
     try:
-        call = Call.of(task.handler, Signature(task.handler, None), fields, {"after": after}, [payload], {})
+        call = Call.of(task.handler, Signature(task.handler, None), fields, {"after": after}, args, kwargs)
     except InvalidArgument as error:
         raise invalid(str(error), "after") from None
-    if len(call.args) > max_payload:
+    if len(call.args) + (len(call.kwargs) if kwargs else 0) > max_payload:
         raise too_large("payload", max_payload, "task.payload")
     return Step(call)
 

@@ -60,15 +60,19 @@ PAUSE_DELAY = 5.0
 """Seconds without requests after that. By then ``Pushes`` has read the stored pause and stopped the pusher."""
 PAUSED = f"the target answered 410 Gone for {GONE_THRESHOLD} tasks in a row and is paused: set it again to resume"
 _read = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_OMITTED_FIELDS = ("payload", "handler", "epoch", "reserve_ms")
+_ARGUMENT_FIELDS = ("args", "kwargs", "attachment")
+_OMITTED_FIELDS = (*_ARGUMENT_FIELDS, "payload", "handler", "epoch", "reserve_ms")
 
 
 def message(delivery: Delivery, queue: QueueRecord) -> tuple[dict[str, str], bytes]:
     """Return a task's request headers and body: a Standard Webhooks event, plus the task's dispatch fields."""
     task = _read(encode_dispatch(delivery, queue, 0, None))
     accepted = format_time(int(delivery.id[:12], 16) * 1000)  # a task id begins with its creation time
-    event = {"type": task["handler"], "timestamp": accepted, "data": task["payload"]}
-    dispatch_fields = {name: value for name, value in task.items() if name not in _OMITTED_FIELDS}
+    arguments = {name: task[name] for name in _ARGUMENT_FIELDS if name in task}
+    event = {"type": task["handler"], "timestamp": accepted, "data": arguments or task["payload"]}
+    dispatch_fields: dict[str, Any] = {name: value for name, value in task.items() if name not in _OMITTED_FIELDS}
+    if arguments:
+        dispatch_fields["arguments"] = True
     headers = {"content-type": "application/json", "accept": "application/json"}
     if "traceparent" in task:
         headers["traceparent"] = msgspec.json.decode(task["traceparent"])

@@ -18,7 +18,7 @@ from taskmq._actions.endings import needs_reaction
 from taskmq._protocol import store_api, strict_json
 from taskmq._utils.ids import is_step
 from taskmq.errors import TaskMQError
-from taskmq.outcome import Ack, Dead, Leave, Outcome, Rerun, Retry
+from taskmq.outcome import Ack, Dead, Leave, Outcome, Rerun, Retry, WithLimit
 from taskmq.server.authorization import CONSUME
 from taskmq.server.claims.driver import AllBut, Claim, ClaimRefused, Draining
 from taskmq.server.errors import ApiError
@@ -69,7 +69,7 @@ async def exchange(call: Call) -> Reply:
 async def _settle(call: Call, ended: Sequence[store_api.Ended]) -> list[bool]:
     signed_deliveries, items = await call.by_size(_settlements, call, ended)
     for index, (signed_delivery, report) in enumerate(zip(signed_deliveries, ended, strict=True)):
-        if signed_delivery is not None and isinstance(report.outcome, Leave | Rerun):
+        if signed_delivery is not None and isinstance(report.outcome, Leave | Rerun | WithLimit):
             await call.on_thread(_check_left, call, signed_delivery, report.outcome, f"ended[{index}].outcome.body")
     node, environment = call.node, call.identity.environment_id
     store = node.store_of(call.identity)
@@ -143,7 +143,7 @@ def _limit_outcome(call: Call, outcome: Outcome) -> Outcome:
     return replace(outcome, reason=cut(outcome.reason, MAX_REASON_BYTES)) if isinstance(outcome, Dead) else outcome
 
 
-def _check_left(call: Call, signed_delivery: SignedDelivery, outcome: Leave | Rerun, field: str) -> None:
+def _check_left(call: Call, signed_delivery: SignedDelivery, outcome: Leave | Rerun | WithLimit, field: str) -> None:
     """Raise ApiError if the body in an outcome changes more of a task than the outcome allows. Blocking."""
     (info,) = call.node.store_of(call.identity).get([signed_delivery.task_id])
     if info is not None:
@@ -246,7 +246,7 @@ async def heartbeat(call: Call) -> Reply:
         foreign = {record.queue_id for record in records if not access.allows(CONSUME, record.queue_id)}
         queues = [queue for queue in as_stored(worker.queues, records) if queue not in foreign]
         # Declared schedules decide which version of a schedule fires, and cannot be declared through a server.
-        row = dataclasses.replace(worker, id=owner(call, worker.id), queues=queues, schedules={})
+        row = dataclasses.replace(worker, id=owner(call, worker.id), queues=queues, schedules={}, handler_versions=())
         call.node.store_of(call.identity).heartbeat(row, call.body.ttl)
 
     await call.on_thread(work)

@@ -29,6 +29,8 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Line, WorkerInfo
 from taskmq.transport.server_store import Search
 
+FEATURES = store_api.Features(customers=True, handler_options=True)
+
 
 def encode_with_names(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | None]:
     """Encode tasks with the names of their queues and workers, and the data that the caller may read. Blocking."""
@@ -238,5 +240,7 @@ async def workers(call: Call) -> Reply:
 
 
 async def now(call: Call) -> Reply:
-    """Return the store's time."""
+    """Return the store's time, or the server's features."""
+    if call.body.lists_features:
+        return data_reply(FEATURES)
     return data_reply(await call.on_thread(call.node.store_of(call.identity).now))

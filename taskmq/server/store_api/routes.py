@@ -53,5 +53,5 @@ ROUTES = (
     _route("partitions", inspect.partitions, store_api.Partitions),
     _route("limits", inspect.limits, store_api.Names),
     _route("workers", inspect.workers, store_api.Nothing),
-    _route("now", inspect.now, store_api.Nothing),
+    _route("now", inspect.now, store_api.Now),
 )

@@ -11,12 +11,16 @@ import msgspec
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.codes import MAX_MESSAGE
-from taskmq._protocol.tasks import DispatchedOptions
+from taskmq._protocol.fields import is_traceparent
+from taskmq._protocol.tasks import ENVELOPE_FIELDS, DispatchedOptions, from_stored
 from taskmq._protocol.times import format_time, parse_time
+from taskmq._utils.envelope import Envelope
 from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.handler_versions import NEEDS_ARGUMENTS, api_version, is_from_http
 from taskmq._utils.validation import covers
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Delivery
+from taskmq.server.arguments import argument_fields, payload_of
 from taskmq.server.authorization import CONSUME
 from taskmq.server.claims.driver import Claim, ClaimRefused, Draining
 from taskmq.server.database.queues import QueueRecord
@@ -35,7 +39,6 @@ CAPACITY_WAIT = 1.0
 PATTERN_COMPILE_COST = 100
 """Compiling a pattern takes about as long as matching this many names."""
 _FORWARDED = (*DispatchedOptions.__struct_fields__, "schedule_id", "nominal_at")
-_decode_args = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 class Claimant(Socket, Protocol):
@@ -176,7 +179,7 @@ async def _prepare(
     node, size = connection.node, sum(len(delivery.body) for delivery in deliveries)
     try:
         encoded = await node.by_size(
-            session.environment_id, size, _encode, deliveries, queues, node.settings.reserve_ms
+            session.environment_id, size, _encode, deliveries, queues, node.settings.reserve_ms, claim.capabilities
         )
         if connection.token:  # push deliveries have none
             access = node.access(await node.tokens.identify(connection.token))
@@ -189,7 +192,7 @@ async def _prepare(
 
 
 def _encode(
-    deliveries: list[Delivery], queues: list[QueueRecord], reserve_ms: int
+    deliveries: list[Delivery], queues: list[QueueRecord], reserve_ms: int, capabilities: frozenset[tuple[str, str]]
 ) -> tuple[dict[Token, HeldTask], list[list[bytes]]]:
     """Return the session's records of these deliveries, and the encoded tasks of each dispatch message."""
     by_id, runs = {queue.queue_id: queue for queue in queues}, _runs(deliveries)
@@ -201,7 +204,8 @@ def _encode(
         claimed_tasks[delivery.id, delivery.epoch] = held_for(
             delivery, queue.settings.lease_ms * 1000, reserve_ms * 1000
         )
-        data = encode_dispatch(delivery, queue, reserve_ms, runs.get((delivery.id, delivery.epoch)))
+        takes_arguments = (delivery.handler, api_version(delivery.version) + NEEDS_ARGUMENTS) in capabilities
+        data = encode_dispatch(delivery, queue, reserve_ms, runs.get((delivery.id, delivery.epoch)), takes_arguments)
         if packed[-1] and size + len(data) > MAX_MESSAGE - 1024:
             packed.append([])
             size = 0
@@ -237,14 +241,19 @@ def _runs(deliveries: list[Delivery]) -> dict[tuple[str, int], dict[str, Any]]:
     return runs
 
 
-def encode_dispatch(delivery: Delivery, queue: QueueRecord, reserve_ms: int, run: dict[str, Any] | None) -> bytes:
+def encode_dispatch(
+    delivery: Delivery, queue: QueueRecord, reserve_ms: int, run: dict[str, Any] | None, takes_arguments: bool = False
+) -> bytes:
     """Encode one task of a dispatch. The stored payload is copied verbatim, preserving digits and key order."""
-    payload, extras = b"null", {}
+    payload: bytes | None = b"null"
+    extras: dict[str, Any] = {}
+    arguments: dict[str, Any] = {}
     try:
         envelope = decode_envelope(delivery.body)
-        args = _decode_args(envelope.args)
-        payload = bytes(args[0]) if args else b"null"
-        extras = read_extras(envelope.headers, envelope.tick)
+        if (payload := None if takes_arguments else payload_of(envelope)) is None:
+            arguments = argument_fields(envelope)
+        is_submitted = is_from_http(delivery.version)
+        extras = read_extras(envelope.headers, envelope.tick) if is_submitted else _library_extras(delivery, envelope)
         if envelope.tick is not None:
             extras |= tick_fields(envelope.tick, queue.environment_id)
     except (InvalidArgument, msgspec.DecodeError):
@@ -256,10 +265,11 @@ def encode_dispatch(delivery: Delivery, queue: QueueRecord, reserve_ms: int, run
         "queue_id": queue.queue_id,
         "queue": queue.name,
         "handler": delivery.handler,
-        "handler_version": delivery.version or "v1",
+        "handler_version": api_version(delivery.version),
         "payload_version": extras.get("payload_version", "v1"),
     }
     tail: dict[str, Any] = {
+        **arguments,
         "attempt": delivery.attempt,
         "max_attempts": delivery.max_attempts,
         "available_at": format_time(delivery.available_at),
@@ -279,4 +289,14 @@ def encode_dispatch(delivery: Delivery, queue: QueueRecord, reserve_ms: int, run
     for name in _FORWARDED:
         if name in extras:
             tail[name] = extras[name]
-    return b'%b,"payload":%b,%b' % (strict_json.pack(head)[:-1], payload, strict_json.pack(tail)[1:])
+    return b'%b,"payload":%b,%b' % (strict_json.pack(head)[:-1], payload or b"null", strict_json.pack(tail)[1:])
+
+
+def _library_extras(delivery: Delivery, envelope: Envelope) -> dict[str, Any]:
+    """Return the options of a task that an App has enqueued, under their names in the API."""
+    extras = from_stored(envelope, ENVELOPE_FIELDS)
+    if delivery.deadline_at is not None:
+        extras["deadline"] = format_time(delivery.deadline_at)
+    if is_traceparent(traceparent := envelope.headers.get("traceparent", "")):
+        extras["traceparent"] = traceparent
+    return extras

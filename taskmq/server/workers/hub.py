@@ -152,7 +152,7 @@ class Hub:
             identity=identity,
             token=token,
             worker_id=hello.worker_id,
-            capabilities=frozenset((c.handler, c.handler_version) for c in hello.capabilities),
+            capabilities=messages.claimable(hello.capabilities),
             capacity=hello.capacity,
             keys=hello.resource_keys,
         )
@@ -221,6 +221,7 @@ class Hub:
         now = time.time_ns() // 1000
         info = {
             "capabilities": [[c.handler, c.handler_version] for c in hello.capabilities],
+            "with_arguments": [[c.handler, c.handler_version] for c in hello.capabilities if c.arguments],
             "capacity": hello.capacity,
             "resource_keys": hello.resource_keys,
             "sdk": "" if hello.sdk is UNSET else storable(hello.sdk),
@@ -487,6 +488,7 @@ class Hub:
             version=__version__,
             started_at=self._started_at,
             handlers=sorted(handlers | {ROOT}) if handlers else [],  # the server advances its workers' workflows
+            handler_versions=sorted(set[tuple[str, str]]().union(*(session.capabilities for session in sessions))),
             running=sum(claimed_task.started for session in sessions for claimed_task in session.held.values()),
             held=sum(len(session.held) for session in sessions),
             clock=time.time_ns() // 1000,

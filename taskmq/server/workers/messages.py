@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from taskmq._protocol.fields import DAY_MS, FreeJson, Id, Name, NamePattern, Version
+from taskmq._utils.handler_versions import stored_capabilities
 from taskmq.server.errors import invalid
 from taskmq.server.http.requests import convert
 
@@ -34,10 +36,11 @@ class Item(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
 
 
 class Capability(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
-    """A handler that the worker has, in one exact version."""
+    """A handler that the worker has, in one exact version. With ``arguments``, it takes args and kwargs."""
 
     handler: Name
     handler_version: Version = "v1"
+    arguments: bool = False
 
 
 class Resume(msgspec.Struct, forbid_unknown_fields=True):
@@ -172,6 +175,11 @@ ALLOWED = {
     "defer": {"delay_ms", "block_partition", "reason"},
     "dead": {"error", "reason"},
 }
+
+
+def claimable(capabilities: Iterable[Capability]) -> frozenset[tuple[str, str]]:
+    """Return the handlers and stored versions that a worker with these capabilities may claim."""
+    return stored_capabilities((item.handler, item.handler_version, item.arguments) for item in capabilities)
 
 
 def read(value: Any) -> Message:

@@ -208,7 +208,7 @@ async def _open(call: Call, connection: RequestConnection) -> Session:
         raise ApiError("FAILED_PRECONDITION", "a claim of this worker is pending", details=details)
     session.connection, connection.session = connection, session
     session.identity, session.token, session.keys = call.identity, call.token, body.resource_keys
-    session.capabilities = frozenset((c.handler, c.handler_version) for c in body.capabilities)
+    session.capabilities = messages.claimable(body.capabilities)
     return session
 
 

@@ -82,6 +82,9 @@ class Dispatched(_Options, kw_only=True):  # type: ignore[misc,valid-type,call-a
     handler_version: str
     payload_version: str
     payload: FreeJson
+    args: list[FreeJson] | UnsetType = UNSET
+    kwargs: dict[str, FreeJson] | UnsetType = UNSET
+    attachment: str | UnsetType = UNSET
     attempt: int
     max_attempts: int
     available_at: Time

@@ -19,6 +19,7 @@ from taskmq.worker.claiming.batcher import Batcher
 from taskmq.worker.claiming.isolation import Isolation
 from taskmq.worker.core.counters import DEAD, DEFERRED, FAILED, HANDED_BACK, LOST, SUCCEEDED, AttemptCounters
 from taskmq.worker.core.failure import after_shutdown
+from taskmq.worker.core.handler_options import with_new_attempts
 from taskmq.worker.core.jobs import YIELD, Job
 from taskmq.worker.core.local_queue import LocalQueue
 from taskmq.worker.core.prefetch import MAX_GAP, NON_BLOCKING_RUN_TIME, smooth
@@ -27,7 +28,7 @@ from taskmq.worker.core.unhandled import UnhandledTasks
 
 log = logging.getLogger("taskmq.worker")
 
-_SPECIAL_OUTCOMES = frozenset({Leave, Rerun, DeferLimit})
+_SPECIAL_OUTCOMES = frozenset({Leave, Retry, Rerun, DeferLimit})
 """The outcomes that ``_handle_special_outcome`` may replace before they are settled."""
 
 
@@ -103,7 +104,7 @@ class OutcomeBuffer:
         return tasks
 
     def _handle_special_outcome(self, job: Job) -> None:
-        """Handle an outcome that replaces the task's body or pauses its limit key."""
+        """Handle an outcome that may replace the task's body or pause its limit key."""
         if type(job.outcome) is Leave:
             self.unhandled.add(job)
         elif type(job.outcome) is DeferLimit:
@@ -112,7 +113,10 @@ class OutcomeBuffer:
                 job.outcome = Defer(job.outcome.delay, partition=job.outcome.partition)
             elif job.delivery.limit_key is None:
                 log.warning("task %s raised Defer(limit=True) but has no limit, so only it waits", job.delivery.id)
-        elif not self.store_reruns:
+        elif self.store_reruns:
+            if job.stored_attempts and isinstance(job.outcome, Retry):
+                job.outcome = with_new_attempts(job, job.outcome)
+        elif type(job.outcome) is Rerun:
             job.outcome = Dead("arguments", "this store cannot change a task in a retry: enqueue a new task instead")
 
     def _update_averages(self, jobs: list[Job]) -> int:

@@ -34,10 +34,12 @@ from taskmq import outcome
 from taskmq._actions.retries import cancel_if_workflow_stopped, may_be_retried_step
 from taskmq._handlers import control_flow
 from taskmq._handlers.context import Context, Host, Report, enter, killed_after
+from taskmq._handlers.precedence import timeout_for
 from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.clock import SECOND, monotonic
-from taskmq._utils.envelope import Envelope, has_cancel_intent
+from taskmq._utils.envelope import EMPTY_ARGS, EMPTY_KWARGS, Envelope, has_cancel_intent
 from taskmq._utils.envelope import decode as decode_envelope
+from taskmq._utils.handler_versions import is_from_http
 from taskmq._workflows.builder import has_steps
 from taskmq._workflows.runtime import ROOT
 from taskmq._workflows.step_secrets import decrypt_sources
@@ -73,6 +75,7 @@ DEAD_CHILD_HOOK_TIMEOUT = 10.0
 
 _NOTHING = outcome.Ack()
 """The outcome of a handler that has returned None."""
+_NULL_PAYLOAD = msgspec.Raw(b"[null]")
 _DATA = frozenset({bool, int, float, str, list, tuple, dict})
 """Common result types, none of which is awaitable. Testing these is ten times faster than ``inspect.isawaitable``."""
 
@@ -340,7 +343,7 @@ class Executor:
             args, kwargs = [], {}
         else:
             try:
-                args, kwargs = task.decode_call(envelope.args, envelope.kwargs)
+                args, kwargs = _decode_call(task, delivery, envelope)
             except InvalidArgument as error:
                 return self.classifier.of_misfit(task, delivery, envelope, error)
         context = Context(delivery, envelope, self._report, self._host, None if task.batch_size else self.runtime)
@@ -551,6 +554,18 @@ class Executor:
             )
 
 
+def _decode_call(task: Task[..., Any], delivery: Delivery, envelope: Envelope) -> tuple[list[Any], dict[str, Any]]:
+    """Decode a task's arguments. A missing payload is stored as null, and means no argument if None does not fit."""
+    try:
+        return task.decode_call(envelope.args, envelope.kwargs)
+    except InvalidArgument:
+        if not is_from_http(delivery.version) or envelope.args != _NULL_PAYLOAD or envelope.kwargs != EMPTY_KWARGS:
+            raise
+        with suppress(InvalidArgument):
+            return task.decode_call(EMPTY_ARGS, EMPTY_KWARGS)
+        raise
+
+
 def _then_outcome(steps: Steps[Outcome]) -> AttemptSteps:
     yield (yield from steps)
 
@@ -567,5 +582,5 @@ def _pause_for(attempt: Execution, result: Any) -> Pause | None:
 
 def _timeout(envelope: Envelope, task: Task[..., Any] | None) -> float | None:
     """Return the attempt's timeout in seconds. The task's own takes precedence over the handler's."""
-    timeout = envelope.timeout or (task and task.timeout)
+    timeout = timeout_for(task, envelope)
     return timeout / SECOND if timeout else None

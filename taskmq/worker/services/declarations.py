@@ -23,7 +23,7 @@ from taskmq.transport.markers import supports
 from taskmq.transport.named_leases import Kind, forget_deletion, was_deleted
 from taskmq.transport.queue_config import FollowsApps, queue_names
 from taskmq.transport.scheduling import ScheduleRow, scheduling
-from taskmq.worker.core.missing_limits import MissingLimits
+from taskmq.worker.core.handler_options import HandlerOptions
 
 if TYPE_CHECKING:
     from taskmq.policy.schedule import Definition
@@ -48,7 +48,8 @@ class Declarations:
     * ``declared``: The schedules of ``app.cron`` and ``app.every``.
     * ``created_on_import``: The schedules that ``app.schedule`` created while the app was imported.
     * ``queues``: The queue settings. The worker adds those of each queue that it starts to serve.
-    * ``limits``, ``missing_limits``: The limits, for the store and for claimed tasks that lack them.
+    * ``limits``: The limits, for the store.
+    * ``handler_options``: The options of the handlers, for claimed tasks that lack them.
     """
 
     def __init__(
@@ -63,7 +64,7 @@ class Declarations:
         self._started_at = started_at
         self._store = store
         self.limits = DeclaredLimits(store, handlers, bounds)
-        self.missing_limits = MissingLimits(store, handlers)
+        self.handler_options = HandlerOptions(store, handlers)
         self._handlers = handlers
         self._declared = declared
         self._created_on_import = {name: created_on_import[name] for name in created_on_import.keys() - declared.keys()}

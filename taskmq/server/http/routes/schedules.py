@@ -36,7 +36,7 @@ from taskmq.server.schedules import schedule_id
 from taskmq.transport.base import Publish
 from taskmq.transport.scheduling import ScheduleRow, scheduling
 
-TASK_DATA = ("payload", "partition", "resource_key", "traceparent")
+TASK_DATA = ("payload", "args", "kwargs", "partition", "ordered_by", "resource_key", "traceparent")
 """The fields of a schedule's task that require ``tasks:read``."""
 READ_BATCH = 50
 MAX_PAGE_BYTES = 1_048_576

@@ -6,13 +6,13 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Any
 
 from msgspec import UNSET
 
 from taskmq._actions.endings import cancel_tasks
-from taskmq._actions.retries import revive_tasks
+from taskmq._actions.retries import failed_ids_in_retry_order, retry_tasks, revive_tasks
 from taskmq._diagnostics.search import Matcher, Scan, search_page
 from taskmq._protocol.times import parse_time
 from taskmq._utils.ids import is_step
@@ -28,7 +28,7 @@ from taskmq.server.http.routes.submit import queue_of
 from taskmq.server.http.serializers import is_reserved, state_of, stored_states
 from taskmq.server.task_waiters import MAX_POLL_INTERVAL, MIN_POLL_INTERVAL, wait_for
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Found
+from taskmq.transport.base import Found, Line
 from taskmq.transport.server_store import Revival, Search, ServingStore
 
 SCAN_LIMIT, SCAN_TIMEOUT = 5000, 2.0
@@ -265,16 +265,16 @@ def _available_at(body: Any) -> int | None:
 
 
 async def replay_many(call: Call) -> Reply:
-    """Replay the failed tasks of one queue, oldest first."""
+    """Replay the failed tasks of one queue, in the order in which they have failed."""
     if (call.body.queue_id is UNSET) is (call.body.queue is UNSET):
         raise invalid("give exactly one of queue_id and queue", "queue_id")
     queue = await queue_of(call, call.body, REPLAY)
     store = call.node.store_of(call.identity)
 
-    def read_permitted(search: Search) -> Iterator[TaskInfo]:
+    def read_permitted(line: Line) -> Iterator[TaskInfo]:
         """Read the failed tasks, except stopped steps and workflows with steps in queues that the token lacks."""
         while True:
-            page = store.search(search)
+            page = store.line(line)
             stopped_ids = stopped_steps(store, [info.id for info in page.tasks])
             yield from (
                 info
@@ -285,14 +285,17 @@ async def replay_many(call: Call) -> Reply:
             )
             if page.cursor is None:
                 return
-            search = replace(search, after=page.cursor)
+            line = replace(line, after=page.cursor)
 
     def work() -> dict[str, Any]:
-        search = Search(queues=[queue.queue_id], states=[TaskState.FAILED], oldest_first=True, limit=call.body.limit)
-        tasks = islice(read_permitted(search), call.body.limit)
-        revived = revive_tasks(store, [Revival(task_id=info.id, expected=info.replays) for info in tasks])
+        limit = call.body.limit
+        failed_tasks = read_permitted(Line(queue=queue.queue_id, state=TaskState.FAILED, backwards=True))
+        tasks = list(islice(failed_tasks, limit))
+        # The tasks of an order can fail at the same time, and the listing does not keep their sequence.
+        tasks += takewhile(lambda task: task.finished_at == tasks[-1].finished_at, failed_tasks)
+        replayed_count = sum(retry_tasks(store, failed_ids_in_retry_order(tasks)[:limit]))
         stats = store.stats([queue.queue_id])
-        return {"replayed": len(revived) - revived.count(None), "remaining": stats[0].dead if stats else 0}
+        return {"replayed": replayed_count, "remaining": stats[0].dead if stats else 0}
 
     data = await call.on_thread(work)
     call.node.claims.wake(call.identity.environment_id, queue.queue_id)

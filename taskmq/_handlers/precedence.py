@@ -1,0 +1,38 @@
+"""The rule for a task's options: the call's value, then the handler's, then the inherited one, then the app's default.
+
+A sender with the handler's code applies the first two steps in ``BoundTask``. Steps, children and the tasks that a
+handler enqueues then inherit what is still unset (inheritance.py). ``Task.retry`` falls back to the app's default.
+
+A sender without that code, such as ``app.ref`` or a client of the HTTP API, stores only the call's options and
+placeholders for the others. The functions here give the worker the handler's values instead. They also apply to a task
+that was enqueued by an earlier version of the handler.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from taskmq._utils.envelope import HTTP_HEADER, Envelope
+from taskmq._utils.handler_versions import is_from_http
+from taskmq.message import DEFAULT_MAX_ATTEMPTS, Delivery
+from taskmq.policy.retry import MAX_ATTEMPTS
+
+
+def max_attempts_for(handler: Any, delivery: Delivery, envelope: Envelope) -> int:
+    """Return how many attempts a task has, including those that ``RetryLater`` has added."""
+    if not handler._decides_attempts or envelope.returned is not None or _call_has_attempts(delivery, envelope):
+        return delivery.max_attempts
+    return int(min(handler.retry.max_attempts + envelope.extra_attempts, MAX_ATTEMPTS))
+
+
+def _call_has_attempts(delivery: Delivery, envelope: Envelope) -> bool:
+    """Return whether a task's call has chosen its attempts. Over HTTP, they are separate from the backoff."""
+    if not is_from_http(delivery.version):
+        return envelope.retry is not None
+    enqueued_attempts = envelope.enqueued_attempts or delivery.max_attempts - envelope.extra_attempts
+    return enqueued_attempts != DEFAULT_MAX_ATTEMPTS or '"max_attempts":' in envelope.headers.get(HTTP_HEADER, "")
+
+
+def timeout_for(handler: Any, envelope: Envelope) -> int | None:
+    """Return the time limit for one attempt in microseconds. ``handler`` is None if its code is unknown."""
+    return envelope.timeout or (handler and handler.timeout)
