@@ -57,7 +57,7 @@ def test_existing_name_with_an_asterisk_and_customer_named_like_its_order_are_pa
 
 
 @pytest.mark.parametrize(
-    ("words", "exit_code", "message"),
+    ("arguments", "exit_code", "message"),
     [
         (["partition", "pause", "default", "acme"], 0, "has no task in queue default now"),
         (["partition", "configure", "default", "acme", "--weight", "2"], 0, "applies to its future tasks"),
@@ -65,11 +65,11 @@ def test_existing_name_with_an_asterisk_and_customer_named_like_its_order_are_pa
         (["limit", "pause", "plan"], 0, "no task runs with or waits for the limit plan"),
     ],
 )
-def test_command_that_matches_no_task_says_so(tmp_path, words, exit_code, message):
+def test_command_that_matches_no_task_says_so(tmp_path, arguments, exit_code, message):
     url = f"sqlite:///{tmp_path}/tasks.db"
     with App(url) as app:
         app.ref("send", partition="other").enqueue()
-    result = CliRunner().invoke(cli, [*words, "--url", url])
+    result = CliRunner().invoke(cli, [*arguments, "--url", url])
     assert (result.exit_code, message in result.stderr) == (exit_code, True)
 
 
@@ -148,3 +148,14 @@ def test_schedule_keeps_its_customer_and_does_not_restore_an_old_plan(app, overl
     second_run = schedule.run()
     assert (customer.info().weight, customer.info().max_running) == (5, 20)
     assert {first_run.id, second_run.id} <= {task.id for task in app.tasks(partition="acme")}
+
+
+def test_tick_does_not_restore_an_old_plan(app):
+    digest = app.task(name="digest")(lambda: None)
+    with Sandbox(app) as sandbox:
+        app.schedule("digest", digest.using(partition=Partition("acme", max_running=1)).message(), every="1h")
+        app.ref("import", partition=Partition("acme", max_running=20)).enqueue()
+        app.partition("default", "acme").pause()
+        sandbox.run("90m")
+        info = app.partition("default", "acme").info()
+    assert (info.waiting > 1, info.max_running) == (True, 20)

@@ -397,3 +397,14 @@ def test_commands_take_a_server_s_url(tenant: Running, tmp_path: Path) -> None:
     assert "pass the database's URL" in refusal
     listed, _ = taskmq("status", "--json").communicate(timeout=60)
     assert "default" in {queue["name"] for queue in json.loads(listed)["queues"]}
+
+
+def test_order_behind_a_running_task_has_an_age_and_no_demand(app: App) -> None:
+    app.enqueue_many(app.ref("send", queue="hooks", ordered_by="endpoint").message() for _ in range(3))
+    assert len(app.store.reserve(Reserve(queues=["hooks"], limit=1, worker="w", runs=False)).deliveries) == 1
+    stats, info = app.queue("hooks").stats(), app.partition("hooks", "!endpoint").info()
+    assert (stats.ready, stats.startable, [*stats.oldest]) == (2, 0, [0])
+    assert info is not None
+    assert info.waiting_since == min(task.available_at for task in app.tasks(queue="hooks", state="queued"))
+    with pytest.raises(InvalidArgument, match="pass '!endpoint'"):
+        app.partition("hooks", "endpoint").pause()

@@ -67,8 +67,8 @@ def test_value_that_is_no_policy_is_rejected():
 def test_run_command_ends_the_backoffs_that_match_its_filters(tmp_path):
     url = f"sqlite:///{tmp_path}/tasks.db"
 
-    def run(*words):
-        result = CliRunner().invoke(cli, ["task", "run", *words, "--url", url])
+    def run(*arguments):
+        result = CliRunner().invoke(cli, ["task", "run", *arguments, "--url", url])
         return result.exit_code == 0, result.stdout
 
     with App(url) as app:
@@ -78,8 +78,8 @@ def test_run_command_ends_the_backoffs_that_match_its_filters(tmp_path):
         request = Reserve(queues=["default"], limit=9, worker="w")
         deliveries = app.store.reserve(request).deliveries
         app.store.settle(Settle(items=[Settlement(delivery, RetryOutcome(HOUR), 0) for delivery in deliveries]))
-        for words in ([], [reminder.id, "--queue", "default"], ["--state", "failed"], ["--partition", "a*"]):
-            assert run(*words) == (False, "")
+        for arguments in ([], [reminder.id, "--queue", "default"], ["--state", "failed"], ["--partition", "a*"]):
+            assert run(*arguments) == (False, "")
         assert run("--partition", "acme") == (True, "2 tasks are due now\n")
         assert [delivery.partition for delivery in app.store.reserve(request).deliveries] == ["!0", "!1"]
         assert run("--state", "scheduled", "--json")[1].replace(" ", "") == '{"due":1}\n'

@@ -215,8 +215,10 @@ def _raised_maximums(store: Store, waiting: Sequence[TaskInfo]) -> list[tuple[Me
             for info in store.partitions(queue, [code], limit=1) if maximum else ():
                 if (info.max_running or 0) > (maximum or 0) and not info.is_configured:
                     later_tasks = store.find(Find(queue=queue, partition=code, limit=SAMPLE, look=MAX_SCANNED)).tasks
-                    others = (other.handler for other in later_tasks if other.id > task.id and other.handler != handler)
-                    raised_maximums += [(message, info, other_handler) for other_handler in islice(others, 1)]
+                    handlers = (
+                        other.handler for other in later_tasks if other.id > task.id and other.handler != handler
+                    )
+                    raised_maximums += [(message, info, other_handler) for other_handler in islice(handlers, 1)]
     return raised_maximums
 
 

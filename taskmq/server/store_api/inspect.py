@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.retries import retry_tasks
-from taskmq._diagnostics.backlogs import complete_stats
+from taskmq._diagnostics.backlogs import complete_partitions, complete_stats
 from taskmq._protocol import store_api, strict_json
 from taskmq._protocol.strict_json import ITEMS
 from taskmq._utils.ids import is_step
@@ -26,7 +26,7 @@ from taskmq.server.http.routes.tasks import note_cancel
 from taskmq.server.store_api.names import as_named, queue_of, queues_of, visible_queues
 from taskmq.server.store_api.responses import answer_with_items, data_reply
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Line, WorkerInfo
+from taskmq.transport.base import MAX_COUNTED, Line, WorkerInfo
 from taskmq.transport.server_store import Search
 
 FEATURES = store_api.Features(customers=True, handler_options=True)
@@ -187,11 +187,12 @@ async def partitions(call: Call) -> Reply:
     queues = await queues_of(call, [body.queue], READ)
 
     def work() -> Reply:
-        partition_infos = []
+        store, partition_infos = call.node.store_of(call.identity), []
         for queue_id in queues:
-            partition_infos += call.node.store_of(call.identity).partitions(
+            page = store.partitions(
                 queue_id, body.codes, stopped=body.stopped, after=body.after, limit=body.limit, by=body.by
             )
+            partition_infos += complete_partitions(store, page, body.limit and MAX_COUNTED)
         workers = call.node.worker_names([info.worker for info in partition_infos if info.worker])
         return data_reply(
             [

@@ -79,8 +79,8 @@ class _Reader:
         return [[record.as_ready_task() for record in islice(records, len(reply)) if record] for reply in replies]
 
     def _states(self, codes: Sequence[str]) -> Iterator[tuple[str, PartitionState]]:
-        texts = self._store._commands([("HGET", self._key_of("flows"), code) for code in codes])
-        return zip(codes, map(PartitionState, texts), strict=True)
+        encoded_states = self._store._commands([("HGET", self._key_of("flows"), code) for code in codes])
+        return zip(codes, map(PartitionState, encoded_states), strict=True)
 
     def active_partitions(self) -> list[ActivePartition]:
         (running_tasks,) = self._tasks([("ZRANGE", self._key_of("leases"), 0, MAX_SCANNED - 1)])
@@ -159,8 +159,8 @@ class _Reader:
         """Yield the commands that read these partitions' first parked tasks, at the first busy limit keys."""
         limit_keys = self._store._runner.command("ZRANGE", self._keys.limits, 0, MAX_PAGE_SIZE - 1) if codes else []
         replies = self._store._commands([("MGET", self._keys.limit(key), self._keys.rated(key)) for key in limit_keys])
-        for key, texts in zip(limit_keys, replies, strict=True):
-            for queue, spec, terms, _ in (line for text in texts for line in parked_lines(text)):
+        for key, key_states in zip(limit_keys, replies, strict=True):
+            for queue, spec, terms, _ in (line for text in key_states for line in parked_lines(text)):
                 for code in codes if queue == self._queue else ():
                     yield (
                         code,

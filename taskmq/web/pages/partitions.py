@@ -76,10 +76,12 @@ def _find_exact(context: PageContext, queue: str, text: str) -> list[PartitionIn
     """Return the partitions with exactly this name, and the customers of stopped orders whose names contain it."""
     store, codes = context.store, [code for code in (f"!{text}", text) if len(code.encode()) <= MAX_CODE_BYTES]
     stopped = store.partitions(queue, stopped=True, limit=MAX_PAGE_SIZE) if store.capabilities.customers else []
-    others = [info for info in stopped if info.customer not in (None, text) and _matches(text, info.customer or "")]
+    matching_orders = [
+        info for info in stopped if info.customer not in (None, text) and _matches(text, info.customer or "")
+    ]
     return [
         *(info for code in codes for info in find_partition(store, queue, code)),
-        *stopped_customers(store, queue, others),
+        *stopped_customers(store, queue, matching_orders),
     ]
 
 

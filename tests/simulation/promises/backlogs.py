@@ -38,9 +38,9 @@ def a_queue_s_age_and_demand_are_those_of_its_tasks(history: History) -> Iterato
             queued = [task for task in tasks if task.queue == queue.name and task.state is TaskState.QUEUED]
             in_orders = [task for task in queued if (task.partition or "").startswith("!")]
             busy_orders = {task.partition for task in tasks if task.queue == queue.name and task.state == "RUNNING"}
-            most = len(queued) - len(in_orders) + len({task.partition for task in in_orders} - busy_orders)
-            if (queue.startable or 0) > most:
-                yield f"at {item.time:.1f}, {most} tasks of {queue.name} could start at most, not {queue.startable}"
+            maximum = len(queued) - len(in_orders) + len({task.partition for task in in_orders} - busy_orders)
+            if (queue.startable or 0) > maximum:
+                yield f"at {item.time:.1f}, {maximum} tasks of {queue.name} could start at most, not {queue.startable}"
             behind_running = [
                 task
                 for task in in_orders

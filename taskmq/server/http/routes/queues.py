@@ -14,6 +14,7 @@ from sqlalchemy import Connection
 from taskmq._actions.mistaken_names import check_pause
 from taskmq._actions.purges import purge_waiting
 from taskmq._actions.retries import release_partition, skip_head
+from taskmq._diagnostics.backlogs import complete_stats
 from taskmq._protocol.queues import QueueRate, QueueSettings
 from taskmq._utils.validation import check_code
 from taskmq._workflows.purge import Selector, disarm_workflows
@@ -30,7 +31,7 @@ from taskmq.server.http.requests import ChangeRate, NewQueue, PartitionAction, c
 from taskmq.server.http.serializers import partition_object, queue_object, state_of, stored_states
 from taskmq.server.permissions import MATRIX
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, PartitionInfo
+from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, PartitionInfo, QueueStats
 from taskmq.transport.server_store import Search, ServingStore
 
 ANY = tuple(MATRIX["GET /v1/queues"])
@@ -114,7 +115,7 @@ async def list_queues(call: Call) -> Reply:
         if after is not None:
             records = [r for r in records if (r.queue_id > after) is (query["order"] == "asc") and r.queue_id != after]
         page = records[: query["limit"]]
-        stats = {s.name: s for s in node.stores.of(environment).stats([r.queue_id for r in page])} if page else {}
+        stats = {s.name: s for s in _stats(node.stores.of(environment), [r.queue_id for r in page])} if page else {}
         items = [queue_object(record, stats.get(record.queue_id)) for record in page]
         return items, page[-1].queue_id if len(records) > len(page) else None
 
@@ -124,7 +125,7 @@ async def list_queues(call: Call) -> Reply:
 async def get(call: Call) -> Reply:
     """Return a queue with its counts."""
     record = await find(call, ANY)
-    stats = await call.on_thread(call.node.store_of(call.identity).stats, [record.queue_id])
+    stats = await call.on_thread(_stats, call.node.store_of(call.identity), [record.queue_id])
     return Reply(queue_object(record, stats[0] if stats else None), headers=_etag(record))
 
 
@@ -274,6 +275,10 @@ def _purge(call: Call, queue: str, partition: str | None, states: Sequence[TaskS
     for page in () if call.access.allows_all(scopes) else pages():
         call.access.check_children(scopes, [task for task in page if task.epoch])
     return purge_waiting(store, queue, partition, pages, only)
+
+
+def _stats(store: ServingStore, queue_ids: list[str]) -> list[QueueStats]:
+    return complete_stats(store, store.stats(queue_ids))
 
 
 # ── partitions ──
