@@ -31,9 +31,11 @@ from taskmq._utils.validation import check_code, check_id, check_int, check_key,
 from taskmq._workflows import purge as purging
 from taskmq.errors import InvalidArgument
 from taskmq.options import refuse_unknown
+from taskmq.policy.partition_settings import NO_MAXIMUM
 from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, LimitInfo, PartitionInfo, QueueStats, Store
+from taskmq.transport.customers import require_partition_rates
 from taskmq.transport.limit_control import SUPPORTED_STORES, ControlsLimits, ResetsPartitions
 from taskmq.transport.markers import require, supports
 
@@ -244,7 +246,13 @@ class PartitionControl(StoreUser):
     def _set_paused(self, is_paused: bool) -> None:
         self._store.pause_partition(self.queue, self.code, is_paused)
 
-    def configure(self, *, weight: int | None = None, max_running: int | EllipsisType | None = ...) -> bool:
+    def configure(
+        self,
+        *,
+        weight: int | None = None,
+        max_running: int | EllipsisType | None = ...,
+        rate: Rate | str | EllipsisType | None = ...,
+    ) -> bool:
         """Change the partition's settings, whether or not it has tasks.
 
         They replace the settings that tasks declare until ``reset`` is called, even if the partition becomes empty.
@@ -252,6 +260,7 @@ class PartitionControl(StoreUser):
         Args:
             weight: The partition's share of claims within the queue.
             max_running: The maximum number of running tasks, or None for no maximum. For parallel partitions only.
+            rate: The maximum rate of starts, such as ``"100/m"``, or None for no rate. For parallel partitions only.
 
         Returns:
             True, unless a third-party store can change only partitions that have tasks.
@@ -261,11 +270,23 @@ class PartitionControl(StoreUser):
             ConfigError: The store is RabbitMQ or a server.
 
         """
-        settings = Partition(self.code, weight, None if max_running is ... else max_running)
-        change = (self.queue, self.code, weight, 0 if max_running is None else settings.max_running)
+        settings = self._checked_settings(weight, max_running, rate)
+        change = (self.queue, self.code, weight, NO_MAXIMUM if max_running is None else settings.max_running)
         store = _limit_store(self._store, "change a partition")
-        mistaken_names.check_partition_pattern(self._store, self.queue, self.code)
+        if rate is not ... and self._store.capabilities.shares:
+            return create_or_change_partition(self._store, *change, settings.rate or NO_MAXIMUM)
         return store.change_partition(*change) or create_or_change_partition(self._store, *change)
+
+    def _checked_settings(
+        self, weight: int | None, max_running: int | EllipsisType | None, rate: Rate | str | EllipsisType | None
+    ) -> Partition:
+        settings = Partition(
+            self.code, weight, None if max_running is ... else max_running, rate=None if rate is ... else rate
+        )
+        _limit_store(self._store, "change a partition")
+        require_partition_rates(self._store, [settings])
+        mistaken_names.check_partition_pattern(self._store, self.queue, self.code)
+        return settings
 
     def reset(self) -> bool:
         """Remove the settings of ``configure``, so that those which the partition's tasks declare apply again.

@@ -193,7 +193,7 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
             without_ciphertext(without_limit_origin(own_body)),
             self.priority,
             None if now else self.run_after,
-            (partition.code, partition.weight, partition.max_running) if partition else None,
+            _partition_terms(partition) if partition else None,
             self.expires,
             self.deadline,
             self.max_attempts,
@@ -213,6 +213,12 @@ class MessageWithPriority(Message, frozen=True):
 
 def _hash(content: bytes) -> str:
     return hashlib.blake2b(content, digest_size=16).hexdigest()
+
+
+def _partition_terms(partition: Partition) -> tuple[object, ...]:
+    """Return the fields of a partition that the digest covers."""
+    terms = (partition.code, partition.weight, partition.max_running)
+    return terms if partition.rate is None else (*terms, partition.rate)
 
 
 def _terms(limit: Limit) -> tuple[object, ...]:

@@ -11,6 +11,7 @@ from dataclasses import replace
 from taskmq._actions.purges import WAITING, customers_of
 from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._utils.paging import pages_of
+from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Partition
 from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED, Find, PartitionInfo, Store
 from taskmq.transport.limit_control import ResetsPartitions
@@ -31,7 +32,7 @@ def find_partition(store: Store, queue: str, code: str, limit: int | None = 1) -
     if not complete_partitions(store, [info], 1)[0].waiting and not _has_stopped_order(store, queue, code):
         return []
     declared = _declared_settings(store, queue, code)
-    return [replace(info, weight=declared.weight or 1, max_running=declared.max_running)]
+    return [replace(info, weight=declared.weight or 1, max_running=declared.max_running, rate=declared.rate)]
 
 
 def stopped_customers(store: Store, queue: str, stopped_partitions: Iterable[PartitionInfo]) -> list[PartitionInfo]:
@@ -46,11 +47,15 @@ def stopped_customers(store: Store, queue: str, stopped_partitions: Iterable[Par
 
 
 def create_or_change_partition(
-    store: Store, queue: str, code: str, weight: int | None, max_running: int | None
+    store: Store, queue: str, code: str, weight: int | None, max_running: int | None, rate: RateSetting = None
 ) -> bool:
     """Configure a partition, and create it if it is not live."""
     declared = _declared_settings(store, queue, code)
-    return supports(store, ResetsPartitions) and store.change_partition(queue, code, weight, max_running, declared)
+    if not supports(store, ResetsPartitions):
+        return False
+    if rate is None:
+        return store.change_partition(queue, code, weight, max_running, declared)
+    return store.change_partition(queue, code, weight, max_running, declared, rate)
 
 
 def _without_state(queue: str, code: str) -> PartitionInfo:

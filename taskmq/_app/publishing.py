@@ -50,14 +50,14 @@ def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) ->
             needs_debouncing = True
         if message.limit is not None and message.limit.budget is not None:
             has_budget = True
-        if message.customer is not None:
+        if message.customer is not None or (message.partition is not None and message.partition.rate is not None):
             has_customer = True
     if has_budget:
         require_budgets(app._enqueue_store)
     if needs_debouncing:
         batch = [for_store(message) for message in batch]
         debouncing.require_support(app._enqueue_store, batch, in_transaction=connection is not None)
-        has_customer = any(message.customer is not None for message in batch)
+        has_customer = has_customer or any(message.customer is not None for message in batch)
     if has_customer:
         customers.require_customers(app._enqueue_store, batch)
         batch = customers.for_live_workers(app._enqueue_store, batch)

@@ -335,6 +335,13 @@ def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | No
     if partition.blocked_until is not None and partition.blocked_until >= UNKNOWN:
         text = f"{subject} waits for the steps that its first task has returned{_holder(store, partition)}"
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)
+    elif partition.waits_for_rate:
+        text = (
+            f"{subject} has reached its rate of {partition.rate}; the next task may start at "
+            f"{_time(partition.blocked_until)}: taskmq partition configure {task.queue} "
+            f"{shlex.quote(partition.code)} --rate changes the rate"
+        )
+        yield Reason("partition", text, "partition_blocked", partition.blocked_until)
     elif partition.blocked_until is not None:
         text = f"{subject} is blocked {_block_cause(store, partition)}"
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)

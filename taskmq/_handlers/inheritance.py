@@ -42,8 +42,9 @@ class Heritage(NamedTuple):
             code = None if task is None else task.customer
         if code is not None:
             infos = store.partitions(delivery.queue, [code])
-            settings: dict[str, Any] = {"weight": infos[0].weight, "max_running": infos[0].max_running} if infos else {}
-            partition = Partition(code, **settings)
+            partition = Partition(code)
+            if infos:
+                partition = Partition(code, infos[0].weight, infos[0].max_running, rate=infos[0].rate)
         return cls(partition, delivery.priority, *_inherited_labels(envelope))
 
     @classmethod

@@ -402,7 +402,7 @@ class Move:
                 self.target.pause_partition(queue, info.code, True)
             if info.held_by is not None:
                 stopped.add(info.code)
-            elif (info.blocked_until or 0) > now:
+            elif (info.blocked_until or 0) > now and not info.waits_for_rate:
                 delayed.add(info.code)
         for batch in self.source.waiting([queue]) if delayed and has_checkpoints(self.target) else ():
             for message in checkpoints.suspended_messages(self.source, list(filter(ordered_partition, batch))):

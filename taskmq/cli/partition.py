@@ -126,7 +126,10 @@ def resume(target: Target, queue: str, code: str) -> None:
 @_code
 @click.option("--weight", metavar="N", type=int, help="The partition's share of claims within the queue.")
 @click.option("--max-running", metavar="N|none", help="The maximum number of running tasks.")
-def configure(target: Target, queue: str, code: str, weight: int | None, max_running: str | None) -> None:
+@click.option("--rate", metavar="RATE|none", help="The maximum rate of starts, such as 100/m.")
+def configure(
+    target: Target, queue: str, code: str, weight: int | None, max_running: str | None, rate: str | None
+) -> None:
     """Change the settings of a partition, whether or not it has tasks.
 
     They replace the settings that tasks declare until "taskmq partition reset", even if the partition becomes empty.
@@ -134,8 +137,10 @@ def configure(target: Target, queue: str, code: str, weight: int | None, max_run
     settings: dict[str, Any] = {} if weight is None else {"weight": weight}
     if max_running is not None:
         settings["max_running"] = None if max_running == "none" else click.INT(max_running)
+    if rate is not None:
+        settings["rate"] = None if rate == "none" else rate
     if not settings:
-        raise click.UsageError("pass --weight, --max-running or both")
+        raise click.UsageError("pass at least one of --weight, --max-running and --rate")
     with _open_partition(target, queue, code) as partition:
         is_idle = _is_idle(partition)
         if not partition.configure(**settings):
@@ -224,7 +229,15 @@ def _echo(partitions: list[PartitionInfo], now: int, as_json: bool, maximum: int
     if as_json:
         for partition in partitions:
             times = {"blocked_until": iso(partition.blocked_until), "waiting_since": iso(partition.waiting_since)}
-            echo_json({**asdict(partition), **times, **({"capped": True} if partition.waiting == maximum else {})})
+            rate = None if partition.rate is None else str(partition.rate)
+            echo_json(
+                {
+                    **asdict(partition),
+                    **times,
+                    "rate": rate,
+                    **({"capped": True} if partition.waiting == maximum else {}),
+                }
+            )
         return
     rows = [_row(partition, now, maximum) for partition in partitions]
     echo_table(_COLUMNS, rows, numbers=("waiting", "running", "weight", "oldest"))
@@ -242,6 +255,8 @@ def _state(partition: PartitionInfo) -> str:
         return "paused"
     if partition.held_by is not None:
         return f"held by {partition.held_by}"
+    if partition.waits_for_rate:
+        return f"at its rate ({partition.rate})"
     if partition.blocked_until is not None:
         return f"blocked until {short_time(partition.blocked_until)}"
     if partition.max_running is not None and partition.running >= partition.max_running:

@@ -34,7 +34,7 @@ from taskmq.control import (
 from taskmq.django.deferred import after_commit, pending_callbacks
 from taskmq.django.task_changes import TaskChanges
 from taskmq.options import refuse_unknown
-from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
+from taskmq.queue import Budget, Limit, QueueConfig, Rate
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Line, Store
 from taskmq.transport.queue_config import StoredConfig, change
@@ -149,12 +149,17 @@ class DjangoPartitionControl(PartitionControl):
     def _set_paused(self, is_paused: bool) -> None:
         self._app._after_commit(partial(super()._set_paused, is_paused))
 
-    def configure(self, *, weight: int | None = None, max_running: int | EllipsisType | None = ...) -> bool:
-        configure = partial(super().configure, weight=weight, max_running=max_running)
+    def configure(
+        self,
+        *,
+        weight: int | None = None,
+        max_running: int | EllipsisType | None = ...,
+        rate: Rate | str | EllipsisType | None = ...,
+    ) -> bool:
+        configure = partial(super().configure, weight=weight, max_running=max_running, rate=rate)
         if not self._app._defers_changes():
             return configure()
-        Partition(self.code, weight, None if max_running is ... else max_running)  # validates the settings
-        mistaken_names.check_partition_pattern(self._store, self.queue, self.code)
+        self._checked_settings(weight, max_running, rate)
         self._app._after_commit(configure)
         return True
 

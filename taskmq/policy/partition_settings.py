@@ -1,16 +1,27 @@
-"""Who decides a partition's weight and ``max_running`` (model.md §6).
+"""Who decides a partition's weight, ``max_running`` and rate (model.md §6).
 
-Each task may *declare* these settings, and the latest declaration applies. An operator may *override* either setting,
+Each task may *declare* these settings, and the latest declaration applies. An operator may *override* each setting,
 and that value applies until it is reset, even while the partition is empty. Declarations are recorded meanwhile, so
 that a reset restores the latest one.
 """
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Final, Literal, NamedTuple, Protocol
 
-NO_MAXIMUM = 0
-"""Stands for "no ``max_running``" where None has another meaning."""
+from taskmq.queue import Partition, Rate
+
+NO_MAXIMUM: Final = 0
+"""Stands for "no ``max_running``" or "no rate" where None has another meaning."""
+RateSetting = Rate | Literal[0] | None
+
+
+class Declared(NamedTuple):
+    """The settings that a stored task declares, as in ``Partition``. None keeps a setting."""
+
+    weight: int | None = None
+    max_running: int | None = None
+    rate: Rate | None = None
 
 
 class PartitionSettings(Protocol):
@@ -20,10 +31,13 @@ class PartitionSettings(Protocol):
     max_running: int | None
     declared_weight: int | None
     declared_max_running: int | None
+    rate: Rate | None
+    declared_rate: RateSetting
 
 
-def declare(partition: PartitionSettings, weight: int | None, max_running: int | None) -> bool:
+def declare(partition: PartitionSettings, declaration: Partition | Declared) -> bool:
     """Record the settings of a task that has become due. None keeps a setting. Return whether anything changed."""
+    weight, max_running, rate = declaration.weight, declaration.max_running, declaration.rate
     is_changed = False
     if weight is not None:
         if partition.declared_weight is None:
@@ -37,11 +51,18 @@ def declare(partition: PartitionSettings, weight: int | None, max_running: int |
         else:
             is_changed |= max_running != partition.declared_max_running
             partition.declared_max_running = max_running
+    if rate is not None:
+        if partition.declared_rate is None:
+            is_changed |= rate != partition.rate
+            partition.rate = rate
+        else:
+            is_changed |= rate != partition.declared_rate
+            partition.declared_rate = rate
     return is_changed
 
 
-def override(partition: PartitionSettings, weight: int | None, max_running: int | None) -> None:
-    """Apply an operator's settings. None keeps a setting, and ``NO_MAXIMUM`` removes the maximum."""
+def override(partition: PartitionSettings, weight: int | None, max_running: int | None, rate: RateSetting) -> None:
+    """Apply an operator's settings. None keeps a setting, and ``NO_MAXIMUM`` removes the maximum or the rate."""
     if weight is not None:
         if partition.declared_weight is None:
             partition.declared_weight = partition.weight
@@ -50,6 +71,10 @@ def override(partition: PartitionSettings, weight: int | None, max_running: int 
         if partition.declared_max_running is None:
             partition.declared_max_running = partition.max_running or NO_MAXIMUM
         partition.max_running = max_running or None
+    if rate is not None:
+        if partition.declared_rate is None:
+            partition.declared_rate = partition.rate or NO_MAXIMUM
+        partition.rate = rate or None
 
 
 def reset(partition: PartitionSettings) -> bool:
@@ -60,23 +85,25 @@ def reset(partition: PartitionSettings) -> bool:
         partition.weight = partition.declared_weight
     if partition.declared_max_running is not None:
         partition.max_running = partition.declared_max_running or None
-    partition.declared_weight = partition.declared_max_running = None
+    if partition.declared_rate is not None:
+        partition.rate = partition.declared_rate or None
+    partition.declared_weight = partition.declared_max_running = partition.declared_rate = None
     return True
 
 
 def is_overridden(partition: PartitionSettings) -> bool:
-    """Return whether an operator has set the partition's weight or ``max_running``."""
-    return partition.declared_weight is not None or partition.declared_max_running is not None
+    """Return whether an operator has set any of the partition's settings."""
+    return (partition.declared_weight, partition.declared_max_running, partition.declared_rate) != (None, None, None)
 
 
-def declared_when_lent(
-    customer: PartitionSettings | None, weight: int | None, max_running: int | None
-) -> tuple[int | None, int | None]:
+def declared_when_lent(customer: PartitionSettings | None, declaration: Partition | Declared) -> Partition | Declared:
     """Return the settings that a task declares when its order lends it. ``customer`` is None if it does not exist.
 
     The task has declared them when it became due, unless the customer was empty then. Later tasks may have declared
     others since, so it now supplies only what the customer lacks.
     """
     if customer is None:
-        return weight, max_running
-    return None, max_running if customer.max_running is None and customer.declared_max_running is None else None
+        return declaration
+    lacks_maximum = customer.max_running is None and customer.declared_max_running is None
+    lacks_rate = customer.rate is None and customer.declared_rate is None
+    return Declared(None, declaration.max_running if lacks_maximum else None, declaration.rate if lacks_rate else None)

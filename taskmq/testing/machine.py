@@ -23,6 +23,7 @@ from taskmq.debounce import for_store
 from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Debouncing, Delivery, Message
 from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Outcome, Retry, Suspend, WithLimit, Yield
+from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.testing.clock import FakeClock
@@ -101,6 +102,7 @@ versions = st.sampled_from(["", "", "v2"])
 capabilities = st.sampled_from([None, None, None, None, [("h", "")], [("g", ""), ("h", "v2")], [("h", ""), ("g", "")]])
 exclusions = st.sampled_from([(), (), (), (("h", "!"),), (("h", "!"), ("g", ""))])
 """The handler versions that a claim excludes."""
+PARTITION_RATES = [Rate(count=1, per=2), Rate.window(2, 5), Rate(count=3, per=10, burst=2)]
 
 contents = st.fixed_dictionaries(
     {
@@ -110,6 +112,7 @@ contents = st.fixed_dictionaries(
         "customer": st.sampled_from([None, "p", "p", "q"]),
         "weight": st.sampled_from([None, None, 1, 2, 5]),
         "max_running": st.sampled_from([None, None, None, 1, 2]),
+        "partition_rate": st.sampled_from([None] * 12 + PARTITION_RATES),
         "handler": handlers,
         "version": versions,
         "limit": limits,
@@ -205,6 +208,8 @@ class StoreMachine(RuleBasedStateMachine):
         if self.apart and values["limit"]:
             values["limit"] = replace(values["limit"], key=f"{values['queue']}:{values['limit'].key}")
         code, weight, max_running = values.pop("code"), values.pop("weight"), values.pop("max_running")
+        rate = values.pop("partition_rate")
+        rate = rate if self.store.capabilities.shares else None
         if not self.store.capabilities.debounce:
             values |= {"debounce": None, "key_until": values["key_until"].replace("started", "finished")}
         if values["debounce"] is not None:
@@ -215,9 +220,10 @@ class StoreMachine(RuleBasedStateMachine):
         is_ordered = bool(code and code.startswith("!"))
         if is_ordered and values["customer"] and self.store.capabilities.customers:
             partition: Partition | None = Partition(code)
-            values["customer"] = Partition(values["customer"], weight, max_running)
+            values["customer"] = Partition(values["customer"], weight, max_running, rate=rate)
         else:
-            partition = Partition(code, weight, None if is_ordered else max_running) if code else None
+            max_running, rate = (None, None) if is_ordered else (max_running, rate)
+            partition = Partition(code, weight, max_running, rate=rate) if code else None
             values["customer"] = None
         task_id = new_id()
         envelope = Envelope(headers={"call": task_id} if values["debounce"] else {})
@@ -479,6 +485,13 @@ class StoreMachine(RuleBasedStateMachine):
         """Change the settings of a partition, which may not be live."""
         if supports(self.store, ControlsLimits):
             change = (queue, code, weight, max_running)
+            assert self.store.change_partition(*change) == self.model.change_partition(*change)
+
+    @rule(queue=st.sampled_from(QUEUES), code=st.sampled_from(["p", "q"]), rate=st.sampled_from([0, *PARTITION_RATES]))
+    def change_partition_rate(self, queue: str, code: str, rate: RateSetting) -> None:
+        """Set or remove the rate of a partition, which may not be live."""
+        if self.store.capabilities.shares and supports(self.store, ResetsPartitions):
+            change = (queue, code, None, None, Partition(code), rate)
             assert self.store.change_partition(*change) == self.model.change_partition(*change)
 
     @rule(queue=st.sampled_from(QUEUES), code=st.sampled_from(["p", "q"]))

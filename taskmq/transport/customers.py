@@ -17,7 +17,7 @@ first changes.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -30,6 +30,7 @@ from taskmq.message import Message
 from taskmq.queue import Partition
 from taskmq.transport.base import Start, Store, Transport, WorkerInfo
 from taskmq.transport.limit_control import SUPPORTED_STORES
+from taskmq.transport.limit_encoding import rate_in
 
 log = logging.getLogger("taskmq")
 
@@ -39,8 +40,15 @@ WORKER_CHECK_INTERVAL = 5.0
 _checks: WeakKeyDictionary[Store, tuple[float, bool]] = WeakKeyDictionary()
 
 
+def require_partition_rates(store: Transport, partitions: Iterable[Partition | None]) -> None:
+    """Raise InvalidArgument if a partition has a rate that the store would ignore."""
+    if not store.capabilities.shares and any(partition and partition.rate for partition in partitions):
+        raise InvalidArgument(f"the store {store.name} does not support the rate of a partition; {SUPPORTED_STORES} do")
+
+
 def require_customers(store: Transport, messages: Sequence[Message]) -> None:
-    """Raise InvalidArgument if a message has a customer that the store would ignore."""
+    """Raise InvalidArgument if a message has a customer, or a partition's rate, that the store would ignore."""
+    require_partition_rates(store, (message.customer or message.partition for message in messages))
     if not store.capabilities.customers and any(message.customer is not None for message in messages):
         raise InvalidArgument(
             f"the store {store.name} does not support partition together with ordered_by, debounce or "
@@ -49,12 +57,13 @@ def require_customers(store: Transport, messages: Sequence[Message]) -> None:
 
 
 def stored_partitions(
-    code: str | None, customer: str | None, weight: int | None, max_running: int | None
+    code: str | None, customer: str | None, weight: int | None, max_running: int | None, rate: str | None = None
 ) -> dict[str, Any]:
     """Return the fields of the message of a stored task. The settings are those of its customer, if it has one."""
-    if code is not None and customer is not None:
-        return {"partition": Partition(code), "customer": Partition(customer, weight, max_running)}
-    return {"partition": None if code is None else Partition(code, weight, max_running)}
+    if code is None:
+        return {"partition": None}
+    settings = Partition(customer or code, weight, max_running, rate=rate_in(rate))
+    return {"partition": settings} if customer is None else {"partition": Partition(code), "customer": settings}
 
 
 def keep_partition_settings(store: Store, ticks: Sequence[Message]) -> Sequence[Message]:
@@ -71,7 +80,10 @@ def keep_partition_settings(store: Store, ticks: Sequence[Message]) -> Sequence[
     live_partitions = store.partitions(ticks[-1].queue, [declared.code], limit=1)
     if not live_partitions:
         return ticks
-    missing_settings = Partition(declared.code, None, None if live_partitions[0].max_running else declared.max_running)
+    max_running = None if live_partitions[0].max_running else declared.max_running
+    missing_settings = Partition(
+        declared.code, None, max_running, rate=None if live_partitions[0].rate else declared.rate
+    )
     return [replace(tick, **{field: missing_settings}) if getattr(tick, field) == declared else tick for tick in ticks]
 
 

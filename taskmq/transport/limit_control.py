@@ -8,6 +8,7 @@ from typing import Protocol, runtime_checkable
 
 from taskmq.errors import InvalidArgument
 from taskmq.policy import key_rate
+from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Limit, Partition
 from taskmq.transport.base import LimitInfo, Transport
 from taskmq.transport.inspection import Backlog
@@ -53,9 +54,18 @@ class ResetsPartitions(Protocol):
     """A store that keeps the settings of ``change_partition`` until they are reset (policy/partition_settings.py)."""
 
     def change_partition(
-        self, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None = None
+        self,
+        queue: str,
+        code: str,
+        weight: int | None,
+        max_running: int | None,
+        declared: Partition | None = None,
+        rate: RateSetting = None,
     ) -> bool:
-        """Like ``ControlsLimits.change_partition``. With ``declared``, first create a missing partition from it."""
+        """Like ``ControlsLimits.change_partition``. With ``declared``, first create a missing partition from it.
+
+        ``rate`` is passed only to a store with the capability ``shares``, and 0 removes the rate.
+        """
         ...
 
     def reset_partition(self, queue: str, code: str) -> bool:

@@ -50,6 +50,16 @@ def with_terms(key: str, text: str, cost: int = 0) -> Limit:
     return Limit(key, n or None, rate, Budget(budget[0], budget[1] / 1000), cost)
 
 
+def rate_terms(rate: Rate | None) -> str | None:
+    """Return the stored form of a partition's rate, which is that of a limit with only this rate."""
+    return None if rate is None else f"0,{rate.count},{rate.per_us},{rate.burst or 0}"
+
+
+def rate_in(text: str | None) -> Rate | None:
+    """Return the rate that ``rate_terms`` has encoded."""
+    return with_terms("partition", text).pace if text else None
+
+
 def join(limit: Limit) -> tuple[str, int]:
     """Return the key and number to store for a limit."""
     text = short_terms(limit)

@@ -75,11 +75,16 @@ def _limit_paused(paused: bool) -> Do:
 
 
 def _configure_partition(context: PageContext, form: Mapping[str, str]) -> bool:
-    """Change a partition's weight, and its ``max_running`` if the form has that field. An empty field removes it."""
+    """Change a partition's weight, and those of its other settings that the form has.
+
+    An empty ``max_running`` removes the maximum. An empty rate keeps the rate, and "none" removes it.
+    """
     settings: dict[str, Any] = {"weight": number_of(form.get("weight", "").strip(), "the weight", 1, MAX_WEIGHT)}
     if "max_running" in form:
         text = form["max_running"].strip()
         settings["max_running"] = number_of(text, "the maximum of running tasks", 1, MAX_COUNT) if text else None
+    if rate := form.get("rate", "").strip():
+        settings["rate"] = None if rate == "none" else rate
     return context.app.partition(context.queue(_queue(form)).name, _code(form)).configure(**settings)
 
 

@@ -195,7 +195,7 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             for partition in stopped
             if LONG_BLOCK < (partition.blocked_until or 0) - facts.now < UNKNOWN - facts.now
         ]
-        blocked = [partition for partition in blocked if partition.waiting]
+        blocked = [partition for partition in blocked if partition.waiting and not partition.waits_for_rate]
         if blocked:
             longest = max(partition.blocked_until or 0 for partition in blocked) - facts.now
             problem = (

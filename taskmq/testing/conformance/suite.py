@@ -52,6 +52,7 @@ FAMILIES = (
         "customers",
         "mixed_tasks",
         "shares",
+        "partition_rates",
         "budgets",
         "limit_control",
         "limit_rules",

@@ -29,7 +29,7 @@ _FAMILIES = {
     CLOCK: "delays retries leases poison expiry",
     NO_RECORDS: "results progress cancel inspect listings stats watch missed dead_letters control",
     NO_GLOBAL_RULES: "gates queued rates limits key_rates key_turns parking partition_limits capabilities turns "
-    "fairness crowds customers mixed_tasks shares "
+    "fairness crowds customers mixed_tasks shares partition_rates "
     "budgets limit_control limit_rules",
     NO_RUNS: "runs batches",
     f"a broker cannot replace a waiting task; {SUPPORTING_STORES}": "debounce",

@@ -406,6 +406,8 @@ class MemoryInspect(MemoryWorkflows):
             waiting=len(partition.ready) + partition.retrying_or_parked + (lent is not None and not is_lent_running),
             running=len(partition.running) + is_lent_running,
             max_running=partition.max_running,
+            rate=partition.rate,
+            waits_for_rate=partition.rate is not None and partition.has_idle_block(),
             blocked_until=partition.blocked_until,
             paused=partition.paused,
             held_by=partition.held_by,

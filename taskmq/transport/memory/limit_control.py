@@ -8,6 +8,7 @@ from itertools import islice
 
 from taskmq.policy import partition_settings
 from taskmq.policy.limits import UNTIL_RESUMED
+from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Partition
 from taskmq.transport.inspection import Backlog, LimitInfo
 from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
@@ -74,10 +75,16 @@ class MemoryLimitControl(MemoryInspect):
             self._work.notify_all()
 
     def change_partition(
-        self, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None = None
+        self,
+        queue: str,
+        code: str,
+        weight: int | None,
+        max_running: int | None,
+        declared: Partition | None = None,
+        rate: RateSetting = None,
     ) -> bool:
         def override(partition: PartitionRecord) -> bool:
-            partition_settings.override(partition, weight, max_running)
+            partition_settings.override(partition, weight, max_running, rate)
             return True
 
         return self._change_settings(queue, code, override, declared)
@@ -98,9 +105,10 @@ class MemoryLimitControl(MemoryInspect):
             partition = record.partitions.get(code)
             if partition is None and declared is not None:
                 partition = record.partition_for(code)
-                partition_settings.declare(partition, declared.weight, declared.max_running)
+                partition_settings.declare(partition, declared)
             is_changed = partition is not None and change(partition)
             if partition is not None and is_changed:
+                record.end_idle_block(partition)
                 record.recheck_fronts(partition)
                 record.update_eligibility(partition)
             record.finish_operation()

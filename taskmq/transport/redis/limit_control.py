@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Limit, Partition
 from taskmq.transport.base import Backlog, LimitInfo
 from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
-from taskmq.transport.limit_encoding import with_terms
+from taskmq.transport.limit_encoding import rate_terms, with_terms
 from taskmq.transport.limit_rules import StoredDefinitions, rules_in
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import PARTITION, RedisInspect
@@ -135,12 +136,19 @@ class RedisLimitControl(RedisInspect):
             self._run(DEFINE_LIMITS, "refresh", key, refill_time, key_group=key_group, idempotent=True)
 
     def change_partition(
-        self, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None = None
+        self,
+        queue: str,
+        code: str,
+        weight: int | None,
+        max_running: int | None,
+        declared: Partition | None = None,
+        rate: RateSetting = None,
     ) -> bool:
         if declared is None and not self._runner.command("EXISTS", self._at_queue(queue).of_queue("state", queue)):
             return False
-        declared_values = () if declared is None else (declared.weight, declared.max_running)
-        settings = ("" if value is None else value for value in (weight, max_running, *declared_values))
+        declared_values = () if declared is None else (declared.weight, declared.max_running, rate_terms(declared.rate))
+        values = (weight, max_running, rate_terms(rate) if rate else rate, *declared_values)
+        settings = ("" if value is None else value for value in values)
         return bool(
             self._run(PARTITION, "change", queue, code, *settings, key_group=self._key_group(queue), idempotent=True)
         )

@@ -27,8 +27,10 @@ from typing import Any, TypeVar
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.partition_fairness import IDLE_BLOCK
+from taskmq.queue import Rate
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Find, Found, Line, Order, PartitionInfo
+from taskmq.transport.limit_encoding import rate_in
 from taskmq.transport.listing import (
     Moment,
     Place,
@@ -229,9 +231,10 @@ class RedisListings(RedisInspect):
     def _read_partitions(self, queue: str, codes: Sequence[bytes]) -> Iterator[tuple[PartitionInfo, bool]]:
         keys = self._at_queue(queue)
         lines = [keys.partition(queue, code) for code in codes]
-        encoded_states, *replies = self._commands(
+        encoded_states, details, *replies = self._commands(
             [
                 ("HMGET", keys.of_queue("flows", queue), *codes),
+                ("HMGET", keys.of_queue("details", queue), *codes),
                 *(("ZCARD", line) for line in lines),
                 *(("ZRANGE", line, 0, 0, "WITHSCORES") for line in lines),
             ]
@@ -242,9 +245,11 @@ class RedisListings(RedisInspect):
         head_records = dict(
             zip(head_ids, self._read_records([(queue, head.decode()) for head in head_ids], HEADER_BYTES), strict=True)
         )
+        rates = dict(zip(codes, map(_rate_in_details, details), strict=True))
         for code, flow, waiting, head, text in zip(codes, flows, replies, heads, encoded_states, strict=False):
             if not waiting and (text is None or flow.has_idle_block):
                 continue
+            rate = rates[code] if flow.has_details else None
             record = head_records.get(head)
             name = code.decode()
             is_lent = flow.runs_first and record is not None and b"u" in record.cold  # lua/include/customers.lua
@@ -260,6 +265,8 @@ class RedisListings(RedisInspect):
                     customer=record.strings.get(b"c") if record is not None and name.startswith("!") else None,
                     is_configured=flow.is_configured,
                     max_running=flow.max_running,
+                    rate=rate,
+                    waits_for_rate=rate is not None and flow.has_idle_block,
                     blocked_until=flow.blocked_until,
                     paused=flow.paused,
                     held_by=flow.held_by,
@@ -355,19 +362,25 @@ def _record(text: bytes, maximum: int | None) -> Record | None:
     return Record(b"\n".join(lines[:3]) + b"\n\n\n") if len(lines) == 4 else None
 
 
+def _rate_in_details(text: bytes | None) -> Rate | None:
+    """Return the rate in a partition's details (lua/include/details.lua)."""
+    return next((rate_in(field[1:].decode()) for field in (text or b"").split(b"\t") if field.startswith(b"r")), None)
+
+
 class PartitionState:
     """A partition's decoded state (lua/include/format.lua). A partition without stored state has the defaults."""
 
     def __init__(self, text: bytes | None) -> None:
         # ``_parked`` is the first parked task and ``_run`` the running tasks, each as "score member".
         numbers, held_by, self._parked, self._run = (text or b"0,0,1,,0,,,0,0;;;").decode().split(";", 3)
-        _, _, weight, maximum, retrying_or_parked, blocked, blocked_seq, paused, running = numbers.split(",")
+        _, tag, weight, maximum, retrying_or_parked, blocked, blocked_seq, paused, running = numbers.split(",")
         self.weight, self.retrying_or_parked, self.running = int(weight), int(retrying_or_parked), int(running)
         self.max_running = int(maximum) if maximum else None
         self.blocked_until = int(blocked) if blocked else None
         self.has_idle_block = blocked_seq == encode_number(IDLE_BLOCK)
         self.paused = paused == "1"
         self.is_configured = weight.startswith("0")
+        self.has_details = self.is_configured or (tag.startswith("0") and tag != "0")
         self.held_by = held_by or None
         self.runs_first = bool(self._run)
         """Whether the partition is ordered and its first task is running."""

@@ -29,8 +29,8 @@ from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport.backlogs import ReadyTask
 from taskmq.transport.base import Settlement
 from taskmq.transport.customers import stored_partitions
+from taskmq.transport.limit_encoding import rate_terms, with_terms
 from taskmq.transport.limit_encoding import terms as terms_of
-from taskmq.transport.limit_encoding import with_terms
 from taskmq.transport.queue_config import StoredConfig
 from taskmq.transport.task_info import decode_result, envelope_fields
 from taskmq.transport.transfer import key_fields, tags_of
@@ -172,6 +172,8 @@ def _special_header(message: Message, string_fields: bytes) -> bytes:
         string_fields += b"\tp" + partition.code.encode()
         if message.customer is not None:
             string_fields += b"\tc" + message.customer.code.encode()
+        if settings.rate is not None:
+            string_fields += f"\ts{rate_terms(settings.rate)}".encode()
     if message.key is not None:
         # The key's lifetime: 0 as long as the record, 1 until the task finishes, 2 until its TTL expires.
         mode = 2 if message.key_ttl is not None else 0 if message.key_until == "retention" else 1
@@ -345,7 +347,7 @@ class Record:
     the partition's weight and max_running, l the limit's slots or cost, and k the key's lifetime.
 
     ``strings`` has the strings by letter: h handler, v version, q queue, p partition, k idempotency key, l limit key, r
-    the limit's terms, g tags, and c customer.
+    the limit's terms, g tags, c customer, and s the partition's rate.
     """
 
     __slots__ = ("body", "cold", "head", "outcome", "progress", "strings", "worker")
@@ -419,7 +421,9 @@ class Record:
             body=self.body,
             priority=self.priority,
             run_after=Moment(self.available_at(), relative=False),
-            **stored_partitions(strings.get(b"p"), strings.get(b"c"), cold.get(b"w"), cold.get(b"n")),
+            **stored_partitions(
+                strings.get(b"p"), strings.get(b"c"), cold.get(b"w"), cold.get(b"n"), strings.get(b"s")
+            ),
             expires=_absolute(cold.get(b"e")),
             deadline=_absolute(cold.get(b"d")),
             max_attempts=cold.get(b"m", DEFAULT_MAX_ATTEMPTS),

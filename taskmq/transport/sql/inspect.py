@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from taskmq._utils import envelope
+from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Partition, QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState, state_in_wait
 from taskmq.transport import reordering
@@ -155,10 +156,16 @@ class SqlInspect(SqlLimits, SqlWorkers, SqlSamples, SqlTransfer, SqlPurge, SqlEn
         return self._engine.write(lambda session: queue_admin.delete(session, queue), long=True)
 
     def change_partition(
-        self, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None = None
+        self,
+        queue: str,
+        code: str,
+        weight: int | None,
+        max_running: int | None,
+        declared: Partition | None = None,
+        rate: RateSetting = None,
     ) -> bool:
         is_live = self._engine.write(
-            lambda session: control.change_partition(session, queue, code, weight, max_running, declared)
+            lambda session: control.change_partition(session, queue, code, weight, max_running, declared, rate)
         )
         self._engine.signal()
         return is_live

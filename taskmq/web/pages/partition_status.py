@@ -133,6 +133,8 @@ def _own_status(
         if not partition.running and not partition.waiting:
             return Status("No waiting or running tasks")
         return Status("Running") if partition.running and (partition.ordered or not partition.waiting) else None
+    if partition.waits_for_rate:
+        return Status("At its rate", "warn", f"it may start {partition.rate}; raise the rate in its settings")
     if partition.blocked_until >= UNKNOWN:
         return Status("Waiting for steps")
     return Status(f"Retry at {clock(partition.blocked_until, context.zone, context.now)}")

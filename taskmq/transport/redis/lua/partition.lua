@@ -1,7 +1,7 @@
 -- Pause, resume, change or reset a partition, release it from the dead letter that holds it, or skip its head.
 --
--- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight and 7 max_running, each "" to keep it;
---        to create it first if it is missing, 8 its declared weight and 9 its declared max_running, each "" for none
+-- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight, 7 max_running and 8 rate, each "" to keep it and "0" to
+--        remove it; to create it first if it is missing, 9 to 11 the same as its tasks declare them, each "" for none
 -- reply  1, or 0 if there was nothing to do
 
 local queue = load_queue(ARGV[4])
@@ -17,13 +17,15 @@ if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
   touch(queue, partition)
   update_eligibility(queue, partition)
 elseif ARGV[3] == 'change' then
-  local is_created = not partition.exists and ARGV[8]
+  local is_created = not partition.exists and ARGV[9]
   if is_created then
     partition = partition_or_new(queue, ARGV[5])
-    partition_settings.declare(queue, partition, {weight = tonumber(ARGV[8]), max_running = tonumber(ARGV[9])})
+    local numbers = {weight = tonumber(ARGV[9]), max_running = tonumber(ARGV[10])}
+    partition_settings.declare(queue, partition, numbers, ARGV[11] ~= '' and ARGV[11])
   end
   if partition.exists or is_created then
-    partition_settings.override(queue, partition, tonumber(ARGV[6]), tonumber(ARGV[7]))
+    local rate = ARGV[8] ~= '' and (ARGV[8] == '0' and '' or ARGV[8])
+    partition_settings.override(queue, partition, tonumber(ARGV[6]), tonumber(ARGV[7]), rate)
     limits.recheck_fronts(queue, partition)
     update_eligibility(queue, partition)
   else

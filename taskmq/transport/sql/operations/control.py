@@ -13,6 +13,7 @@ from taskmq._utils.ids import is_step
 from taskmq.policy import partition_settings
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.order import SEQ, sort_key
+from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Partition
 from taskmq.state import TaskState
 from taskmq.transport.aborted import SKIPPED
@@ -24,7 +25,7 @@ from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.retention import DELETE_RECORDS, delete_records
 from taskmq.transport.sql.operations.workflows import count_again
-from taskmq.transport.sql.rows import DeadLetter, KeyRow, PartitionRow, Position, QueueRow, TaskRow
+from taskmq.transport.sql.rows import DeadLetter, KeyRow, PartitionRow, Position, QueueRow, TaskRow, declared_by
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import in_namespace
 
@@ -35,17 +36,17 @@ WHERE h.id IN @ids AND h.state={FAILED} AND {in_namespace("h")}
 """
 DEAD_LETTER = f"""
 SELECT seq, available_at, q.name, h.queue_id, code, pweight, pmax, priority, handler_id, handler, version,
-  limit_key, limit_n, idem_key, key_mode, digest, state, replays, customer
+  limit_key, limit_n, idem_key, key_mode, digest, state, replays, customer, prate
 FROM taskmq_history h JOIN taskmq_queues q USING (queue_id) WHERE h.id=:id AND h.state<>{SUCCEEDED}
   AND {in_namespace("h")}
 """
 REVIVE = """
 INSERT INTO taskmq_tasks(seq, id, queue_id, state, lane, priority, aging_us, available_at, code, pweight, pmax, epoch,
   max_attempts, replays, created_at, retention, handler, handler_id, version, limit_key, limit_n, idem_key, key_mode,
-  digest, tags, attempt_log, body, customer)
+  digest, tags, attempt_log, body, customer, prate)
 SELECT :seq, id, :queue, :state, :lane, priority, :aging, :available_at, code, pweight, pmax, epoch, max_attempts,
   replays+1, created_at, retention, handler, :handler, version, limit_key, limit_n, idem_key, key_mode, digest,
-  tags, attempt_log, body, customer FROM taskmq_history WHERE id=:id
+  tags, attempt_log, body, customer, prate FROM taskmq_history WHERE id=:id
 """
 HELD_PARTITIONS = f"""
 SELECT held_by, q.name, f.code FROM taskmq_history h JOIN taskmq_flows f ON f.queue_id=h.queue_id AND f.code=h.code
@@ -149,7 +150,7 @@ def enter_again(
     handler_id = queue_state.handler(dead.handler, dead.version, limit is not None)
     key = (*sort_key(queue_state.row.aging_us, dead.priority, available_at, seq), handler_id)
     queue_state.count(handler_id, dead.priority, into=COUNT_READY)
-    state = queue_state.enter(partition, key, dead.pweight, dead.pmax, limit, customer=dead.customer)
+    state = queue_state.enter(partition, key, declared_by(dead), limit, customer=dead.customer)
     move_from_history(
         session,
         task_id,
@@ -206,16 +207,23 @@ def pause_partition(session: Session, queue: str, code: str, paused: bool) -> No
 
 
 def change_partition(
-    session: Session, queue: str, code: str, weight: int | None, max_running: int | None, declared: Partition | None
+    session: Session,
+    queue: str,
+    code: str,
+    weight: int | None,
+    max_running: int | None,
+    declared: Partition | None,
+    rate: RateSetting,
 ) -> bool:
     """Change the given settings of a partition. Return False if it is not live and ``declared`` is None."""
     with locked_queues(session, [queue], new=declared is not None) as queue_states:
         partition = _partition(queue_states[queue], code) if queue in queue_states else None
         if partition is None and declared is not None:
             partition = queue_states[queue].partition_for(code, session.spare_flow_id())
-            partition_settings.declare(partition, declared.weight, declared.max_running)
+            partition_settings.declare(partition, declared)
         if partition is not None:
-            partition_settings.override(partition, weight, max_running)
+            partition_settings.override(partition, weight, max_running, rate)
+            partition.end_idle_block()
             partition.dirty = True
             queue_states[queue].recheck_fronts(partition)
             queue_states[queue].update_eligibility(partition)
@@ -228,6 +236,7 @@ def reset_partition(session: Session, queue: str, code: str) -> bool:
         partition = _partition(queue_states[queue], code) if queue in queue_states else None
         is_reset = partition is not None and partition_settings.reset(partition)
         if partition is not None and is_reset:
+            partition.end_idle_block()
             partition.dirty = True
             queue_states[queue].recheck_fronts(partition)
             queue_states[queue].update_eligibility(partition)

@@ -26,9 +26,10 @@ from taskmq.message import HERE, Message
 from taskmq.message import available_at as begins_at
 from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.order import sort_key
+from taskmq.policy.partition_settings import Declared
 from taskmq.transport.base import Receipt
 from taskmq.transport.debouncing import held_until_started
-from taskmq.transport.limit_encoding import join
+from taskmq.transport.limit_encoding import join, rate_terms
 from taskmq.transport.sql.constants import (
     COUNT_READY,
     COUNT_SCHEDULED,
@@ -206,8 +207,7 @@ def _accept(queue_state: QueueState, message: Message, seq: int, now: int) -> Ne
         key = (*sort_key(row.aging_us, message.priority, available_at, seq), handler_id)
         lane, kind = queue_state.lane_of(partition_row, handler_id), COUNT_READY
         settings, customer = message.customer or partition, message.customer.code if message.customer else None
-        weight, max_running = (settings.weight, settings.max_running) if settings else (None, None)
-        state = queue_state.enter(partition_row, key, weight, max_running, message.limit, customer=customer)
+        state = queue_state.enter(partition_row, key, settings or Declared(), message.limit, customer=customer)
     queue_state.count(handler_id, message.priority, into=kind)
     return new_task(row, message, seq, Position(lane, state, handler_id), available_at, now)
 
@@ -253,6 +253,7 @@ def new_task(
         origin.epoch,
         origin.attempts,
         message.customer.code if message.customer else None,
+        rate_terms(settings.rate) if settings else None,
     )
 
 

@@ -21,7 +21,7 @@ from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR, key_fields, tag
 
 COLUMNS = (
     *("seq", "id", "handler", "version", "body", "priority", "available_at", "code", "pweight", "pmax", "key_mode"),
-    "customer",
+    *("customer", "prate"),
     *("expires_at", "deadline_at", "max_attempts", "limit_key", "limit_n", "retention", "tags", "created_at", "epoch"),
     *("attempts", "batch"),
 )
@@ -82,7 +82,7 @@ def _to_message(row: Mapping[str, Any], now: int) -> Message:
         body=row["body"].encode(),
         priority=row["priority"],
         run_after=Moment(row["available_at"], relative=False),
-        **stored_partitions(row["code"], row["customer"], row["pweight"], row["pmax"]),
+        **stored_partitions(row["code"], row["customer"], row["pweight"], row["pmax"], row["prate"]),
         expires=_absolute_moment(row["expires_at"]),
         deadline=_absolute_moment(row["deadline_at"]),
         max_attempts=row["max_attempts"],

@@ -26,7 +26,7 @@ EXPIRY = ("expires_at", "taskmq_tasks", f"expires_at IS NOT NULL AND state<>{RUN
 PARTITION_ROW = (
     "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
     "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running, has_customers, lent_seq, "
-    "places, granted, durations"
+    "places, granted, durations, rate, declared_rate, rate_usage"
 )
 """The columns of ``rows.PartitionRow``."""
 QUEUE_TURNS = "share, durations, granted, set_aside"

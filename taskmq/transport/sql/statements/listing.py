@@ -22,6 +22,7 @@ from taskmq.policy import claim
 from taskmq.policy.partition_fairness import IDLE_BLOCK
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import MAX_COUNTED, Line, Order, PartitionInfo
+from taskmq.transport.limit_encoding import rate_in
 from taskmq.transport.listing import Moment, Place, Turn, cursor, decode_cursor, head_of, in_turn, invalid_cursor, page
 from taskmq.transport.sql.constants import DUE, ELIGIBLE_IN_AGING, FAILED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.rows import stored_clocks
@@ -72,7 +73,8 @@ _OF_SEQS = f"SELECT {_ENTRY} FROM taskmq_tasks WHERE seq IN #seqs"
 
 # A partition that is kept only for its past has an idle block and no head.
 _PARTITIONS = f"""SELECT code, flow_id, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3,
-  hseq, pseq, p1, p2, h2, started_seq, coalesce(declared_weight, declared_max_running), lent_seq
+  hseq, pseq, p1, p2, h2, started_seq, rate, blocked_seq,
+  coalesce(declared_weight, declared_max_running, length(declared_rate)), lent_seq
 FROM taskmq_flows WHERE queue_id=:queue_id
   AND (blocked_seq IS NULL OR blocked_seq<>{IDLE_BLOCK} OR hseq IS NOT NULL)"""
 _STOPPED = f" AND elig=0 AND ({STOPPED})"
@@ -322,6 +324,8 @@ class Listings:
                 held_by=held_by,
                 worker=worker,
                 customer=customer if code.startswith("!") else None,
+                rate=rate_in(row[-4]),
+                waits_for_rate=row[-4] is not None and row[-3] == IDLE_BLOCK,
                 is_configured=row[-2] is not None,
                 head=head_id,
                 since=head_since,

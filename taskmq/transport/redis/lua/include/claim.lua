@@ -103,6 +103,10 @@ local function new_view(candidate, partition, read)
     given = 0, read = read, tag_priority = partition.tag_priority, places = partition.places
   }
   if candidate.q.share == 'time' then view.durations, view.running = partition.durations, partition.running end
+  if partition.rate then
+    local tokens = limits.partition_rate.tokens(partition)
+    view.room, view.parking_room = min(view.room or tokens, tokens), limits.partition_rate.parking_tokens(partition)
+  end
   if candidate.q.limited and details.of(candidate.q, partition).granted then
     view.read, view.forget_granted = granted_tasks.reorder(candidate.q, partition, read, candidate.runs)
   end
@@ -161,6 +165,20 @@ local function read_ahead(view)
   load_tasks(ids)
 end
 
+-- Park the head of a view that has left the heap, unless its rate makes it stall (policy/partition_rate.py).
+local function park_head(candidate, view)
+  if view.parking_room == 0 then
+    view.is_stalled = true
+    return
+  end
+  view.at, view.parking_room = view.at + 1, view.parking_room and view.parking_room - 1
+  candidate.parked[#candidate.parked + 1] = {view, view.at}
+  if not view.ordered then
+    read_ahead(view)
+    compete(candidate, view)
+  end
+end
+
 -- ── the interface for `choose` ──
 
 local Candidate = {}
@@ -181,12 +199,7 @@ function Candidate.best(candidate)
       return false
     end
     pop(candidate)
-    view.at = view.at + 1
-    candidate.parked[#candidate.parked + 1] = {view, view.at}
-    if not view.ordered then
-      read_ahead(view)
-      compete(candidate, view)
-    end
+    park_head(candidate, view)
     view = first_view(candidate)
   end
   if view then candidate.band = candidate.aging and 0 or tonumber(priority_in(view.members[view.at + 1])) end
@@ -327,13 +340,17 @@ function write_back(candidate)
   for i = 0, #candidate.views do
     local view = candidate.views[i]
     if i == 0 then view = candidate.plain end
-    if view and view.at > 0 then
+    if view and (view.at > 0 or view.is_stalled) then
       local partition = view.f
       if not partition.plain then
         partition.tag, partition.tag_priority, partition.places = view.tag, view.tag_priority, view.places
         partition.durations = view.durations or partition.durations
       end
       if view.forget_granted then view.forget_granted(view.members, view.at) end
+      if partition.rate then limits.partition_rate.count_claim(partition, view.taken, view.at - view.taken) end
+      if view.is_stalled then
+        block(queue, partition, limits.partition_rate.parking_opens_at(partition), Clocks.IDLE_BLOCK)
+      end
       update_eligibility(queue, partition)
     end
   end

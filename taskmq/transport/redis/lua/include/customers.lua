@@ -63,18 +63,21 @@ end
 
 -- Record the settings of a task that has become due, if its customer exists.
 function customers.declare(queue, task)
-  if not (task.numbers.weight or task.numbers.max_running) then return end
+  if not (task.numbers.weight or task.numbers.max_running or task.texts.partition_rate) then return end
   local customer = get_partition(queue, task.texts.customer)
   if not customer.exists then return end
-  partition_settings.declare(queue, customer, task.numbers)
+  partition_settings.declare(queue, customer, task.numbers, task.texts.partition_rate)
   update_eligibility(queue, customer)
 end
 
 -- Port of declared_when_lent in policy/partition_settings.py.
-local function declared_when_lent(customer, numbers)
-  if not customer.exists then return numbers end
-  local has_maximum = customer.max_running or (customer.declared and customer.declared.max_running)
-  return has_maximum and NONE or {max_running = numbers.max_running}
+local function declared_when_lent(customer, task)
+  if not customer.exists then return nil end
+  local declared = customer.declared or NONE
+  return {
+    max_running = not (customer.max_running or declared.max_running) and task.numbers.max_running,
+    rate = not (customer.rate or declared.rate) and task.texts.partition_rate
+  }
 end
 
 local function lend(queue, order)
@@ -83,7 +86,7 @@ local function lend(queue, order)
   leave(queue, task, order)
   ordered.add_running(order, ready_score(queue, task), ready_member(task))
   set(task, 'lent', 1)
-  enter(queue, task, declared_when_lent(get_partition(queue, task.texts.customer), task.numbers))
+  enter(queue, task, declared_when_lent(get_partition(queue, task.texts.customer), task))
 end
 
 -- Lend and recall the heads of the orders that this call has changed.

@@ -5,10 +5,13 @@
 --                g  a ready member: an entry of `granted`, in order (granted_tasks.lua)
 --                d  "estimate measured_at": its `durations` (time_share.lua)
 --                k  "estimate key": an entry of `durations.by_key`, in order
+--                r  its `rate`; R  the rate that its tasks have declared, or "", while an operator has set `rate`
+--                u  "booked parking_booked": its `rate_usage` (partition_rate.lua)
+--                w  "size,period starts,last": one of the windows of `rate_usage`
 --                q  "estimate unpartitioned_starts": the queue's `durations`, only for the code ""
 --
 -- A leading 0 in a partition's tag (format.lua) says that it has details. An earlier version drops that mark when it
--- changes the partition, which then continues without them.
+-- changes the partition, which then continues without them unless an operator has configured it.
 
 local details = {}
 
@@ -28,6 +31,16 @@ function details.load(queue, partition)
       partition.durations = {estimate = tonumber(first), measured_at = tonumber(second), by_key = {}}
     elseif letter == 'k' then
       table.insert(partition.durations.by_key, {key = second, estimate = tonumber(first)})
+    elseif letter == 'r' then
+      partition.rate = value
+    elseif letter == 'R' and partition.declared then
+      partition.declared.rate = value
+    elseif letter == 'u' then
+      partition.rate_usage = {running = 0, booked = tonumber(first), parking_booked = tonumber(second), windows = {}}
+    elseif letter == 'w' then
+      local size, period, starts, last = match(value, '^(%d+),(%d+) (%d+),(%d+)$')
+      partition.rate_usage.windows[first] =
+        {size = tonumber(size), period = tonumber(period), starts = tonumber(starts), last = tonumber(last)}
     elseif letter == 'q' then
       partition.queue_durations = {estimate = tonumber(first), unpartitioned_starts = tonumber(second)}
     end
@@ -49,6 +62,14 @@ function details.text(partition)
     fields[#fields + 1] = format('\td%d %d', durations.estimate, durations.measured_at)
     for _, entry in ipairs(durations.by_key) do fields[#fields + 1] = format('\tk%d ', entry.estimate) .. entry.key end
   end
+  if partition.rate then fields[#fields + 1] = '\tr' .. partition.rate end
+  if partition.declared and partition.declared.rate then fields[#fields + 1] = '\tR' .. partition.declared.rate end
+  if partition.rate_usage then
+    fields[#fields + 1] = format('\tu%d %d', partition.rate_usage.booked, partition.rate_usage.parking_booked)
+    for name, window in pairs(partition.rate_usage.windows) do
+      fields[#fields + 1] = format('\tw%s %d,%d', name, window.starts, window.last)
+    end
+  end
   if queue_durations then
     fields[#fields + 1] = format('\tq%d %d', queue_durations.estimate, queue_durations.unpartitioned_starts)
   end
@@ -57,7 +78,11 @@ end
 
 -- Write the details of a partition if they have changed. Returns whether it has any.
 function details.save(queue, partition)
-  if not (partition.stored_details or partition.places or partition.granted or partition.durations) then return false end
+  if not (partition.stored_details or partition.places or partition.granted or partition.durations or partition.rate
+    or partition.declared)
+  then
+    return false
+  end
   local text = details.text(partition)
   if text ~= (partition.stored_details or '') then
     local key = queue_key('details', queue.name)

@@ -30,7 +30,8 @@ function fast_partitions.command_for(batch, ARGV, position)
   if code == '' or ARGV[position + 3] ~= ';;' or ARGV[position + 5] ~= '' or ARGV[position + 7] ~= '' then
     return nil
   end
-  if not match(ARGV[position + 2], pattern.NO_PARTITION_SETTINGS) then return nil end
+  local text = ARGV[position + 2]
+  if not match(text, pattern.NO_PARTITION_SETTINGS) or match(text, pattern.PARTITION_RATE) then return nil end
   local command = batch.commands[code]
   if not command then
     command = {'ZADD', object_key('part', batch.name, code), nil, nil}

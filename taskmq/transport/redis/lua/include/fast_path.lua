@@ -30,7 +30,7 @@
 --     limit                   a message has a limit
 --     some_in_partitions      some messages have a partition and others none
 --     first_partition         the queue has no partition yet
---     partition_settings      a message sets its partition's weight or max_running
+--     partition_settings      a message sets its partition's weight, max_running or rate
 --     new_head                a message is more urgent than the first task of its partition
 --     later_head              a message is more urgent than an earlier one that makes its partition eligible
 --   reserve

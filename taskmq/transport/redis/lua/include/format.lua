@@ -70,7 +70,8 @@ local TEXTS = {
   'v', 'version',
   'q', 'queue',
   'p', 'partition',
-  'c', 'customer', -- `weight` and `max_running` are then the customer's
+  'c', 'customer', -- `weight`, `max_running` and `partition_rate` are then the customer's
+  's', 'partition_rate', -- the terms of a limit with that rate
   'k', 'key',
   'l', 'limit', -- its key
   'r', 'terms', -- of a rate limit (limit_encoding.py); an older worker finds no `slots`, and its claim fails
@@ -109,6 +110,7 @@ pattern.ONE_ID_AND_AGO = '^' .. pattern.ID_AND_AGO .. '$'
 
 -- The producer's part of a record that sets no partition weight or max_running, key lifetime or limit.
 pattern.NO_PARTITION_SETTINGS = '^[mt%d]*\n'
+pattern.PARTITION_RATE = '^[^\n]*\n[^\n]-\ts'
 -- Captures the tags in the producer's part of a record.
 pattern.TAGS_OF_NEW = '^[^\n]*\n[^\n]-\tg([^\t\n]*)'
 -- Captures the offset of the body in the producer's part of a record.

@@ -85,6 +85,7 @@ function forget(partition)
   partition.blocked_until, partition.blocked_seq, partition.paused, partition.held_by, partition.parked,
     partition.parked_score, partition.tag_priority = nil, nil, false, nil, nil, nil, nil
   partition.has_customers, partition.places, partition.granted, partition.durations = nil, nil, nil, nil
+  partition.rate, partition.rate_usage = nil, nil
 end
 
 -- Return the partition for a code. Its `exists` field may be false.
@@ -112,7 +113,7 @@ function get_partition(queue, name)
       partition.declared = {weight = tonumber(declared_weight), max_running = tonumber(declared_max_running)}
     end
     if #aside > 1 and byte(aside) == 48 then partition.has_customers = true end -- '0'
-    if #tag > 1 and byte(tag) == 48 then details.load(queue, partition) end -- '0'
+    if partition.declared or (#tag > 1 and byte(tag) == 48) then details.load(queue, partition) end -- '0'
     if held_by ~= '' then partition.held_by = held_by end
     if parked ~= '' then
       local score, member = match(parked, pattern.SCORE_AND_MEMBER)
@@ -187,10 +188,22 @@ function partition_or_new(queue, name)
     end
     partition.exists, queue.flows, queue.dirty = true, queue.flows + 1, true
     touch(queue, partition)
-  elseif partition.blocked_seq == Clocks.IDLE_BLOCK then
-    unblock(queue, partition)
   end
+  partition_settings.end_idle_block(queue, partition)
   return partition
+end
+
+-- End a partition's idle block, if it has one. `update_eligibility` renews the block if necessary.
+function partition_settings.end_idle_block(queue, partition)
+  if partition.blocked_seq == Clocks.IDLE_BLOCK then unblock(queue, partition) end
+end
+
+-- Block a partition that has ready tasks and no token.
+local function enforce_rate(queue, partition)
+  limits.partition_rate.adapt(partition)
+  if not has_ready_tasks(queue, partition) then return partition_settings.end_idle_block(queue, partition) end
+  local opens_at = not partition.blocked_until and limits.partition_rate.opens_at(partition)
+  if opens_at then block(queue, partition, opens_at, Clocks.IDLE_BLOCK) end
 end
 
 -- Give an eligible partition a new tag if it needs one.
@@ -250,6 +263,7 @@ end
 function update_eligibility(queue, partition)
   if partition.plain and queue.flows == 0 then return end -- there are no partitions to take turns with
   if partition.has_customers then customers.note_change(queue, partition) end
+  if partition.rate then enforce_rate(queue, partition) end
   local can_start = is_eligible(queue, partition)
   if not can_start then
     partition.tag_priority = nil
@@ -274,7 +288,7 @@ function update_eligibility(queue, partition)
   if not can_start and partition.running == 0 and partition.aside == 0 and not stopped(partition)
     and not partition.declared and not has_ready_tasks(queue, partition)
   then
-    local kept_until = time_share.kept_until(partition)
+    local kept_until = limits.partition_rate.kept_until(partition)
     if kept_until > now then return block(queue, partition, kept_until, Clocks.IDLE_BLOCK) end
     forget(partition)
     queue.flows, queue.dirty = queue.flows - 1, true
@@ -319,7 +333,7 @@ function sync(queue)
   queue.touched = NONE
 end
 
--- ── weight and max_running; port of policy/partition_settings.py ──
+-- ── weight, max_running and rate; port of policy/partition_settings.py ──
 
 local function save_declared(queue, partition)
   write('HSET', queue_key('overrides', queue.name), partition.code, as_text.declared(partition.declared))
@@ -333,20 +347,26 @@ local function declare_setting(queue, partition, name, value)
     save_declared(queue, partition)
   elseif partition[name] ~= value then
     partition[name] = value
-    touch(queue, partition)
+  else
+    return
   end
+  touch(queue, partition)
+  partition_settings.end_idle_block(queue, partition)
 end
 
--- Record the settings in the numbers of a task that has become due.
-function partition_settings.declare(queue, partition, numbers)
+-- Record the settings in the numbers of a task that has become due, and its rate, which may be nil.
+function partition_settings.declare(queue, partition, numbers, rate)
   if numbers.weight then declare_setting(queue, partition, 'weight', numbers.weight) end
   if numbers.max_running then declare_setting(queue, partition, 'max_running', numbers.max_running) end
+  if rate then declare_setting(queue, partition, 'rate', rate) end
 end
 
--- Apply an operator's settings. nil keeps a setting, and a max_running of 0 removes the maximum.
-function partition_settings.override(queue, partition, weight, max_running)
-  if not (weight or max_running) then return end
+-- Apply an operator's settings. nil keeps a setting. A max_running of 0 removes the maximum, and "" the rate.
+function partition_settings.override(queue, partition, weight, max_running, rate)
+  partition_settings.end_idle_block(queue, partition)
+  if not (weight or max_running or rate) then return end
   local declared = partition.declared or {}
+  if rate then declared.rate, partition.rate = declared.rate or partition.rate or '', rate ~= '' and rate or nil end
   if weight then declared.weight, partition.weight = declared.weight or partition.weight, weight end
   if max_running then
     declared.max_running = declared.max_running or partition.max_running or 0
@@ -364,6 +384,8 @@ function partition_settings.reset(queue, partition)
   if not declared then return false end
   partition.weight, partition.declared = declared.weight or partition.weight, nil
   if declared.max_running then partition.max_running = declared.max_running > 0 and declared.max_running or nil end
+  if declared.rate then partition.rate = declared.rate ~= '' and declared.rate or nil end
+  partition_settings.end_idle_block(queue, partition)
   touch(queue, partition)
   return true
 end
@@ -383,6 +405,7 @@ end
 
 -- Block a partition until `until_us` because of the task with this seq, unless it is already blocked for longer.
 function block(queue, partition, until_us, seq_of_task)
+  if seq_of_task ~= Clocks.IDLE_BLOCK then partition_settings.end_idle_block(queue, partition) end
   if partition.blocked_until and partition.blocked_until >= until_us then return end
   unblock(queue, partition)
   partition.blocked_until, partition.blocked_seq = until_us, seq_of_task

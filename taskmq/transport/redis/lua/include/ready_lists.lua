@@ -95,13 +95,16 @@ function enter(queue, task, settings)
   if task.texts.customer and partition.ordered then
     partition.has_customers = true
     customers.declare(queue, task)
+  elseif settings then
+    partition_settings.declare(queue, partition, settings, settings.rate)
   elseif not partition.plain then
-    partition_settings.declare(queue, partition, settings or task.numbers)
+    partition_settings.declare(queue, partition, task.numbers, task.texts.partition_rate)
   end
   if task.texts.limit then
     if not queue.limited then queue.limited, queue.dirty = true, true end
-    -- A task joins the line of its key only from the front of its flow (policy/granted_tasks.py).
-    local may_park = not partition.ordered and not (Clocks.are_used(queue) and has_ready_tasks(queue, partition))
+    -- A task joins the line of its key only from the front of its flow, and needs a token for that under a rate.
+    local may_park = not partition.ordered and not partition.rate
+      and not (Clocks.are_used(queue) and has_ready_tasks(queue, partition))
     if may_park and not limits.admits(queue, task) then
       park(queue, task, partition)
       return update_eligibility(queue, partition)
@@ -248,7 +251,9 @@ end
 -- Return whether only its limit keeps this parked task from starting.
 local function could_start(partition, task)
   if partition.plain then return true end
-  if stopped(partition) or partition_room(partition) == 0 then return false end
+  local is_blocked = partition.blocked_until and partition.blocked_seq ~= Clocks.IDLE_BLOCK
+  if is_blocked or partition.held_by or partition.paused or partition_room(partition) == 0 then return false end
+  if partition.rate and limits.partition_rate.tokens(partition) == 0 then return false end
   if not partition.ordered then return true end
   if partition.running > 0 or partition.parked ~= ready_member(task) then return false end
   local member, score = zfirst(partition.line)
@@ -282,7 +287,8 @@ function return_parked(queue, claim_limit, maximum)
   if not queue.limited then return 0 end
   local function describe(task)
     local partition = get_partition(queue, partition_code(task))
-    local weight, has_max_running = time_share.weight_at_key(queue, partition, task.texts), partition.max_running ~= nil
+    local weight = time_share.weight_at_key(queue, partition, task.texts)
+    local has_max_running = (partition.max_running or partition.rate) ~= nil
     return weight, could_start(partition, task), has_max_running, spec_ahead(queue, partition, task)
   end
   local function move(task, postponed_until, is_granted)
@@ -292,6 +298,7 @@ function return_parked(queue, claim_limit, maximum)
       postpone(queue, task, partition, postponed_until)
     else
       make_ready(queue, task, partition)
+      if partition.rate then partition_settings.end_idle_block(queue, partition) end
     end
     if is_granted and not partition.ordered and Clocks.are_used(queue) then
       granted_tasks.add(queue, partition, ready_member(task))
