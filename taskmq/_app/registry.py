@@ -89,6 +89,10 @@ class Registry:
             raise ConfigError(f"two schedules are named {name!r}: rename one of them")
         self._declared_messages[name] = lambda: definition
 
+    def rename_declared_message(self, name: str, new_name: str) -> None:
+        """Give a schedule from ``App.declare`` another name."""
+        self._declared_messages[new_name] = self._declared_messages.pop(name)
+
     def add_declaration(self, declaration: Declaration) -> None:
         """Add a schedule from ``App.cron`` or ``App.every``."""
         old, task = self._declared.get(declaration.name), declaration.task

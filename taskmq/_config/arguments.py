@@ -17,7 +17,7 @@ log = logging.getLogger("taskmq.app")
 def with_worker_defaults(options: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
     """Fill in the worker options that are neither given nor configured. Defaults for another pool do not apply."""
     if (options.get("pool") or configured_value("pool") or defaults["pool"]) != defaults["pool"]:
-        defaults = {"queues": defaults["queues"]}
+        defaults = {name: value for name, value in defaults.items() if name in ("queues", "grace")}
     return options | {
         name: value for name, value in defaults.items() if options.get(name) is None and configured_value(name) is None
     }

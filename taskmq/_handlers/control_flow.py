@@ -107,6 +107,10 @@ class Dead(Signal):
         self.reason = reason
 
 
+class LoggedDead(Dead):
+    """A failure whose traceback a framework has already logged."""
+
+
 def unwrap_signal(error: BaseException) -> BaseException:
     """Return the signal that decides an exception group of signals, as from a ``TaskGroup``, or else the error itself.
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from taskmq.transport.base import Finding
+    from taskmq.transport.base import Finding, Store
 
 
 class Extension(Protocol):
@@ -35,6 +35,10 @@ class Extension(Protocol):
 
         ``owns_process`` is false for an embedded worker, which must leave the program's logging alone.
         """
+        ...
+
+    def on_store(self, store: Store) -> None:
+        """React to the worker's store being open, before the worker reads the app's schedules."""
         ...
 
     def before_fork(self) -> None:

@@ -10,7 +10,7 @@ from kombu.utils.imports import symbol_by_name
 
 from taskmq._config.sources import configured_value
 from taskmq._utils.urls import scheme_of
-from taskmq._utils.validation import short
+from taskmq._utils.validation import MAX_PRIORITY, short
 from taskmq.app import App
 from taskmq.errors import ConfigError
 
@@ -68,15 +68,22 @@ def _create(celery_app: Any) -> App:
         if not isinstance(app, App):
             raise ConfigError(f"taskmq_app {short(path)} is not a taskmq App: write module:name, e.g. shop.jobs:app")
         return app
-    return _django_app() if os.environ.get("DJANGO_SETTINGS_MODULE") else App()
+    return _django_app(celery_app) if os.environ.get("DJANGO_SETTINGS_MODULE") else _for_celery(App(), celery_app)
 
 
-def _django_app() -> App:
+def _for_celery(app: App, celery_app: Any) -> App:
+    """Give the native handlers of a new app the default priority of Celery's tasks, which on Redis is the highest."""
+    if celery_app.conf.get("taskmq_priorities") == "redis":
+        app._default_priority_level = MAX_PRIORITY
+    return app
+
+
+def _django_app(celery_app: Any) -> App:
     from django.conf import settings
 
     is_backend = "taskmq" in getattr(settings, "TASKS", {}).get("default", {}).get("BACKEND", "")
     if not is_backend and configured_value("url") is not None:
-        return App()
+        return _for_celery(App(), celery_app)
     try:
         from taskmq.django import TaskmqBackend
         from taskmq.django.framework import task_backends
@@ -85,5 +92,5 @@ def _django_app() -> App:
             "before Django 6, keeping tasks in Django's database needs `pip install django-tasks`: install it, or set "
             "TASKMQ_URL"
         ) from error
-    app: App = (task_backends["default"] if is_backend else TaskmqBackend("celery", {})).app
+    app: App = task_backends["default"].app if is_backend else _for_celery(TaskmqBackend("celery", {}).app, celery_app)
     return app

@@ -6,6 +6,7 @@ worker at a time runs its scheduler instead.
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import threading
 from collections.abc import Collection, Mapping
@@ -18,6 +19,7 @@ import celery
 from celery import beat, schedules
 from kombu.utils.imports import symbol_by_name
 
+from taskmq._app.scheduler import read_all
 from taskmq._handlers.context import current
 from taskmq._handlers.control_flow import Dead
 from taskmq._utils.validation import MAX_PRIORITY
@@ -25,6 +27,8 @@ from taskmq.app import App
 from taskmq.celery.broker import queue_for
 from taskmq.celery.messages import priority_of, valid_name
 from taskmq.errors import InvalidArgument, TaskMQError
+from taskmq.policy.schedule import WEEKDAYS_HEADER
+from taskmq.transport.base import Store
 
 log = logging.getLogger("taskmq.schedule")
 
@@ -33,8 +37,11 @@ LOCK = "celery-beat"
 LEASE = 15_000_000
 """How long the worker that runs django-celery-beat's scheduler may pause before another replaces it, in µs."""
 POLL_INTERVAL = 2.0
+NAME_LEASE = 10_000_000
+"""How long a starting worker reserves the name of a new schedule for its project, in µs."""
 
 _DAYS, _WEEKDAYS = 31, 7
+_WEEKDAY_NAMES = ("Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat")
 
 
 def scheduler_kind(celery_app: Any) -> str:
@@ -69,6 +76,8 @@ class Declarations:
     def __init__(self, celery_app: Any, app: App) -> None:
         self._celery = celery_app
         self._app = app
+        self._plain_names: dict[str, tuple[str, str]] = {}
+        """The queue of the ticks and the name of the task, for each schedule that has the name of its entry."""
 
     def register_handler(self) -> None:
         """Register the handler of ticks. A worker that runs no schedules itself may serve the queue of one."""
@@ -90,10 +99,39 @@ class Declarations:
             queue=self._celery.conf.task_default_queue if own_queue is None else own_queue.name,
             priority=MAX_PRIORITY,
             expires=lifetime,
+            headers=_weekday_header(entry["schedule"]),
         )
         # Only ``request.expires`` tells a task its scheduled time, so the missed runs of other entries are identical.
         misfire = "once" if lifetime is None else "all"
         self._app.declare(valid_name(name), tick.message(name), overlap="allow", misfire=misfire, **trigger)
+        self._plain_names[valid_name(name)] = tick.queue, valid_name(entry["task"])
+
+    def avoid_other_projects(self, store: Store) -> None:
+        """Append the queue to the name of each schedule that another project has stored under the same name.
+
+        The first project keeps the name, so an upgrade continues its schedule at the last tick.
+        """
+        plain_names, self._plain_names = self._plain_names, {}
+        if not plain_names:
+            return
+        long_names = {name: valid_name(f"{name}:{queue}") for name, (queue, _) in plain_names.items()}
+        stored_queues = {
+            row.name: schedule.versions[-1].definition.task.queue
+            for row, schedule in read_all(store, [*long_names, *long_names.values()])
+        }
+        own_queues = {*self._celery.amqp.queues, *(handler.queue for handler in self._app.handlers.values())}
+        workers = store.workers()
+        for name, (queue, task_name) in plain_names.items():
+            if long_names[name] in stored_queues:
+                is_taken = True
+            elif name in stored_queues:
+                is_deployment = any(name in worker.schedules and task_name in worker.handlers for worker in workers)
+                is_taken = stored_queues[name] not in {queue, *own_queues} and not is_deployment
+            else:  # two projects may start at the same time
+                is_taken = not store.lock(_short_digest(f"{LOCK} {name}"), _short_digest(queue), NAME_LEASE)
+            if is_taken:
+                log.info("schedule %s belongs to another project, so this entry runs as %s", name, long_names[name])
+                self._app._registry.rename_declared_message(name, long_names[name])
 
     def send(self, name: str) -> None:
         """Send the task of an entry through Celery, unless the tick is on another weekday."""
@@ -155,6 +193,17 @@ def _as_timedelta(value: Any) -> timedelta | None:
 def _filters_weekdays(when: Any) -> bool:
     """Return whether a crontab limits both month days and weekdays. Celery needs both to match, and cron only one."""
     return isinstance(when, schedules.crontab) and len(when.day_of_month) < _DAYS and len(when.day_of_week) < _WEEKDAYS
+
+
+def _weekday_header(when: Any) -> dict[str, str] | None:
+    """Return the header from which listings take the weekdays that the cron expression of a crontab lacks."""
+    if not _filters_weekdays(when):
+        return None
+    return {WEEKDAYS_HEADER: ",".join(_WEEKDAY_NAMES[day] for day in sorted(when.day_of_week))}
+
+
+def _short_digest(text: str) -> str:
+    return hashlib.blake2b(text.encode(), digest_size=12).hexdigest()
 
 
 def _cron_field(values: Collection[int], size: int) -> str:

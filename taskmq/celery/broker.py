@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -29,12 +31,23 @@ from taskmq.app import App
 from taskmq.celery import transactions
 from taskmq.celery.apps import app_for, uses_taskmq
 from taskmq.celery.messages import CeleryMessage, TaskBuilder, decode_body
-from taskmq.errors import ConfigError, IdempotencyConflict, InvalidArgument, TransportError
+from taskmq.celery.options import POSITION_OPTIONS
+from taskmq.errors import (
+    ConfigError,
+    IdempotencyConflict,
+    InvalidArgument,
+    OutcomeUnknown,
+    TransportError,
+    TransportUnavailable,
+)
 from taskmq.message import Message
 from taskmq.state import TaskInfo
 from taskmq.transport import external_ids
 from taskmq.transport.base import Publish, Receipt
 
+log = logging.getLogger("taskmq")
+
+RESEND_INTERVAL = 1.0
 _PRODUCER_ARGUMENT = 7
 """The position of ``producer`` among the arguments of ``send_task``, counted from 1."""
 RPC_ADVICE = "use a result backend that stores results, such as Redis or a database"
@@ -47,6 +60,8 @@ class _Call:
     celery_app: Any
     has_preset_id: bool
     """Whether the caller has chosen the task's id, as a chain, group or chord does, and so may wait for it."""
+    removed_options: Mapping[str, None]
+    """The options that the caller has passed as None, which Celery's router drops."""
     original_id: str | None = None
 
 
@@ -59,6 +74,8 @@ class Retries:
     stored_id: str
     store_early: Callable[[list[tuple[CeleryMessage, Message]]], None]
     sent: list[tuple[CeleryMessage, Message]] = field(default_factory=list)
+    has_canvas: bool = False
+    """Whether Celery sends further tasks when this one ends: the rest of a chain, links or the body of a chord."""
     is_replacing: bool = False
     replacements: list[Callable[[], None]] = field(default_factory=list)
     """Functions that store the tasks that ``replace`` has sent inside a transaction."""
@@ -72,7 +89,8 @@ def send_task(original: Callable[..., Any], celery_app: Any, /, *args: Any, **kw
     """Call ``Celery.send_task``, and tell the channel which app is sending. Connections are shared between apps."""
     if not any(kwargs.get(name) for name in ("producer", "publisher", "connection")) and len(args) < _PRODUCER_ARGUMENT:
         kwargs["producer"] = _producer_for(celery_app)
-    call = _Call(celery_app, has_preset_id=kwargs.get("task_id") is not None)
+    removed_options = {name: None for name in POSITION_OPTIONS if kwargs.get(name, ...) is None}
+    call = _Call(celery_app, kwargs.get("task_id") is not None, removed_options)
     token = _call.set(call)
     try:
         result = original(celery_app, *args, **kwargs)
@@ -188,6 +206,22 @@ def _store(call: _Call, app: App, message: CeleryMessage, task: Message, replace
             _fail_duplicate(call, message)
 
 
+def _outlast_outage(store_task: Callable[[], None]) -> None:
+    """Repeat a send until the store is back, or the running task must stop. The task's id makes that safe.
+
+    Celery would otherwise record a task that has succeeded as failed, because its successor could not be sent.
+    """
+    context = current_context.get()
+    while True:
+        try:
+            return store_task()
+        except OperationalError as error:
+            if context._cancelled or not isinstance(error.__cause__, TransportUnavailable | OutcomeUnknown):
+                raise
+            log.warning("task %s waits for the store to send its next task: %s", context.task_id, error)
+        time.sleep(RESEND_INTERVAL)
+
+
 def _fail_duplicate(call: _Call, message: CeleryMessage) -> None:
     """Fail the result of a task that a key has suppressed, so that its chain, group or chord does not wait forever."""
     name, task_id = message.headers["task"], message.headers["id"]
@@ -286,17 +320,27 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # kombu has no types
         if in_transaction:
             delivery[transactions.PROPERTY] = "1"
         data = body.encode(encoding or "utf-8") if isinstance(body, str) else bytes(body)
-        sent = CeleryMessage(data, message["content-type"], encoding, headers, message["properties"] | delivery)
+        sent = CeleryMessage(
+            data,
+            message["content-type"],
+            encoding,
+            headers,
+            {**call.removed_options, **message["properties"], **delivery},
+        )
         running = retries.get()
-        # Inside a worker, Celery builds messages from results: the rest of a chain, callbacks and a chord's body.
-        may_be_large = current_context.get(None) is not None
-        task = builder.build(queue_for(call.celery_app, exchange, routing_key), sent, may_be_large=may_be_large)
-        if running is not None and (headers["id"], headers.get("retries")) == (running.task_id, running.count + 1):
+        is_retry = running is not None and (headers["id"], headers.get("retries")) == (
+            running.task_id,
+            running.count + 1,
+        )
+        task = builder.build(queue_for(call.celery_app, exchange, routing_key), sent, is_retry=is_retry)
+        if running is not None and is_retry:
             running.sent.append((sent, task))
         elif running is not None and running.is_replacing and in_transaction:
             running.replacements.append(partial(_store, call, builder.app, sent, task, replaced=running))
         elif running is not None and running.is_replacing:
             _store(call, builder.app, sent, task, replaced=running)
+        elif running is not None and running.has_canvas:
+            _outlast_outage(partial(_store, call, builder.app, sent, task))
         else:
             _store(call, builder.app, sent, task)
 

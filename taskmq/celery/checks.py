@@ -32,7 +32,8 @@ from taskmq.celery.coverage import (
 )
 from taskmq.celery.handlers import default_queue
 from taskmq.celery.lifecycle import unsupported_steps
-from taskmq.celery.messages import PRIORITY_ADVICE, PRIORITY_ORDERS, accepted_types, may_repeat, rate_limit
+from taskmq.celery.messages import PRIORITY_ADVICE, PRIORITY_ORDERS, accepted_types, priority_of, rate_limit
+from taskmq.celery.options import CALL_ONLY_OPTIONS, decorator_options
 from taskmq.errors import InvalidArgument
 from taskmq.transport.base import Finding
 
@@ -82,6 +83,7 @@ def findings(celery_app: Any, app: App) -> Iterator[Finding]:
     """Yield the findings for a Celery app whose tasks have been imported."""
     for check in (_setup, _settings, _libraries, _worker, _check_routes, _priorities, _schedules, _behaviour):
         yield from check(celery_app)
+    yield from _native_priorities(celery_app, app)
     if not reports_aborted(app):
         text = "this store does not report cancelled tasks or lost workers, so their chords and error links never fire"
         yield _make_warning("store", text, "use PostgreSQL, MySQL, SQLite or Redis directly as the store")
@@ -188,6 +190,14 @@ def _priorities(celery_app: Any) -> Iterator[Finding]:
         yield _make_warning("broker", text, "set those values yourself")
 
 
+def _native_priorities(celery_app: Any, app: App) -> Iterator[Finding]:
+    """Report a shared app whose handlers, by default, are less urgent than Celery's tasks."""
+    order = celery_app.conf.get("taskmq_priorities")
+    if order in PRIORITY_ORDERS and (level := priority_of("", None, order) or 0) > app._default_priority_level:
+        text = f"Celery's tasks have priority {level} by default, so native tasks without a priority wait behind them"
+        yield _make_warning("priority", text, f"give native handlers priority={level}, or their own workers")
+
+
 def _modules_that_test_the_broker() -> Iterator[str]:
     """Yield the loaded settings modules whose source compares a broker's URL with a scheme."""
     for name, module in list(sys.modules.items()):
@@ -226,6 +236,10 @@ def _behaviour(celery_app: Any) -> Iterator[Finding]:
         yield _make_warning(
             "time limits", f"the time limits of {names} need the pool processes", "keep the default pool"
         )
-    if names := _tasks(celery_app, lambda task: not may_repeat(celery_app, task)):
-        text = f"a stopping worker waits for the tasks without acks_late, and fails them only after --grace: {names}"
+    if _tasks(celery_app, bool):
+        text = "a stopping worker waits for its running tasks, and interrupts them only after --grace"
         yield _make_warning("shutdown", text, "let your service manager wait longer than the longest task")
+    for option in CALL_ONLY_OPTIONS:
+        if names := _tasks(celery_app, lambda task: decorator_options(task).get(option) is not None):  # noqa: B023
+            text = f"taskmq does not apply the option {option} in the decorator of {names}"
+            yield _make_warning("options", text, "ignore this if it is your own attribute, or pass it to apply_async")

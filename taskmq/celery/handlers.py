@@ -24,7 +24,7 @@ from kombu.exceptions import ContentDisallowed
 from taskmq._actions.endings import cancel_own_task
 from taskmq._actions.retries import retry_tasks
 from taskmq._handlers.context import Context, current
-from taskmq._handlers.control_flow import ChangeAttempts, Dead, Defer, RetryLater
+from taskmq._handlers.control_flow import ChangeAttempts, Dead, Defer, LoggedDead, RetryLater
 from taskmq._utils.annotations import resolved_annotations
 from taskmq._utils.django_connections import close_django_connections
 from taskmq._utils.envelope import decode_value
@@ -46,6 +46,7 @@ from taskmq.celery.messages import (
     valid_name,
     without_retries,
 )
+from taskmq.celery.options import declared_options
 from taskmq.celery.retries import RetryStore, is_superseded
 from taskmq.errors import ConfigError
 from taskmq.options import TaskOptions
@@ -137,7 +138,8 @@ class Handlers:
             ),
             "soft_timeout_error": exceptions.SoftTimeLimitExceeded,
         }
-        if (limit := self._rate_limit(task)) is not None:
+        declared_limit = declared_options(task).values.get("limit")
+        if (limit := declared_limit if isinstance(declared_limit, Limit) else self._rate_limit(task)) is not None:
             options["limit"] = limit
         if time_limit:
             options["timeout"] = time_limit
@@ -187,6 +189,7 @@ class Handlers:
             self._tracers[task.name] = trace.build_tracer(task.name, task, hostname=self.hostname, app=self._celery)
         retry_store = RetryStore(self._app, context, message)
         retries = broker.Retries(request["id"], request.get("retries") or 0, context.task_id, retry_store.store_now)
+        retries.has_canvas = any(embed.values())
         broker.retries.set(retries)
         has_time_limit = context._envelope.timeout or self._app.handlers[context.handler].timeout
         current_fence.set(Fence(lambda: self._app.store, context, request["id"], may_wait=not has_time_limit))
@@ -213,7 +216,7 @@ class Handlers:
             self._fail(task, request, info.retval, "rejected")
         if state == states.FAILURE:
             _reported.set(True)
-            raise Dead("failed") from info.retval
+            raise LoggedDead("failed") from info.retval
 
     def _requeue(self, context: Context, request: dict[str, Any], rejection: Exception) -> NoReturn:
         """Return a task to its queue without using an attempt. The first time, also mark it as redelivered."""

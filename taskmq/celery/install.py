@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from datetime import timedelta
 from functools import partial, wraps
 from typing import Any
 from uuid import UUID
@@ -18,11 +19,12 @@ from celery.app.control import Control
 from celery.backends.base import Backend
 from celery.result import AsyncResult, ResultSet
 from kombu.transport import virtual
-from kombu.utils.json import register_type
+from kombu.utils.json import dumps, register_type
 
 from taskmq._utils.library_names import require_names
 from taskmq.celery import broker, control, fencing, transactions
 from taskmq.celery.apps import runs_schedules, uses_taskmq
+from taskmq.celery.options import prepare_chain
 from taskmq.errors import TaskMQError
 from taskmq.queue import Limit, Partition
 
@@ -32,6 +34,8 @@ def install() -> None:
     require_names("kombu", virtual.Channel, "_purge", "_size")
     for module in (celery.app.base, celery.canvas):
         require_names("Celery", module, "uuid")
+    require_names("Celery", celery.canvas, "_prepare_chain_from_options")
+    celery.canvas._prepare_chain_from_options = _with_original(celery.canvas._prepare_chain_from_options, prepare_chain)
     kombu.transport.TRANSPORT_ALIASES["taskmq"] = "taskmq.celery.broker:Transport"
     celery.Celery.send_task = _with_original(celery.Celery.send_task, broker.send_task)
     celery.Task.retry = _with_original(celery.Task.retry, broker.retry_task)
@@ -45,6 +49,10 @@ def install() -> None:
     celery.app.base.uuid = celery.canvas.uuid = _time_ordered_uuid
     for kind in (Limit, Partition):  # a chain carries the options of its later tasks as JSON
         register_type(kind, f"taskmq.{kind.__name__}", msgspec.to_builtins, partial(msgspec.convert, type=kind))
+    try:
+        dumps(timedelta())
+    except TypeError:  # the project has not registered its own encoding
+        register_type(timedelta, "taskmq.timedelta", timedelta.total_seconds, lambda value: timedelta(seconds=value))
     signals.worker_init.connect(_reject_celery_worker)
     signals.beat_init.connect(_reject_celery_beat)
 

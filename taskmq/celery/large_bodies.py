@@ -1,7 +1,7 @@
-"""Store the large messages that Celery builds from results, such as the body of a chord.
+"""Store Celery's messages above ``max_payload``, such as a mail with its attachment or the body of a chord.
 
-``max_payload`` cannot apply to them, because no caller could react to the error. Such a body stays in its task if the
-store can hold it. Otherwise it goes to the result backend, where it expires as the results do.
+Celery's brokers accept them, and no caller could react if one that is built from results were rejected. Such a body
+stays in its task if the store can hold it. Otherwise it goes to the result backend, where it expires as the results do.
 """
 
 from __future__ import annotations

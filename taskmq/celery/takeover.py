@@ -115,7 +115,7 @@ class Takeover:
             options: dict[str, Any] = {"key": f"celery:{key}", "key_ttl": KEY_TTL}
             if self._builder.priority_order is None:
                 options["priority"] = priority_of(name, old.get("priority"), self._order)
-            return self._builder.build(queue, message, may_be_large=True, **options)
+            return self._builder.build(queue, message, **options)
         except (InvalidArgument, ValueError, TypeError, LookupError, AttributeError) as error:
             self.report.unreadable.append(f"{name} in queue {queue}: {error}")
             return None

@@ -10,6 +10,7 @@ from typing import Any
 
 from celery import Celery
 
+from taskmq._config.sources import DEFAULT_GRACE
 from taskmq._utils import system
 from taskmq._utils.validation import covers
 from taskmq.app import App
@@ -19,7 +20,8 @@ from taskmq.celery.control import node_name
 from taskmq.celery.handlers import Handlers
 from taskmq.celery.lifecycle import Lifecycle, WorkerSender
 from taskmq.errors import ConfigError, TaskMQError
-from taskmq.transport.base import Finding
+from taskmq.transport.base import Finding, Store
+from taskmq.worker.core.options import MAX_GRACE
 from taskmq.worker.pools.processes.child_main import ChildWorker
 
 log = logging.getLogger("taskmq.worker")
@@ -59,6 +61,7 @@ class CeleryExtension:
         self._celery = celery_app
         self._app = app
         self._handlers = Handlers(celery_app, app)
+        self._declarations = beat.Declarations(celery_app, app)
         self._problems: list[Finding] = []
         self._beat: beat.DatabaseBeat | None = None
         self._lifecycle: Lifecycle | None = None
@@ -79,13 +82,12 @@ class CeleryExtension:
         self._handlers.register(default_limits=False, soft_limits=False)
 
     def _declare_schedules(self) -> None:
-        declarations = beat.Declarations(self._celery, self._app)
-        declarations.register_handler()
+        self._declarations.register_handler()
         if not runs_schedules(self._celery) or beat.scheduler_kind(self._celery) != "default":
             return
         for name, entry in beat.entries(self._celery).items():
             try:
-                declarations.declare(name, entry)
+                self._declarations.declare(name, entry)
             except Exception as problem:  # an entry is arbitrary user data
                 fix = f"change the entry, or {checks.KEEP_BEAT}"
                 self._problems.append(checks.error("beat", f"beat_schedule entry {name!r}: {problem}", fix))
@@ -111,6 +113,8 @@ class CeleryExtension:
         conf = self._celery.conf
         pool = conf.worker_pool if conf.worker_pool in ("threads", "solo") else "processes"
         defaults: dict[str, Any] = {"queues": self._default_queues(), "pool": pool}
+        if self._app.config.grace == DEFAULT_GRACE:
+            defaults["grace"] = MAX_GRACE  # Celery's worker waits for its running tasks
         if pool != "solo":
             defaults["concurrency"] = (
                 None if conf.worker_concurrency == "auto" else int(conf.worker_concurrency or 0) or None
@@ -150,6 +154,10 @@ class CeleryExtension:
         # Celery's other pools ignore time limits. A limit of the task itself is reported, but not one for all tasks.
         self._handlers.register(default_limits=pool == "processes", soft_limits=not self.is_test_worker)
         return queues
+
+    def on_store(self, store: Store) -> None:
+        """Rename the schedules whose names another project uses."""
+        self._declarations.avoid_other_projects(store)
 
     def before_fork(self) -> None:
         """Send the signal that precedes the creation of a child."""

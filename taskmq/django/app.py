@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast
@@ -57,7 +57,7 @@ from taskmq.policy.schedule import Cron, Definition
 from taskmq.schedules import DeclareOptions, Schedule, cron_trigger
 from taskmq.state import TaskInfo
 from taskmq.task import Task as Handler
-from taskmq.task import TaskOptions, default_name
+from taskmq.task import default_name
 from taskmq.transport.base import Store
 from taskmq.transport.debouncing import held_until_started
 from taskmq.transport.sql.transport import SqlTransport
@@ -105,7 +105,6 @@ class DjangoApp(App):
         self._tasks = tasks_for(alias)
         self._test_config = replace(self.config, url=test_url or IN_MEMORY)
         self._real_store: Store | None = None
-        self._raised_priorities: dict[str, int] = {}
         self._triggers_without_zone: list[Cron] = []
         watch(self, self._tasks, alias, self._sqlite_connection)
 
@@ -130,12 +129,6 @@ class DjangoApp(App):
                 {*(self._queues or ["default"]), *(handler.queue for handler in self.handlers.values())}
             )
         return super().worker(**options)
-
-    def _register(self, function: Callable[..., Any], options: TaskOptions) -> Handler[..., Any]:
-        handler = super()._register(function, {"priority": NORMAL, **options})
-        if "priority" not in options:
-            self._raised_priorities[handler.name] = NORMAL
-        return handler
 
     def _as_task(self, value: Any) -> Any:
         """Return the handler of a Django task, with the options that its ``using()`` has changed."""
@@ -284,9 +277,6 @@ class DjangoApp(App):
         """
         return held_until_started(message) or frees_key(connections[self._database], message)
 
-    def _prepare_for_group(self, message: Message, carriers: ExitStack) -> Message:
-        return super()._prepare_for_group(self._matching_old_keys(message), carriers)
-
     def _publish_group(self, messages: Sequence[Message]) -> list[Handle[Any]]:
         return self._following_transactions(super()._publish_group(messages))
 
@@ -404,13 +394,6 @@ class DjangoApp(App):
         handle = self.handle(task_id)
         handle.duplicate, handle._typed = True, typed or self._typed
         return handle
-
-    def _matching_old_keys(self, message: Message) -> Message:
-        """Make the message's idempotency key match a task from a release whose default priority was 0."""
-        keyed = isinstance(message, Message) and message.key is not None
-        if not keyed or message.priority != NORMAL or message.handler not in self._raised_priorities:
-            return message
-        return msgspec.structs.replace(message, same=msgspec.structs.replace(message, priority=0).digests())
 
     def _may_share(self) -> bool:
         """Return whether the real store is in use, and is the same kind of database as Django's."""

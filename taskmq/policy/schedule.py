@@ -36,6 +36,8 @@ Outcome = Literal["fired", "overlap", "missed"]
 
 MINUTE, HOUR, DAY = 60_000_000, 3_600_000_000, 86_400_000_000
 GRACE = MINUTE
+WEEKDAYS_HEADER = "taskmq-weekdays"
+"""The header of a tick whose handler skips other weekdays. Celery's crontab needs both days to match."""
 MAX_CATCH_UP = 1000
 """The maximum number of missed ticks that are run in one catch-up."""
 KEPT_VERSIONS, KEPT_DECISIONS = 20, 100
@@ -95,6 +97,14 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         ]
         content = (self.task.queue, self.task.digest(), self.trigger, changed_options)
         return hashlib.blake2b(msgspec.msgpack.encode(content), digest_size=8).hexdigest()
+
+    @property
+    def _weekday_note(self) -> str:
+        """The text that follows the trigger in listings, if the task runs on some weekdays only."""
+        if WEEKDAYS_HEADER.encode() not in self.task.body:
+            return ""
+        weekdays = decode_envelope(self.task.body).headers.get(WEEKDAYS_HEADER)
+        return f", only on {weekdays}" if weekdays else ""
 
     @property
     def zone(self) -> str:

@@ -214,23 +214,6 @@ def test_sigquit_ends_the_running_tasks_and_stores_their_outcomes(tmp_path):
         assert [task.state for task in app.tasks(handler="proj.sleep_again")] == [TaskState.QUEUED]
 
 
-def test_default_grace_period_interrupts_only_the_tasks_that_can_run_again(tmp_path):
-    project = plain(tmp_path)
-    script = "from proj import *; sleep_again.delay('late'); print(wait_for_release.delay().id)"
-    task_id = project.script(script)
-    short_default = (
-        "import taskmq._config.sources as s; s.DEFAULT_GRACE = 0.1; s.SETTINGS['grace'] = s.Setting(float, 0.1)"
-    )
-    command = f"{short_default}; from taskmq.cli.main import main; main()"
-    with project.process("-c", command, *WORKER[2:], "--concurrency", "2") as worker, App(store_url(tmp_path)) as app:
-        until(lambda: {"late", "waiting"} <= set(project.lines()), timeout=60)
-        worker.terminate()
-        until(lambda: [task.handler for task in app.tasks(state="running")] == ["proj.wait_for_release"], timeout=60)
-        (tmp_path / "release").touch()
-        assert worker.wait(60) == 0
-        assert app.get(task_id).state is TaskState.SUCCEEDED
-
-
 def test_celery_purge_cancels_the_waiting_tasks(tmp_path):
     project = plain(tmp_path)
     project.script("from proj import *; sleep.delay('first'); sleep.delay('second')")

@@ -18,7 +18,7 @@ from kombu import Exchange, Queue
 from kombu.common import Broadcast
 from msgspec.structs import replace
 
-from taskmq import App, ConfigError, IdempotencyConflict, InvalidArgument, Limit, PayloadTooLarge, TaskState, current
+from taskmq import App, ConfigError, IdempotencyConflict, InvalidArgument, Limit, TaskState, current
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq.celery import app_for, large_bodies
 from taskmq.celery.worker import load
@@ -324,8 +324,6 @@ def test_unsupported_calls_name_the_way_out(app: Any, add: Any) -> None:
         app.control.revoke("id", terminate=True, signal="SIGUSR1")
     with pytest.raises(ConfigError, match="pool_grow is not available"):
         app.control.pool_grow()
-    with pytest.raises(PayloadTooLarge, match=r"add .* \(max_payload\)"):
-        add.delay("x" * 300_000)
     with pytest.raises(InvalidArgument, match="has the type fanout"):
         add.apply_async((1,), queue=app.amqp.queues.add(Broadcast("everyone")))
     with app.connection() as connection:

@@ -55,7 +55,12 @@ def _tasks(context: PageContext, infos: Sequence[ScheduleInfo]) -> Mapping[str, 
 def _row(context: PageContext, info: ScheduleInfo, tasks: Mapping[str, TaskInfo]) -> Row:
     fired = [decision.task for decision in info.decisions if decision.task is not None]
     runs = "".join(_run(decision, tasks) for decision in info.decisions[-LAST:])
-    return Row(info, when(info.version.definition.trigger, context), runs, tasks.get(fired[-1]) if fired else None)
+    return Row(
+        info,
+        when(info.version.definition.trigger, context) + info.version.definition._weekday_note,
+        runs,
+        tasks.get(fired[-1]) if fired else None,
+    )
 
 
 def _run(decision: Decision, tasks: Mapping[str, TaskInfo]) -> str:

@@ -48,15 +48,11 @@ class Shutdown:
         self._grace = grace
         self.grace_end = inf
         """The monotonic time at which running handlers are asked to stop."""
-        self.has_default_grace = False
-        """Whether the user has chosen no grace period, so that it does not apply to handlers that run to their end."""
-        self._waited_until = -inf
         self._begun = False
 
     def request(self, grace: float | None = None) -> None:
         """Start the shutdown, or shorten its grace period. Safe to call from any thread or a signal handler."""
         self.grace_end = min(self.grace_end, monotonic() + (self._grace if grace is None else grace))
-        self.has_default_grace &= grace is None
         self._queue.closed = True  # nothing starts from now on, even the results of a claim in progress
         self.requested = self._runtime.draining = True
         self._queue.wake()
@@ -67,13 +63,8 @@ class Shutdown:
         return self._give_up_at() + SETTLE_TIMEOUT
 
     def _give_up_at(self) -> float:
-        """Return the monotonic time at which running jobs are abandoned. It moves while an exempt job runs."""
-        if self.requested and any(map(self._is_exempt, list(self._queue.running))):
-            self._waited_until = monotonic() + STOP_DELAY
-        return max(self.grace_end + STOP_DELAY, self._waited_until if self.has_default_grace else -inf)
-
-    def _is_exempt(self, job: Job | None) -> bool:
-        return job is not None and self.has_default_grace and self._pool.runs_to_end(job)
+        """Return the monotonic time at which running jobs are abandoned."""
+        return self.grace_end + STOP_DELAY
 
     def step(self, now: float) -> None:
         """Hand back unstarted jobs. After the grace period, cancel running jobs, and shortly after abandon them."""
@@ -84,8 +75,6 @@ class Shutdown:
                 self._count_running(),
                 self._queue.available_count(),
             )
-            if any(map(self._is_exempt, self._queue.running)):
-                log.info("tasks that cannot run again may finish; a second signal or --grace would interrupt them")
             self._queue.close()
             self._pool.withdraw()
         self._outcome_buffer.give_back(self._queue.take_back_all())
@@ -130,7 +119,7 @@ class Shutdown:
 
     def _cancel(self) -> None:
         for job in self._queue.running:
-            if job is not None and not self._is_exempt(job):
+            if job is not None:
                 self._pool.cancel(job, Stop.SHUTDOWN)
 
     def _give_up(self) -> None:

@@ -128,7 +128,7 @@ class Classifier:
             attempt.delivery.id,
             attempt.delivery.handler,
             signal.reason,
-            exc_info=cause,
+            exc_info=None if isinstance(signal, control_flow.LoggedDead) else cause,
         )
         return outcome.Dead(signal.reason, describe(cause), trace(cause))
 

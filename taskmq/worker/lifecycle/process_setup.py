@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from taskmq._utils import system
 from taskmq._utils.containers import thread_count
 from taskmq._utils.validation import check_queues
+from taskmq.transport.base import Store
 from taskmq.worker.core.options import Options
 from taskmq.worker.lifecycle.interpreter import print_by_line
 from taskmq.worker.lifecycle.logs import keep_loggers_enabled
@@ -64,6 +65,11 @@ class Extensions:
                 options.name, options.pool, options.concurrency, queues, owns_process=owns_process
             )
         return replace(options, queues=tuple(map(check_queues, queues)))
+
+    def announce_store(self, store: Store) -> None:
+        """Announce that the store is open."""
+        for extension in self._extensions:
+            extension.on_store(store)
 
     def before_fork(self) -> None:
         """Announce that a child is about to be forked."""

@@ -67,7 +67,7 @@ class Pool:
         self._executor.cancel(job.delivery, stop)
 
     def runs_to_end(self, job: Job) -> bool:
-        """Return whether only a cancellation, a timeout or an explicit grace period may interrupt the job."""
+        """Return whether the job's handler continues after its lease is lost."""
         task = self._executor.handler(job.delivery)
         return task is not None and task._runs_to_end
 

@@ -1,0 +1,78 @@
+"""The options of taskmq that a Celery task gets from its decorator or from its chain."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from taskmq._handlers.computed_options import Derived
+from taskmq.errors import InvalidArgument
+from taskmq.queue import Limit, Partition
+
+POSITION_OPTIONS = ("partition", "ordered_by")
+"""The options that apply to every task of a chain."""
+CALL_ONLY_OPTIONS = ("key", "key_ttl", "key_until", "retention", "debounce")
+"""The options that a decorator does not apply, because projects use these names for attributes of their own."""
+
+
+def decorator_options(task: Any) -> Mapping[str, Any]:
+    """Return the attributes that ``@app.task`` has given to a task, without those of its base class."""
+    return vars(type(task)) if getattr(task, "_decorated", False) else {}
+
+
+class DeclaredOptions:
+    """The options ``partition``, ``ordered_by`` and ``limit`` in a task's decorator. Each may be a function."""
+
+    def __init__(self, task: Any) -> None:
+        attributes = decorator_options(task)
+        self._task = task
+        self.values = {name: attributes[name] for name in POSITION_OPTIONS if attributes.get(name) is not None}
+        if isinstance(limit := attributes.get("limit"), Limit) or inspect.isfunction(limit):
+            self.values["limit"] = limit
+        self._functions = {
+            name: Derived(name, value, task.name, task.run) for name, value in self.values.items() if callable(value)
+        }
+
+    def for_call(self, passed: Mapping[str, Any], read_arguments: Callable[[], Sequence[Any]]) -> dict[str, Any]:
+        """Return the options that a call has not ``passed``. Raise InvalidArgument if one cannot be computed."""
+        options = {name: value for name, value in self.values.items() if name not in passed}
+        if _is_ordered(passed.get("partition")):
+            options.pop("ordered_by", None)
+        if names := options.keys() & self._functions.keys():
+            arguments = self._by_name(*read_arguments()[:2])
+            options |= {name: self._functions[name].make(arguments) for name in names}
+            if isinstance(order := options.get("ordered_by"), Partition):
+                options["ordered_by"] = order.code.removeprefix("!")
+        return {name: value for name, value in options.items() if value is not None}
+
+    def _by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        try:
+            bound = inspect.signature(self._task.run).bind(*args, **kwargs)
+        except TypeError as error:
+            raise InvalidArgument(f"the arguments do not match {self._task.name}: {error}") from None
+        bound.apply_defaults()
+        return {**bound.arguments, **kwargs}
+
+
+def declared_options(task: Any) -> DeclaredOptions:
+    """Return the options of a task's decorator. Raise InvalidArgument if a function does not match the task."""
+    if "_taskmq_options" not in vars(task):
+        task._taskmq_options = DeclaredOptions(task)
+    options: DeclaredOptions = task._taskmq_options
+    return options
+
+
+def _is_ordered(partition: Any) -> bool:
+    return str(getattr(partition, "code", partition)).startswith("!")
+
+
+def prepare_chain(original: Callable[..., Any], options: Any, tasks: Sequence[Any], *args: Any) -> Any:
+    """Give the later tasks of a chain its customer and its order. Celery passes options only to the first."""
+    position = {name: options[name] for name in POSITION_OPTIONS if options.get(name) is not None}
+    for signature in tasks if position else ():
+        has_order = "ordered_by" in signature.options or _is_ordered(signature.options.get("partition"))
+        for name, value in position.items():
+            if not (has_order and (name == "ordered_by" or _is_ordered(value))):
+                signature.options.setdefault(name, value)
+    return original(options, tasks, *args)

@@ -1,0 +1,157 @@
+"""Customers, orders and the other options of taskmq in Celery's decorators, chains, fan-outs and schedules."""
+
+from __future__ import annotations
+
+import logging
+import time
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from celery import Celery, chord, group, schedules
+from msgspec.structs import replace
+
+from taskmq import App, InvalidArgument, Limit, Partition, TaskState
+from taskmq.celery import app_for, broker
+from taskmq.celery.worker import load
+from taskmq.errors import TransportUnavailable
+from tests.celery.project import define
+from tests.support.waiting import until
+
+
+def get(result: Any) -> Any:
+    return result.get(timeout=30, interval=0.01)
+
+
+def positions(app: Any, handler: str) -> list[tuple[str | None, str | None]]:
+    return [(task.customer, task.partition) for task in app_for(app).tasks(handler=handler)]
+
+
+@pytest.mark.parametrize(("defaults", "customer"), [("1.2", None), ("1.3", "acme")])
+def test_fan_out_inherits_the_customer_from_1_3_on(app, monkeypatch, defaults, customer):
+    monkeypatch.setenv("TASKMQ_DEFAULTS", defaults)
+    row = define(app, "row", lambda: None)
+    fan_out = define(app, "fan_out", lambda: row.delay() and None)
+    with load(app).worker():
+        get(fan_out.apply_async(partition="acme"))
+    assert positions(app, "row") == [(None, customer)]
+
+
+def test_every_task_of_a_chain_gets_its_customer_and_order(app):
+    step, last = define(app, "step", lambda *_: 1), define(app, "last", lambda *_: 2)
+    canvas = step.s() | step.s() | chord(group(step.s(), step.s()), step.s()) | last.s().set(ordered_by="own")
+    with load(app).worker():
+        assert get(canvas.apply_async(partition=Partition("acme", weight=2), ordered_by="account")) == 2
+    assert positions(app, "step") == [("acme", "!account")] * 5
+    assert positions(app, "last") == [("acme", "!own")]
+
+
+def test_later_task_of_a_chain_takes_a_timedelta(app):
+    step = define(app, "step", lambda *_: 1)
+    with load(app).worker():
+        assert get((step.s() | step.s().set(key="k", key_ttl=timedelta(hours=1))).delay()) == 1
+
+
+def test_decorator_declares_options_that_a_call_replaces_also_for_its_retry(app):
+    @app.task(bind=True, name="sync", partition="shop", ordered_by=lambda account: account, limit=Limit("erp", 2))
+    def sync(self, number, account="main"):
+        if not self.request.retries:
+            raise self.retry(countdown=0)
+
+    results = [sync.delay(1), sync.delay(2, account=7), sync.apply_async([3], partition=None, ordered_by="call")]
+    with load(app).worker():
+        for result in results:
+            get(result)
+    assert sorted(positions(app, "sync"), key=str) == [("shop", "!7"), ("shop", "!main"), (None, "!call")]
+    assert {task.limit for task in app_for(app).tasks()} == {Limit("erp", 2)}
+
+
+def test_option_function_that_does_not_match_its_task_is_rejected(app):
+    task = define(app, "sync", lambda account: None, ordered_by=lambda order: order)
+    with pytest.raises(InvalidArgument, match="takes order, which is not a parameter"):
+        task.delay(1)
+
+
+def test_own_attributes_of_a_task_are_reported_and_not_applied(app):
+    task = define(app, "export", lambda: None, key="report", limit=100)
+    assert task.delay().id != task.delay().id
+    assert any("option key in the decorator of export" in finding.text for finding in load(app).doctor())
+
+
+def test_limit_that_replaces_a_rate_limit_is_logged(app, caplog):
+    task = define(app, "limited", lambda: None, rate_limit="30/m")
+    task.apply_async(limit=Limit("user:7", 2))
+    assert "Partition(customer, max_running=…, rate=…)" in caplog.text
+
+
+def test_caller_can_send_a_message_above_max_payload(app):
+    task = define(app, "measure", lambda text: len(text))
+    with load(app).worker():
+        assert get(task.delay("x" * 2_000_000)) == 2_000_000
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize(("grace", "state"), [(None, TaskState.SUCCEEDED), (5, TaskState.QUEUED)])
+def test_shutdown_waits_for_a_task_with_acks_late_unless_a_grace_period_is_set(app, grace, state):
+    result = define(app, "newsletter", lambda: time.sleep(100), acks_late=True).delay()
+    with load(app).worker(grace=grace):
+        time.sleep(1)
+    assert app_for(app).get(result.id).state is state
+    time.sleep(100)
+
+
+def test_native_handler_has_the_default_priority_of_celerys_tasks_and_keeps_its_keys(app):
+    app.conf.taskmq_priorities = "redis"
+    celery_id = define(app, "thumbnail", lambda: None).delay().id
+    receipt = app_for(app).task(name="receipt")(lambda: None)
+    assert receipt.enqueue().info().priority == app_for(app).get(celery_id).priority
+    keyed = receipt.using(key="order-7")
+    (old,) = app_for(app).enqueue_many([replace(keyed.message(), priority=0)])
+    assert keyed.enqueue().id == old.id
+
+
+def test_chain_continues_after_an_outage_of_the_store(app, monkeypatch):
+    ship, refund = define(app, "ship", lambda _: "shipped"), define(app, "refund", lambda *_: None)
+    result = (define(app, "charge", lambda: 1).s() | ship.s()).on_error(refund.s()).delay()
+    store, failures = app_for(app).store, [TransportUnavailable("the store is down")] * 3
+    publish = store.publish
+
+    def publish_after_outage(params: Any) -> Any:
+        if failures:
+            raise failures.pop()
+        return publish(params)
+
+    monkeypatch.setattr(store, "publish", publish_after_outage)
+    monkeypatch.setattr(broker, "RESEND_INTERVAL", 0.01)
+    with load(app).worker():
+        assert get(result) == "shipped"
+    assert (failures, result.parent.state) == ([], "SUCCESS")
+
+
+def test_traceback_of_a_failure_is_logged_once(app, caplog):
+    result = define(app, "divide", lambda: 1 / 0).delay()
+    with caplog.at_level(logging.INFO), load(app).worker():
+        until(lambda: app_for(app).get(result.id).state is TaskState.FAILED)
+    assert len([record for record in caplog.records if record.exc_info]) == 1
+
+
+def test_projects_with_the_same_entry_name_keep_their_own_schedules_across_restarts(app, monkeypatch, tmp_path):
+    monkeypatch.setenv("TASKMQ_URL", f"sqlite:///{tmp_path}/tasks.db")
+
+    def start(project: str) -> list[str]:
+        with Celery(project, broker="taskmq://", set_as_current=False) as celery_app:
+            entry = {"task": f"{project}.cleanup", "schedule": 3600}
+            celery_app.conf.update(task_default_queue=project, worker_pool="solo", beat_schedule={"cleanup": entry})
+            with load(celery_app) as loaded, loaded.worker() as worker:
+                worker.drain()
+                return list(loaded.declared)
+
+    names = [start(project) for project in ("orders", "billing", "billing", "orders")]
+    assert names == [["cleanup"], ["cleanup:billing"], ["cleanup:billing"], ["cleanup"]]
+    with App() as store_app:
+        assert [store_app.schedule(name).info().version.number for name in ("cleanup", "cleanup:billing")] == [1, 1]
+
+
+def test_listing_shows_the_weekday_of_a_crontab_with_a_day_of_the_month(app):
+    app.conf.beat_schedule = {"first": {"task": "note", "schedule": schedules.crontab("0", "9", "mon", "1-7")}}
+    assert load(app).declared["first"]()._weekday_note == ", only on Mon"
