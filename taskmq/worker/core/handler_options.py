@@ -3,13 +3,13 @@
 * A task without its handler's limit is returned unstarted, with the outcome ``WithLimit``. The store then treats it
   like any task with that limit. A task whose producer has removed the limit on purpose says so in its envelope.
 * The handler's attempts replace those of the delivery, and are stored with the task's next retry.
-* A priority, partition or order decides a task's position, which its claim has already used. They get a warning.
+* A missing partition or order only gets a warning, because the claim has already used the task's position.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from operator import attrgetter
 from typing import Any
 
@@ -34,8 +34,9 @@ from taskmq.worker.core.jobs import YIELD, Job
 
 log = logging.getLogger("taskmq.worker")
 
-_POSITION_OPTIONS = ("priority", "partition", "ordered_by")
+_POSITION_OPTIONS = ("partition", "ordered_by")
 _handler_and_attempts = attrgetter("handler", "max_attempts")
+_partition, _version = attrgetter("partition"), attrgetter("version")
 
 
 class HandlerOptions:
@@ -48,12 +49,17 @@ class HandlerOptions:
         self._complete_pairs = {
             (name, task.retry.max_attempts)
             for name, task in handlers.items()
-            if task._task_options.keys().isdisjoint(("limit", *_POSITION_OPTIONS))
+            if task._task_options.get("limit") is None
         }
-        self._warned_handlers: set[str] = set()
+        self._handlers_to_check = {
+            name for name, task in handlers.items() if any(map(task._task_options.get, _POSITION_OPTIONS))
+        }
+        """The handlers that declare a partition or an order, and about which no warning has been logged."""
 
-    def are_complete(self, deliveries: Iterable[Delivery]) -> bool:
+    def are_complete(self, deliveries: Sequence[Delivery]) -> bool:
         """Return whether ``complete`` is unnecessary. This runs for every claim, so it decodes nothing."""
+        if self._handlers_to_check and (None in map(_partition, deliveries) or any(map(_version, deliveries))):
+            return False
         return self._complete_pairs.issuperset(map(_handler_and_attempts, deliveries))
 
     def complete(self, jobs: list[Job]) -> tuple[list[Job], list[Job]]:
@@ -78,7 +84,9 @@ class HandlerOptions:
         delivery = job.delivery
         if (task := self._handlers.get(delivery.handler)) is None:
             return None
-        if is_from_http(delivery.version) or (delivery.partition is None and not delivery.priority):
+        if delivery.handler in self._handlers_to_check and (
+            delivery.partition is None or is_from_http(delivery.version)
+        ):
             self._warn_about_position(task, delivery)
         has_new_attempts = delivery.max_attempts != task.retry.max_attempts and self._apply_attempts(task, job)
         if has_new_attempts and delivery.attempt > delivery.max_attempts:
@@ -110,12 +118,10 @@ class HandlerOptions:
         return True
 
     def _warn_about_position(self, task: Task[..., Any], delivery: Delivery) -> None:
-        if task.name in self._warned_handlers:
-            return
-        present = {"priority": delivery.priority, "partition": delivery.partition, "ordered_by": delivery.ordered}
+        present = {"partition": delivery.partition, "ordered_by": delivery.ordered}
         names = [name for name in _POSITION_OPTIONS if task._task_options.get(name) and not present[name]]
         if names:
-            self._warned_handlers.add(task.name)
+            self._handlers_to_check.discard(delivery.handler)
             log.warning(
                 "task %s runs without the %s that its handler %s declares; if its sender lacks the handler's code, "
                 "pass that option in the call",
