@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
 
 from taskmq import App, Dead, InvalidArgument, Partition, Retry, TaskFailed
 from taskmq._protocol import store_api
+from taskmq.server.permissions import Grant
 from taskmq.server.store_api import inspect
 from tests.server.kit import Running, Socket, token
 from tests.support.waiting import until
@@ -165,3 +167,19 @@ def test_customer_is_rejected_by_the_client_of_a_server_that_would_ignore_it(
     monkeypatch.setattr(inspect, "FEATURES", store_api.Features())
     with App(tenant.url, credentials=tenant.credentials()) as app, pytest.raises(InvalidArgument, match="ordered_by"):
         app.ref("h", queue="initial", partition=Partition("acme"), ordered_by="order").enqueue()
+
+
+def test_token_cannot_change_a_customer_in_a_queue_that_it_does_not_cover(server: Running) -> None:
+    tenant = server.tenant("customers")
+    app = App(tenant.url, credentials=tenant.credentials())
+    app.ref("h", queue="other", partition=Partition("acme", max_running=1)).enqueue()
+    queue_id = tenant.submit("first")["queue_id"]
+    narrow_token, _ = tenant.grant(Grant("tasks:submit", [queue_id]), environment="customers")
+    task = {"handler": "h", "partition": "acme", "partition_max_running": 9, "ordered_by": "order"}
+    with app, closing(tenant.http), tenant.client(narrow_token) as http:
+        statuses = [
+            http.post("/v1/tasks", json={**task, "queue": queue}, headers={"Idempotency-Key": "k"}).status_code
+            for queue in ("other", "initial")
+        ]
+        assert statuses == [403, 201]
+        assert [info.max_running for info in app.store.partitions("other", ["acme"])] == [1]
