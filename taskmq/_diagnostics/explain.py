@@ -14,6 +14,7 @@ from typing import NamedTuple
 from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
 from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
+from taskmq._diagnostics.slot_holders import find_slot_holder
 from taskmq._diagnostics.state_names import is_deferred
 from taskmq._long_tasks.listing import list_checkpoints, warning_of
 from taskmq._utils.ids import number_of
@@ -159,15 +160,17 @@ def _reasons(store: Store, task: TaskInfo, new_workers: Sequence[WorkerInfo] = (
     elif task.misfit is not None and _has_misfit(task):
         yield Reason("workers", _misfit(task), "arguments", task.misfit.until)
     if partition is not None and (first := _task_ahead(store, task, partition, queue.config.aging_us)) is not None:
-        text = f"it is behind task {first} in its ordered partition {partition.code}: run why on that task"
-        yield Reason("turn", text, "behind")
+        yield Reason("turn", _describe_task_ahead(store, task, first), "behind")
     if shared is not None and workers and (hidden := _hidden_partition(store, task, shared, workers)):
         yield hidden
     # The key has room, so a parked task's position matters only after every other rule.
     yield from (_with_busy_workers(reason, workers) for reason in limit_reasons if reason.rule == "parked")
     if customer is not None and customer.waiting_since is None:
         (shared,) = complete_partitions(store, [customer])
-    yield Reason("turn", _turn(task, queue, shared, workers), "turn")
+    text = _turn(task, queue, shared, workers)
+    if shared is not None and (holder := find_slot_holder(store, queue, workers, [shared.code])):
+        text += f"; {holder.describe()}; {holder.remedy()}"
+    yield Reason("turn", text, "turn")
 
 
 def _cost_above_budget(limit: Limit | None) -> str:
@@ -480,6 +483,14 @@ def _task_ahead(store: Store, task: TaskInfo, partition: PartitionInfo, aging_us
     if partition.customer and not (partition.running or partition.held_by):  # the head may have started before
         return partition.head
     return next((first.id for first in waiting if _key(first, aging_us) < _key(task, aging_us)), None)
+
+
+def _describe_task_ahead(store: Store, task: TaskInfo, first_id: str) -> str:
+    (first,) = store.get([first_id])
+    text = f"it is behind task {first_id} in its ordered partition {task.partition}"
+    if first is not None and first.epoch and first.priority < task.priority:
+        text += f", which has started before, and competes with its own priority {first.priority}"
+    return f"{text}: run why on that task"
 
 
 def _key(task: TaskInfo, aging_us: int) -> Key:

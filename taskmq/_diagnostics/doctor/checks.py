@@ -208,6 +208,20 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             yield _make_warning("partitions", problem, fix, queue)
 
 
+def fairness(facts: Facts) -> Iterator[Finding]:
+    """Report aging queues in which customers take no turns, and customers that hold the workers."""
+    for queue in facts.queues:
+        codes = facts.backlogs[queue.name].since_by_customer if queue.name in facts.backlogs else {}
+        has_customers = len(codes) > 1 and not all(code.startswith("!") for code in codes)
+        if has_customers and queue.config.order == "aging" and queue.config.share is None:
+            problem = f"the partitions of queue {queue.name} take no turns, because it uses aging without share"
+            fix = f'set share="starts" or "time": taskmq queue configure {queue.name} --share starts'
+            yield _make_warning("fairness", problem, fix, queue.name)
+    for holder in facts.slot_holders:
+        problem = f"in queue {holder.queue.name}, {holder.describe()}, while partition {holder.waiting_code} waits"
+        yield _make_warning("fairness", problem, holder.remedy(), holder.queue.name)
+
+
 def moved_orders(facts: Facts) -> Iterator[Finding]:
     """Report handlers with ``ordered_by`` that have tasks in a queue other than their own."""
     for queue in facts.queues:
@@ -431,6 +445,7 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     paused_limits,
     backlog,
     partitions,
+    fairness,
     moved_orders,
     conflicting_maximums,
     rates,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
@@ -13,6 +13,7 @@ from taskmq._config.app_config import Config
 from taskmq._config.sources import APP
 from taskmq._diagnostics.backlogs import Backlogs, complete_partitions, read_backlogs, with_backlog
 from taskmq._diagnostics.doctor.workflows import examine_workflows
+from taskmq._diagnostics.slot_holders import SlotHolder, find_slot_holder
 from taskmq._utils.validation import covers
 from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, TransportUnavailable
 from taskmq.message import Message
@@ -35,6 +36,8 @@ from taskmq.transport.limit_rules import DefinesLimits, Rules, stored_rules
 from taskmq.transport.markers import supports
 
 SAMPLE = 100
+NOTICEABLE_WAIT = 2_000_000
+"""How long a customer waits before another one is reported for holding the workers, in microseconds."""
 MAX_COMPARED_MAXIMUMS = 10
 """The number of pairs of partition and handler whose ``max_running`` is compared with the partition's."""
 
@@ -107,6 +110,7 @@ class Facts:
     """The current limits of a sample of the waiting tasks."""
     raised_maximums: Sequence[tuple[Message, PartitionInfo, str]] = ()
     """Waiting tasks that declare a lower ``max_running`` than their partition has, and the handler that raised it."""
+    slot_holders: Sequence[SlotHolder] = ()
 
     def workers_of(self, queue: str) -> list[WorkerInfo]:
         """Return the live workers that subscribe to a queue."""
@@ -136,6 +140,7 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         for queue in queues
         if queue.partitions
     }
+    workers = read(store.workers, findings)
     return Facts(
         now=now[0],
         clock=clock,
@@ -145,7 +150,7 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         handlers=app.handlers,
         queues=[with_backlog(queue, backlogs, now[0]) for queue in queues],
         backlogs=backlogs,
-        workers=read(store.workers, findings),
+        workers=workers,
         stopped=stopped,
         newest=newest[0] if newest else None,
         running=find(running),
@@ -156,7 +161,20 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         has_limit_rules=bool(rules.text),
         limits=[rules.current(task.limit) for task in (*waiting, *delayed) if task.limit],
         raised_maximums=read(lambda: _raised_maximums(store, waiting), findings),
+        slot_holders=read(lambda: list(_slot_holders(store, queues, backlogs, workers, now[0])), findings),
     )
+
+
+def _slot_holders(
+    store: Store, queues: Sequence[QueueStats], backlogs: Backlogs, workers: Sequence[WorkerInfo], now: int
+) -> Iterator[SlotHolder]:
+    for queue in queues:
+        if queue.name in backlogs:
+            ready_times = backlogs[queue.name].since_by_customer
+            waiting_codes = [code for code, since in ready_times.items() if now - since > NOTICEABLE_WAIT]
+            subscribed = [worker for worker in workers if covers(worker.queues, queue.name)]
+            if holder := find_slot_holder(store, queue, subscribed, waiting_codes):
+                yield holder
 
 
 def _paused_keys(store: Store, waiting: Sequence[TaskInfo], *, quick: bool) -> list[LimitInfo]:

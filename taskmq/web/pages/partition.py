@@ -14,7 +14,7 @@ from taskmq.transport.base import MAX_PAGE_SIZE, Line, PartitionInfo, QueueStats
 from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import supports
 from taskmq.web.activity import Activity, read_activity, read_durations
-from taskmq.web.context import Page, PageContext
+from taskmq.web.context import Page, PageContext, queue_path
 from taskmq.web.failures import is_failed_root
 from taskmq.web.formatting import plain
 from taskmq.web.pages.hints import Button, Remedy, remedies
@@ -162,3 +162,5 @@ def _fairness_remedies(context: PageContext, queue: str, code: str, activity: Ac
             share, name = activity.time_share(other_code), plain(other_code or "", MAX_NAME_LENGTH)
             text = f"A maximum of running tasks for {name}, which has had {share} of the workers' time"
             yield Remedy(text, context.url("/partitions", queue=queue, code=other_code))
+            if context.store.capabilities.shares and context.queue(queue).config.share != "time":
+                yield Remedy('The setting share="time" for its queue', context.url(queue_path(queue)))

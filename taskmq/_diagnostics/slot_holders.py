@@ -1,0 +1,66 @@
+"""Find a customer that holds a large part of a queue's worker slots while other customers wait."""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from taskmq._utils.text import counted
+from taskmq.state import TaskState
+from taskmq.transport.base import MAX_PAGE_SIZE, Line, PartitionInfo, QueueStats, Store, WorkerInfo
+
+
+class SlotHolder(NamedTuple):
+    """A customer that runs ``count`` of ``total`` tasks, and a waiting customer with a much smaller part."""
+
+    queue: QueueStats
+    code: str
+    count: int
+    total: int
+    waiting_code: str
+
+    def describe(self) -> str:
+        """Say how many slots the customer holds."""
+        return f"partition {self.code} has {self.count:,} of {counted(self.total, 'running task')}"
+
+    def remedy(self) -> str:
+        """Name the settings that would give other customers more of the workers' time."""
+        name = self.queue.name
+        command = f"taskmq partition configure {name} {shlex.quote(self.code)} --max-running N"
+        if self.queue.config.share == "time":
+            return f"to keep slots free for other partitions, set its max_running: {command}"
+        return (
+            f'to share the workers\' time, set share="time": taskmq queue configure {name} --share time; '
+            f"or set its max_running: {command}"
+        )
+
+
+def find_slot_holder(
+    store: Store, queue: QueueStats, workers: Sequence[WorkerInfo], waiting_codes: Sequence[str]
+) -> SlotHolder | None:
+    """Return the customer with most running tasks, if the workers are busy and one of these partitions is behind.
+
+    The customer must have at least two tasks and a third of all, and more than twice as many per unit of weight.
+    """
+    is_busy = bool(workers) and all(worker.running >= worker.concurrency for worker in workers)
+    if not (is_busy and waiting_codes and store.capabilities.shares):
+        return None
+    tasks = store.line(Line(queue=queue.name, state=TaskState.RUNNING, limit=MAX_PAGE_SIZE, brief=True)).tasks
+    counts = Counter(code for task in tasks if (code := task.customer or task.partition) is not None)
+    code, count = max(counts.items(), key=lambda item: item[1], default=("", 0))
+    if count < 2 or 3 * count < len(tasks):
+        return None
+    infos = {info.code: info for info in store.partitions(queue.name, [code, *waiting_codes[: MAX_PAGE_SIZE - 1]])}
+    weight = infos[code].weight if code in infos else 1
+    for info in filter(_could_start, infos.values()):
+        if count * info.weight > 2 * counts[info.code] * weight:
+            return SlotHolder(queue, code, count, len(tasks), info.code)
+    return None
+
+
+def _could_start(info: PartitionInfo) -> bool:
+    maximum = 1 if info.ordered else info.max_running
+    is_stopped = info.paused or info.held_by is not None or info.blocked_until is not None
+    return info.head is not None and not is_stopped and (maximum is None or info.running < maximum)

@@ -1,0 +1,77 @@
+"""``why`` and ``doctor`` name the causes of unfair waits, and the settings that would help."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from taskmq import App, Partition, RetryLater
+from taskmq._diagnostics.explain import reasons
+from tests.simulation.test_time_share import Shop
+
+pytestmark = pytest.mark.simulated
+
+
+def _findings(shop: Shop, check: str) -> list[str]:
+    return [f"{finding.text}: {finding.fix}" for finding in shop.app.doctor() if finding.check == check]
+
+
+def _advice(shop: Shop, **options) -> tuple[str, list[str]]:
+    """Fill the workers with a slow customer's tasks, and return the explanations for another customer's wait."""
+    shop.add("slow", 20, 100, **options)
+    with shop.workers(4):
+        time.sleep(1)
+        task = shop.job.using(partition="quick").enqueue("quick", 0, 0)
+        time.sleep(25)
+        return shop.app.why(task.id), _findings(shop, "fairness")
+
+
+@pytest.mark.parametrize("orders", [0, 10])
+def test_customer_that_holds_the_workers_is_named(orders: int) -> None:
+    explanation, (finding,) = _advice(Shop(share="starts"), orders=orders)
+    for text in (explanation, finding):
+        assert "partition slow has 4 of 4 running tasks" in text
+        assert "taskmq queue configure default --share time" in text
+
+
+def test_queue_that_shares_time_gets_only_the_advice_of_a_maximum() -> None:
+    explanation, (finding,) = _advice(Shop())
+    for text in (explanation, finding):
+        assert "taskmq partition configure default slow --max-running" in text
+        assert "--share" not in text
+
+
+def test_customers_with_their_fair_slots_are_not_named() -> None:
+    shop = Shop()
+    shop.add("large", 50, 100, partition=Partition("large", 3))
+    shop.add("small", 50, 100)
+    with shop.workers(4):
+        time.sleep(25)
+        assert _findings(shop, "fairness") == []
+
+
+@pytest.mark.parametrize(("share", "count"), [(None, 1), ("starts", 0)])
+def test_doctor_warns_that_aging_without_share_ignores_customers(share: str | None, count: int) -> None:
+    shop = Shop(order="aging", share=share)
+    for customer in ("a", "b"):
+        shop.add(customer, 2, 1)
+    assert sum("aging" in text for text in _findings(shop, "fairness")) == count
+
+
+def test_why_names_the_priority_of_a_started_head() -> None:
+    app = App("memory://")
+
+    @app.task
+    def job() -> None:
+        raise RetryLater(5)
+
+    with app:
+        head = job.using(ordered_by="order").enqueue()
+        with app.worker(concurrency=1):
+            time.sleep(1)
+        urgent = job.using(ordered_by="order", priority=9).enqueue()
+        time.sleep(10)
+        (text,) = [reason.text for reason in reasons(app.store, urgent.info()) if reason.rule == "behind"]
+    assert f"behind task {head.id}" in text
+    assert "has started before, and competes with its own priority 0" in text
