@@ -202,7 +202,9 @@ def celery(setting: Setting) -> tuple[App, Send]:
     setting.monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
     setting.monkeypatch.setattr(_state, "_on_app_finalizers", set(_state._on_app_finalizers))
     celery_app = setting.stack.enter_context(Celery("routes", broker="taskmq://"))
-    celery_app.conf.update(worker_pool="threads", taskmq_priorities="rabbitmq", task_routes={"priority": {"priority": 2}})
+    celery_app.conf.update(
+        worker_pool="threads", taskmq_priorities="rabbitmq", task_routes={"priority": {"priority": 2}}
+    )
     retries = {"autoretry_for": (ConnectionError,), "max_retries": 1, "default_retry_delay": 0}
     declared = {**DECLARED, "attempts": retries, "timeout": {"time_limit": 0.02}, "priority": {}}
     tasks = {name: celery_app.task(name=name, **declared[name])(handler_for(name)) for name in OPTIONS}

@@ -197,6 +197,7 @@ class Features(msgspec.Struct, frozen=True):
 
     customers: bool = False
     handler_options: bool = False
+    shares: bool = False
 
 
 class Nothing(msgspec.Struct, frozen=True):

@@ -27,7 +27,7 @@ from taskmq._protocol.fields import (
     Version,
     defaults_of,
 )
-from taskmq._protocol.queues import StartRate
+from taskmq._protocol.queues import QueueRate, StartRate
 from taskmq._utils.backoff import DEFAULT_BACKOFF, DEFAULT_BASE, DEFAULT_CAP
 from taskmq._utils.envelope import RetryWire
 from taskmq._utils.validation import MAX_PRIORITY
@@ -70,6 +70,7 @@ class TaskFields(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     partition: Text255 | UnsetType = UNSET
     partition_weight: Annotated[int, Meta(ge=1, le=MAX_WEIGHT)] = 1
     partition_max_running: Count | UnsetType = UNSET
+    partition_rate: QueueRate | UnsetType = UNSET
     ordered_by: Text255 | UnsetType = UNSET
     resource_key: Text255 | UnsetType = UNSET
     resource_max_running: Count | UnsetType = UNSET

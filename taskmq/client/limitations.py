@@ -55,6 +55,7 @@ LIMITATIONS: Mapping[str, str] = {
     "budgets": _BUDGETS,
     "key_rate_with_a_lower_count_gets_its_turn": _BUDGETS,
     "limit_control": _BUDGETS,
+    "operator_s_partition_rate_applies_until_it_is_reset": _BUDGETS,
     "customer_s_max_running_and_pause_cover_its_orders": _BUDGETS,
     "customer_whose_orders_are_all_stopped_can_be_configured": _BUDGETS,
     "customer_s_order_continues_after_its_head_is_removed": "a claim without handlers does not reach a server's store",

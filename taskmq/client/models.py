@@ -59,6 +59,7 @@ class Task(ShownOptions, kw_only=True):
     partition: str | None = None
     customer: str | None = None
     partition_weight: int = 1
+    partition_rate: dict[str, int] | None = None
     resource_key: str | None = None
     resource_rate: dict[str, int] | None = None
     retention_ms: int | None = None

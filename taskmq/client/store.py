@@ -124,7 +124,15 @@ class ServerStore(ServerEndings):
 
     name = "server"
     capabilities = Capabilities(
-        durable=True, shared=True, reruns=True, debounce=True, batches=True, topics=True, fairness=True, customers=True
+        durable=True,
+        shared=True,
+        reruns=True,
+        debounce=True,
+        batches=True,
+        topics=True,
+        fairness=True,
+        customers=True,
+        shares=True,
     )
     limitations: Mapping[str, str] = LIMITATIONS
     max_batch_bytes = MAX_REQUEST_BYTES
@@ -154,7 +162,7 @@ class ServerStore(ServerEndings):
         kind: Any = int | store_api.Features
         response = self._request("now", store_api.Now(lists_features=True), kind, idempotent=True)
         features = response if isinstance(response, store_api.Features) else store_api.Features()
-        self.capabilities = replace(self.capabilities, customers=features.customers)
+        self.capabilities = replace(self.capabilities, customers=features.customers, shares=features.shares)
         self.stores_handler_options = features.handler_options
 
     def _renew(self) -> None:

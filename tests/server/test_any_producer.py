@@ -112,6 +112,7 @@ def test_requests_call_handlers_with_any_signature(tenant: Running, app: App) ->
         ({"partition": "!a", "ordered_by": "b"}, "ordered_by"),
         ({"ordered_by": "a\0"}, "ordered_by"),
         ({"partition_max_running": 2}, "partition_max_running"),
+        ({"partition": "!a", "partition_rate": {"count": 1, "period_ms": 1000}}, "partition_rate"),
     ],
 )
 def test_contradictory_fields_are_rejected(tenant: Running, fields: dict[str, Any], field: str) -> None:
@@ -123,6 +124,7 @@ def test_contradictory_fields_are_rejected(tenant: Running, fields: dict[str, An
 def test_schedule_returns_its_arguments_customer_and_attempts(tenant: Running) -> None:
     task = {"queue": "initial", "handler": "h", "args": [1], "kwargs": {"a": 2}, "max_attempts": 3}
     task |= {"partition": "acme", "partition_weight": 2, "partition_max_running": 4, "ordered_by": "report"}
+    task |= {"partition_rate": {"count": 5, "period_ms": 60_000, "window": True}}
     definition = {"task": task, "trigger": {"type": "interval", "every_ms": 3_600_000}}
     response = tenant.http.post("/v1/schedules", json={"name": "report", "definition": definition})
     assert response.json()["data"]["definition"]["task"] == task
@@ -183,3 +185,23 @@ def test_token_cannot_change_a_customer_in_a_queue_that_it_does_not_cover(server
         ]
         assert statuses == [403, 201]
         assert [info.max_running for info in app.store.partitions("other", ["acme"])] == [1]
+
+
+@pytest.mark.parametrize("sender", ["app", "http"])
+def test_rate_of_a_customer_covers_its_orders(tenant: Running, app: App, sender: str) -> None:
+    for order in "abc":
+        if sender == "app":
+            app.ref("h", queue="initial", partition=Partition("acme", rate="2/h"), ordered_by=order).enqueue()
+        else:
+            rate = {"count": 2, "period_ms": 3_600_000, "window": True}
+            tenant.submit(order, partition="acme", partition_rate=rate, ordered_by=order)
+    assert [task["partition"] for task in poll(tenant, "worker")] == ["!a", "!b"]
+    (waiting,) = app.tasks(partition="!c")
+    assert holds(tenant, waiting.id) == ["partition_blocked"]
+
+
+def test_customers_of_the_tutorials_queue_take_turns(tenant: Running, app: App) -> None:
+    app.queue("initial").configure(share="starts")
+    for number, customer in enumerate(["acme"] * 3 + ["bolt"]):
+        tenant.submit(str(number), payload=customer, partition=customer, ordered_by=f"order-{number}")
+    assert [task["payload"] for task in poll(tenant, "worker")] == ["acme", "bolt", "acme", "acme"]

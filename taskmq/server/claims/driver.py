@@ -79,7 +79,7 @@ class Claim:
         capabilities: The handler versions that the worker can run. Empty means all.
         room: Returns how many tasks the worker can take at the time of the call.
         waits: If false, an empty result is returned immediately.
-        runs, batches: As in ``Reserve``.
+        runs, batches, set_aside: As in ``Reserve``.
         lease: The lease in microseconds, counted from the claim. If None, the tasks are only reserved.
 
     """
@@ -94,6 +94,7 @@ class Claim:
     waits: bool = True
     runs: bool = True
     batches: tuple[tuple[str, int], ...] = ()
+    set_aside: tuple[tuple[str, str, str], ...] = ()
     lease: int | None = None
     future: asyncio.Future[list[Delivery]] = field(default_factory=asyncio.Future)
     found: Reserved | None = None
@@ -336,6 +337,7 @@ class Claims:
             keys=claim.keys,
             runs=claim.runs,
             batches=claim.batches,
+            set_aside=claim.set_aside,
             reservation=claim.lease is None,
             reap_until=self._resources.stores.reap_until(claim.environment),
         )

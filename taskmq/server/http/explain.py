@@ -35,7 +35,7 @@ RULES = {
     "partition_held": ("partition_held", "its partition is held by a dead task"),
     "partition_busy": ("partition_held", "a worker holds its ordered partition"),
     "partition_full": ("partition_held", "its partition is running {}, which is its limit"),
-    "partition_blocked": ("partition_blocked", "a retry or defer blocks its partition"),
+    "partition_blocked": ("partition_blocked", "a retry, a defer or its rate blocks its partition"),
     "behind": ("behind", "other tasks of its ordered partition are ahead of it"),
     "resource_key": ("resource_key", "its resource key is running {}"),
     "resource_rate": ("resource_rate", "its resource key has reached its rate limit"),

@@ -9,7 +9,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from taskmq._protocol.codes import CODES
 from taskmq._protocol.fields import Id, without_constraints
-from taskmq._protocol.queues import QueueSettings, StartRate
+from taskmq._protocol.queues import QueueRate, QueueSettings, StartRate
 from taskmq._protocol.tasks import RetryPolicy, ShownOptions
 from taskmq.server.database.quotas import Quotas, Usage
 from taskmq.server.http.requests import ScheduleDefinition, TokenScope
@@ -95,6 +95,7 @@ class TaskObject(ShownOptions, kw_only=True, omit_defaults=True):
     partition: str | None = None
     customer: str | None = None
     partition_weight: int | None = None
+    partition_rate: QueueRate | None = None
     resource_key: str | None = None
     resource_rate: StartRate | None = None
     retention_ms: int | None = None

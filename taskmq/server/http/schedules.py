@@ -177,6 +177,7 @@ def _task_object(task: Message, queues: Mapping[str, str]) -> dict[str, Any]:
         "retry": extras.get("retry"),
         "partition": partition and partition.code,
         "partition_weight": partition and partition.weight,
+        "partition_rate": extras.get("partition_rate"),
         "ordered_by": task.customer and task.partition and task.partition.code[1:],
         "resource_key": task.limit and task.limit.key,
         "resource_rate": extras.get("resource_rate"),

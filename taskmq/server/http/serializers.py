@@ -26,6 +26,7 @@ _SHOWN_EXTRAS = (
     "deadline",
     "retry",
     "partition_weight",
+    "partition_rate",
     "resource_rate",
     "retention_ms",
     *SHOWN_FIELDS,

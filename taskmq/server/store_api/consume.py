@@ -159,6 +159,7 @@ async def _claim(call: Call, request: Reserve) -> Reserved:
     if not queues or request.limit < 1 or (request.handlers is not None and not able):
         return Reserved(deliveries=[])
     limit = min(request.limit, MAX_CLAIM)
+    queue_ids = {record.name: queue_id for queue_id, record in queues.items()} if request.set_aside else {}
     claim = Claim(
         session=worker,
         application=call.identity.application_id,
@@ -170,6 +171,9 @@ async def _claim(call: Call, request: Reserve) -> Reserved:
         waits=False,
         runs=request.runs,
         batches=tuple(request.batches),
+        set_aside=tuple(
+            (queue_ids[name], handler, version) for name, handler, version in request.set_aside if name in queue_ids
+        ),
         lease=request.lease,
     )
     began = time.monotonic()
@@ -246,7 +250,7 @@ async def heartbeat(call: Call) -> Reply:
         foreign = {record.queue_id for record in records if not access.allows(CONSUME, record.queue_id)}
         queues = [queue for queue in as_stored(worker.queues, records) if queue not in foreign]
         # Declared schedules decide which version of a schedule fires, and cannot be declared through a server.
-        row = dataclasses.replace(worker, id=owner(call, worker.id), queues=queues, schedules={}, handler_versions=())
+        row = dataclasses.replace(worker, id=owner(call, worker.id), queues=queues, schedules={})
         call.node.store_of(call.identity).heartbeat(row, call.body.ttl)
 
     await call.on_thread(work)

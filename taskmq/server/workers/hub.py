@@ -488,6 +488,7 @@ class Hub:
             version=__version__,
             started_at=self._started_at,
             handlers=sorted(handlers | {ROOT}) if handlers else [],  # the server advances its workers' workflows
+            excluded=None if handlers else (),  # push delivery claims every task
             handler_versions=sorted(set[tuple[str, str]]().union(*(session.capabilities for session in sessions))),
             running=sum(claimed_task.started for session in sessions for claimed_task in session.held.values()),
             held=sum(len(session.held) for session in sessions),
