@@ -15,7 +15,8 @@ from typing import NamedTuple, Protocol, runtime_checkable
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK
-from taskmq.queue import Limit
+from taskmq.policy import key_rate
+from taskmq.queue import Limit, Rate
 from taskmq.transport.base import MAX_COUNTED
 from taskmq.transport.markers import marked_by
 
@@ -37,10 +38,13 @@ class ActivePartition(NamedTuple):
     is_stopped: bool
 
     @classmethod
-    def of(cls, code: str, running: int, max_running: int | None, *, is_stopped: bool) -> ActivePartition:
+    def of(
+        cls, code: str, running: int, max_running: int | None, rate: Rate | None, *, is_stopped: bool
+    ) -> ActivePartition:
         """Return a partition with the room that its state leaves. An order's lent task counts as ``running``."""
         maximum = 1 if code.startswith("!") else max_running or running + MAX_STARTABLE
-        return cls(code, 0 if is_stopped else max(0, min(MAX_STARTABLE, maximum - running)), is_stopped)
+        room = min(MAX_STARTABLE, maximum - running, MAX_STARTABLE if rate is None else key_rate.burst(rate))
+        return cls(code, 0 if is_stopped else max(0, room), is_stopped)
 
 
 class ReadyTask(NamedTuple):

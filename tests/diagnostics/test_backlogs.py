@@ -100,6 +100,16 @@ def test_demand_follows_maximums_limits_and_due_times(app, clock):
     assert demand in (10, 11)
 
 
+def test_demand_follows_a_customer_s_rate(app, clock):
+    enqueue(app, 20, partition=Partition("acme", rate="3/m"))
+    assert read_metrics(app)["demand"] == 3
+    for delivery in claim(app, 9):
+        settle(app, delivery, Ack())
+    assert (read_metrics(app)["demand"], read_metrics(app)["oldest_seconds"]) == (0, None)
+    clock.advance(120)
+    assert read_metrics(app)["demand"] == 3
+
+
 def test_counts_stop_at_their_ceilings(app):
     enqueue(app, MAX_STARTABLE + 1, partition="acme")
     enqueue(app, 9, partition="bolt", ordered_by="x")

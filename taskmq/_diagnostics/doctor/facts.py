@@ -26,6 +26,7 @@ from taskmq.transport.base import (
     Find,
     Finding,
     LimitInfo,
+    Line,
     PartitionInfo,
     QueueStats,
     Store,
@@ -124,7 +125,6 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
     before = _clock()
     now = read(lambda: [store.now()], findings) or [before]
     clock = (before + _clock()) // 2
-    running = Find(states=[TaskState.RUNNING], limit=SAMPLE)
 
     def find(params: Find) -> list[TaskInfo]:
         return read(lambda: store.find(params).tasks, findings) if store.capabilities.records else []
@@ -153,7 +153,7 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         workers=workers,
         stopped=stopped,
         newest=newest[0] if newest else None,
-        running=find(running),
+        running=read(lambda: _running_tasks(store, queues), findings) if store.capabilities.records else [],
         rated=read(lambda: [(rated[info.key], info) for info in store.limits(list(rated))], findings) if rated else [],
         schedules=read(lambda: _schedules(app, store), findings),
         workflows=read(lambda: examine_workflows(store, queues, stopped, quick=quick), findings),
@@ -206,6 +206,15 @@ def read_queue_facts(store: Store) -> Facts:
         schedules=[],
         workflows=[],
     )
+
+
+def _running_tasks(store: Store, queues: Sequence[QueueStats]) -> list[TaskInfo]:
+    """Return running tasks, from the index of leases if the store can list it. A search could read every task."""
+    if "listings" in store.limitations:
+        return store.find(Find(states=[TaskState.RUNNING], limit=SAMPLE)).tasks
+    names = [queue.name for queue in queues if queue.running][:SAMPLE]
+    lines = (Line(queue=name, state=TaskState.RUNNING, limit=SAMPLE, brief=True) for name in names)
+    return [task for line in lines for task in store.line(line).tasks]
 
 
 def _stopped_partitions(store: Store, queue: str) -> list[PartitionInfo]:

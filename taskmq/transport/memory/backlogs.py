@@ -50,7 +50,7 @@ class _Reader:
             if partition.stopped() or partition.live or partition.running or is_lent_running:
                 running = len(partition.running) + (partition.lent is not None)
                 active_partitions.append(
-                    ActivePartition.of(code, running, partition.max_running, is_stopped=is_stopped)
+                    ActivePartition.of(code, running, partition.max_running, partition.rate, is_stopped=is_stopped)
                 )
         return active_partitions
 

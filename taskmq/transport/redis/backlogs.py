@@ -19,7 +19,7 @@ from taskmq.transport.backlogs import (
 from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import parked_lines
-from taskmq.transport.redis.listing import HEADER_BYTES, PRIORITY, SEQ, PartitionState, RedisListings
+from taskmq.transport.redis.listing import HEADER_BYTES, PRIORITY, SEQ, PartitionState, RedisListings, rate_in_details
 from taskmq.transport.redis.records import config, queue_state
 
 
@@ -90,11 +90,15 @@ class _Reader:
         codes += [member[SEQ:].decode() for member in blocks]
         states = dict(self._states(list(dict.fromkeys(codes))))
         states |= islice(self._paused_or_held(), MAX_PARTITIONS)
+        detailed_codes = [code for code, state in states.items() if state.has_details]
+        details = self._store._commands([("HGET", self._key_of("details"), code) for code in detailed_codes])
+        rates = dict(zip(detailed_codes, map(rate_in_details, details), strict=True))
         return [
             ActivePartition.of(
                 code,
                 state.running,
                 state.max_running,
+                rates.get(code),
                 is_stopped=state.paused or state.held_by is not None or (state.blocked_until or 0) > self._now,
             )
             for code, state in states.items()

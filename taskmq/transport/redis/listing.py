@@ -245,7 +245,7 @@ class RedisListings(RedisInspect):
         head_records = dict(
             zip(head_ids, self._read_records([(queue, head.decode()) for head in head_ids], HEADER_BYTES), strict=True)
         )
-        rates = dict(zip(codes, map(_rate_in_details, details), strict=True))
+        rates = dict(zip(codes, map(rate_in_details, details), strict=True))
         for code, flow, waiting, head, text in zip(codes, flows, replies, heads, encoded_states, strict=False):
             if not waiting and (text is None or flow.has_idle_block):
                 continue
@@ -362,7 +362,7 @@ def _record(text: bytes, maximum: int | None) -> Record | None:
     return Record(b"\n".join(lines[:3]) + b"\n\n\n") if len(lines) == 4 else None
 
 
-def _rate_in_details(text: bytes | None) -> Rate | None:
+def rate_in_details(text: bytes | None) -> Rate | None:
     """Return the rate in a partition's details (lua/include/details.lua)."""
     return next((rate_in(field[1:].decode()) for field in (text or b"").split(b"\t") if field.startswith(b"r")), None)
 

@@ -15,6 +15,7 @@ from taskmq._utils.paging import pages_of
 from taskmq.transport import backlogs
 from taskmq.transport.backlogs import MAX_PARTITIONS, ActivePartition, PartitionBacklog, QueueBacklog, ReadyTask
 from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED
+from taskmq.transport.limit_encoding import rate_in
 from taskmq.transport.sql.constants import DUE, PARKED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.rows import stored_limit
@@ -28,7 +29,7 @@ MAX_CLOCK_ERROR = 60_000_000
 
 _QUEUE = "SELECT queue_id, aging_us FROM taskmq_queues WHERE namespace=:namespace AND name=:queue"
 _HANDLERS = "SELECT handler_id FROM taskmq_handlers WHERE queue_id=:queue_id"
-_FLOW = "SELECT f.code, f.flow_id, f.n_run, f.max_running, f.paused, f.held_by, f.blocked_until"
+_FLOW = "SELECT f.code, f.flow_id, f.n_run, f.max_running, f.rate, f.paused, f.held_by, f.blocked_until"
 _RUNNING = f"SELECT code, customer FROM taskmq_tasks WHERE queue_id=:queue_id AND state={RUNNING} LIMIT {MAX_SCANNED}"
 _ACTIVE_PARTITIONS = (
     *(
@@ -105,10 +106,10 @@ class _Reader:
     def active_partitions(self) -> list[ActivePartition]:
         partitions = []
         for statement in _ACTIVE_PARTITIONS:
-            for code, lane, running, max_running, paused, held_by, blocked_until in self._query(statement):
+            for code, lane, running, max_running, rate, paused, held_by, blocked_until in self._query(statement):
                 self._lanes[code] = lane
                 is_stopped = bool(paused) or held_by is not None or (blocked_until or 0) > self._now
-                partitions.append(ActivePartition.of(code, running, max_running, is_stopped=is_stopped))
+                partitions.append(ActivePartition.of(code, running, max_running, rate_in(rate), is_stopped=is_stopped))
         return partitions
 
     def first_tasks(self, codes: Sequence[str], rank: int, count: int) -> dict[str, list[ReadyTask]]:
