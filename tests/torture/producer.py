@@ -30,6 +30,7 @@ BACKLOG = 40
 """Tasks that may wait before nothing new is published for a while."""
 ORDERS = 4
 """Ordered partitions of one producer."""
+CUSTOMERS = 5
 
 Planned = tuple[str, str | None, int, float]
 """A task before it is published: ref, partition, place in it, delay in seconds."""
@@ -59,6 +60,8 @@ class Producer:
             self._others(number)
             if "queues" in workloads.chosen():
                 self._spread(number)
+            if "customers" in workloads.chosen():
+                self._customer(number)
             if "workflows" in workloads.chosen():
                 self._workflow(number)
             if "checkpoints" in workloads.chosen():
@@ -114,6 +117,18 @@ class Producer:
             tasks.append((ref, code, number, 0.0))
             messages.append((handler if code is None else handler.using(ordered_by=code)).message(ref))
         self._publish(tasks, messages)
+
+    def _customer(self, number: int) -> None:
+        """Publish the three tasks of a new order singly. All producers use the same customers."""
+        from taskmq import Limit
+
+        customer, code = f"customer-{number % CUSTOMERS}", f"purchase-{self._me}-{number}"
+        step = self._app.ref(
+            "work.orders", queue="orders", partition=customer, ordered_by=code, limit=Limit(customer, 2)
+        )
+        for position in range(3):
+            ref = self._ref()
+            self._publish([(ref, code, position, 0.0)], [step.message(ref)])
 
     def _workflow(self, number: int) -> None:
         """Start a workflow, and repeat the call with the same key until the store acknowledges it."""

@@ -1,6 +1,7 @@
 """The workloads that run in addition to the producers' plain and ordered tasks.
 
 ``queues``     ordered and plain tasks in six more queues, which a Redis Cluster spreads over all its masters
+``customers``  orders of customers that have limits, enqueued one task at a time
 ``workflows``  a fan-in, returned steps, a failure and a final step, in the same six queues
 ``schedules``  two schedules that tick every second
 ``checkpoints``  tasks with four checkpoints, a sleep and a message (long_tasks.py)
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 NO_DELAYS = "no-delays"
 """Passed along with the workloads when a store cannot keep its promises for delayed tasks."""
 VARIABLE = "TORTURE_WORKLOADS"
-WORKLOADS = ("queues", "workflows", "schedules", "checkpoints", "credits")
+WORKLOADS = ("queues", "customers", "workflows", "schedules", "checkpoints", "credits")
 QUEUES = tuple(f"spread{number}" for number in range(6))
 SCHEDULES = ("first", "second")
 TICK_SECONDS = 1
