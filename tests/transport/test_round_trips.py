@@ -201,7 +201,7 @@ def test_settle_without_server_scripts_reads_its_tasks_in_advance():
         counts = []
         for _ in range(4):
             deliveries = workload.store.reserve(Reserve(queues=["q"], limit=LARGE, worker="w")).deliveries
-            settle = Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])
+            settle = Settle(items=[Settlement(delivery, Ack(), ran_for=1000) for delivery in deliveries])
             counts.append(proxy.count(partial(workload.store.settle, settle)))
     assert counts[-1] == 2
 

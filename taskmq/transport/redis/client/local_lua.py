@@ -388,7 +388,7 @@ def _enqueued_ids(arguments: Sequence[bytes]) -> Iterator[bytes]:
 def _settled_ids(arguments: Sequence[bytes]) -> Iterator[bytes]:
     """Yield the task ids in the arguments of lua/settle.lua, which has "id started_ago " for each delivery."""
     index = 0
-    while index < len(arguments):
+    while index + 1 < len(arguments):  # a single last argument has the durations
         yield from arguments[index + 1].split(b" ")[:-1:2]
         index += 2 + _OUTCOME_ARGUMENTS.get(arguments[index][:1], 0)
 
