@@ -13,7 +13,7 @@ from taskmq.queue import Limit, Partition
 POSITION_OPTIONS = ("partition", "ordered_by")
 """The options that apply to every task of a chain."""
 CALL_ONLY_OPTIONS = ("key", "key_ttl", "key_until", "retention", "debounce")
-"""The options that a decorator does not apply, because projects use these names for attributes of their own."""
+"""The options that a decorator does not apply, because projects use these names for other attributes."""
 
 
 def decorator_options(task: Any) -> Mapping[str, Any]:

@@ -56,8 +56,8 @@ def test_payload_worker_never_gets_a_part_of_the_arguments(
     assert [task["task_id"] for task in worker.claim(5)] == [plain_id]
     assert holds(tenant, task_id) == ["handler_unknown"]
     until(lambda: "cannot hold its arguments" in app.why(task_id))
-    shown = tenant.task(task_id)
-    assert (shown["args"], shown["kwargs"], shown["handler_version"], shown["attempt"]) == (
+    task_object = tenant.task(task_id)
+    assert (task_object["args"], task_object["kwargs"], task_object["handler_version"], task_object["attempt"]) == (
         [7],
         {"cents": 512},
         "v1",
