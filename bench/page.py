@@ -3,9 +3,10 @@
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
 Omissions and failed commands are listed below the table. A run takes 25 to 60 minutes on two cores.
 
-    python -m bench.page [--try]
+    python -m bench.page [--try] [--section TITLE]
 
 ``--try`` uses very few tasks, to check that every script works, and prints the page instead of writing it.
+``--section`` measures only one section, and replaces it on the page.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PAGE, CHART = ROOT / "docs/benchmarks.md", ROOT / "docs/images/benchmarks.svg"
 COMMAND_TIMEOUT = 900
 TRIAL_SIZE = 1000
+NEXT_HEADING = "\n## "
 SUMMARY_COLUMNS = {
     "idle": WAYS["work"],
     "single": WAYS["single"],
@@ -214,6 +216,15 @@ def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
     return "\n\n".join(parts) + "\n"
 
 
+def with_section(page: str, section: Section, output: Output) -> str:
+    """Return the page with a new table for one of its sections."""
+    before, heading, rest = page.partition(f"## {section.title}\n")
+    if not heading:
+        raise ValueError(f"the page has no section {section.title!r}; measure the whole page")
+    note = f"This table was measured separately, on {machine()}."
+    return f"{before}{section_text(section, [*output, note])}\n{rest[rest.index(NEXT_HEADING) :]}"
+
+
 def chart_text(comparison: Output) -> str:
     """Return the chart of the comparison."""
     titles = {WAYS["work"]: "One worker, tasks per second", WAYS["single"]: "Single enqueues per second"}
@@ -231,18 +242,25 @@ def main() -> None:
     """Run every section, then write or print the page."""
     parser = argparse.ArgumentParser(prog="make bench", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--try", dest="trial", action="store_true", help="use very few tasks, and only print the page")
-    trial, began = parser.parse_args().trial, time.monotonic()
+    separate_sections = {section.title: section for section in SECTIONS if section not in (COMPARISON, REALISTIC)}
+    parser.add_argument("--section", choices=separate_sections, metavar="TITLE", help="measure only this section")
+    arguments, began = parser.parse_args(), time.monotonic()
+    trial, only_section = arguments.trial, separate_sections.get(arguments.section)
     outputs = {
         section.title: [
             item for command in section.commands for item in run(_with_trial_size(command) if trial else command)
         ]
-        for section in SECTIONS
+        for section in ([only_section] if only_section else SECTIONS)
     }
-    text = page_text(outputs, (time.monotonic() - began) / 60)
+    if only_section:
+        text = with_section(PAGE.read_text(), only_section, outputs[only_section.title])
+    else:
+        text = page_text(outputs, (time.monotonic() - began) / 60)
     if trial:
         print(text)
     else:
         PAGE.write_text(text)
+    if not trial and not only_section:
         CHART.write_text(chart_text(outputs[COMPARISON.title]))
 
 

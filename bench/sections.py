@@ -44,9 +44,19 @@ REALISTIC = Section(
         "realistic sqlite 4000",
     ],
 )
+FLEET = Section(
+    "Many customers",
+    "Sixteen producers enqueue 250 tasks a second singly, and sixteen workers with eight slots each run them. A round "
+    "trip takes 1 ms, and a handler waits 50 to 500 ms. Each of 1,000 customers has orders of three tasks and a limit. "
+    "The workers on a backlog have four slots each. With ordered groups, each customer has one endless order and no "
+    "limit. The ratio in a row that names a library is taskmq's figure divided by that library's. All processes share "
+    "the machine's cores, so the enqueues of an overload take CPU time from the workers.",
+    ["fleet postgresql 5000", "fleet mariadb customers 5000", "fleet redis customers peers 5000"],
+)
 SECTIONS = (
     COMPARISON,
     REALISTIC,
+    FLEET,
     Section(
         "Production conditions",
         "A proxy adds the round-trip time. `commit_delay` imitates a disk that needs 20 ms for a flush. The open "
@@ -154,7 +164,7 @@ LIMITS = """\
   default. Claim in batches."""
 
 OTHER_BENCHMARKS = {
-    "fleet": "many workers and producers with a thousand customers, compared with plain tasks and other libraries",
+    "limit_keys": "a claim among 10,000 limit keys, relative to one among 20",
     "sizes": "every store operation among 10,000 queues and two million tasks",
     "crowds": "claims by a worker of 2,000 queues",
     "import_rows": "`taskmq enqueue --from` with a large file",

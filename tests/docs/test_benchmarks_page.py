@@ -8,7 +8,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from bench.page import PAGE, Cell, chart_text, ratios, run, section_text, summary
+from bench.fleet.__main__ import PARTS
+from bench.page import PAGE, Cell, chart_text, ratios, run, section_text, summary, with_section
 from bench.realistic import VARIANTS
 from bench.sections import OTHER_BENCHMARKS, SECTIONS, Section
 from bench.stores import NAMES
@@ -26,7 +27,7 @@ COMPARISON = [
 def test_command_names_existing_script_and_stores(command: str) -> None:
     script, *stores, size = command.split()
     assert find_spec(f"bench.{script}")
-    assert set(stores) <= {*NAMES, *VARIANTS}
+    assert set(stores) <= {*NAMES, *VARIANTS, *PARTS}
     assert int(size)
 
 
@@ -38,6 +39,12 @@ def test_failed_command_is_listed_on_the_page() -> None:
     text = section_text(Section("Missing", "", ["nowhere 1"]), list(run("nowhere 1")))
     assert "* `python -m bench.nowhere 1` failed: " in text
     assert "No module named bench.nowhere" in text
+
+
+def test_separately_measured_section_replaces_only_its_own_text() -> None:
+    page = "## First\n\nold\n\n## Second\n\nkept\n"
+    text = with_section(page, Section("First", "new", ["fleet 1"]), [Cell("row", "column", "5/s")])
+    assert re.fullmatch(r"(?s)## First\n\nnew\n.*\| row \| 5/s \|\n\n\* This [^\n]*\n\n## Second\n\nkept\n", text)
 
 
 def published_cells(section: Section) -> list[Cell]:
