@@ -506,6 +506,7 @@ class MemoryInspect(MemoryWorkflows):
             now = self._now()
             record, partition = self._find_partition(queue, code, now)
             if partition is None or partition.held_by is None:
+                record.finish_operation()
                 return False
             task = self._tasks.get(partition.held_by)
             partition.held_by = None
@@ -526,6 +527,7 @@ class MemoryInspect(MemoryWorkflows):
                 record.recall(partition)
             head = None if partition is None else partition.first_waiting()
             if partition is None or partition.running or partition.lent or not (partition.held_by or head):
+                record.finish_operation()
                 return False
             if partition.held_by is None and head is not None:
                 task = record.tasks[head[SEQ]]
