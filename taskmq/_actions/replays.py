@@ -16,7 +16,7 @@ from typing import Any, cast
 from taskmq._actions.retries import retry_tasks
 from taskmq._long_tasks.child_outcomes import child_ids_in
 from taskmq._long_tasks.entries import RESULTS, call_key_of, name_of
-from taskmq._long_tasks.rewinding import discarded_entries, failed_names, values_before, without_failures
+from taskmq._long_tasks.rewinding import cursor_beyond, discarded_entries, failed_names, values_before, without_failures
 from taskmq._utils.validation import check_text, short
 from taskmq._workflows.runtime import steps_of
 from taskmq.errors import InvalidArgument, TaskNotFound
@@ -135,6 +135,12 @@ def discarded_names(store: Store, task_id: str, from_checkpoint: str) -> list[st
 
 def _rewind(values_by_task: _Values, name: str) -> _Values:
     """Return the values to keep for each of these tasks that has a value of this name. Raise if none has."""
+    for task_id, values in values_by_task.items():
+        if (cursor := cursor_beyond(values, name)) is not None:
+            raise InvalidArgument(
+                f"cursor {cursor!r} of task {task_id} has moved since {name!r}, so a retry might not reach that call "
+                f"again: retry from {cursor!r}, which starts its loop again"
+            )
     rewound = {task_id: values_before(values, name) for task_id, values in values_by_task.items()}
     if not (kept_by_task := {task_id: values for task_id, values in rewound.items() if values is not None}):
         task_id = next(iter(values_by_task))

@@ -32,6 +32,7 @@ class Defaults(NamedTuple):
     * ``max_renewals``: How often progress renews the retry budget between two suspensions.
     * ``keeps_seen_last_attempt``: Progress renews nothing once the handler has read ``attempt`` in its last attempt.
     * ``waits_for_busy_branches``: An ``await`` outside a step delays a suspension.
+    * ``rejects_unsafe_forms``: An asyncio timer, race or cancellation around a call of a long task fails the task.
     * ``calls_dead_before_after_run``: ``dead`` precedes the ``after_run`` hooks, and so also the store's decision.
     * ``combines_partition_and_order``: ``using(partition=…)`` keeps a handler's order, and the other way round.
     * ``compares_encrypted_values``: A repeated call or message with another encrypted value is a conflict.
@@ -58,6 +59,7 @@ class Defaults(NamedTuple):
     max_renewals: float = 100
     keeps_seen_last_attempt: bool = True
     waits_for_busy_branches: bool = True
+    rejects_unsafe_forms: bool = False
     calls_dead_before_after_run: bool = False
     combines_partition_and_order: bool = True
     compares_encrypted_values: bool = True
@@ -116,6 +118,7 @@ BY_VERSION = {
         recomputes_limits=False,
         retry=Retry(max_attempts=50, cap="30m"),
         enqueues_inherit_customer=True,
+        rejects_unsafe_forms=True,
     ),
 }
 

@@ -117,7 +117,7 @@ def _reasons(store: Store, task: TaskInfo, new_workers: Sequence[WorkerInfo] = (
     checkpoints = list_checkpoints(store, task) if task.epoch else []
     finished = finished_text(checkpoints)
     if task.state is TaskState.RUNNING:
-        yield Reason("state", _runs(task) + finished, "runs", task.lease_until)
+        yield Reason("state", _runs(task) + finished + _describe_warning(store, task), "runs", task.lease_until)
         return
     if task.state is TaskState.WAITING:
         yield Reason("state", _waits(store, task), "steps")

@@ -13,17 +13,17 @@ from taskmq.transport.base import MAX_PAGE_SIZE, Line, PartitionInfo, QueueStats
 
 
 class SlotHolder(NamedTuple):
-    """A customer that runs ``count`` of ``total`` tasks, and a waiting customer with a much smaller part."""
+    """A customer that runs ``task_count`` of ``total`` tasks, and a waiting customer with a much smaller part."""
 
     queue: QueueStats
     code: str
-    count: int
+    task_count: int
     total: int
     waiting_code: str
 
     def describe(self) -> str:
         """Say how many slots the customer holds."""
-        return f"partition {self.code} has {self.count:,} of {counted(self.total, 'running task')}"
+        return f"partition {self.code} has {self.task_count:,} of {counted(self.total, 'running task')}"
 
     def remedy(self) -> str:
         """Name the settings that would give other customers more of the workers' time."""

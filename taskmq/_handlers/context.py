@@ -85,18 +85,20 @@ class Context(LongTaskMethods):
 
         If the handler reads True and then returns, its return value is discarded, and the attempt does not succeed.
         If the handler has finished its work anyway, call ``keep_result`` before returning.
+
+        Inside a step with ``using(timeout=…)``, this also becomes True when that timeout passes. Only the step fails.
         """
-        if self._cancelled:
-            self._cancel_seen = True
-            return True
-        return False
+        return self._must_stop() or (self._journal is not None and self._replay.note_step_timeout())
 
     @cancelled.setter
     def cancelled(self, value: bool) -> None:
         self._cancelled = value
 
     def _must_stop(self) -> bool:
-        return self.cancelled
+        if self._cancelled:
+            self._cancel_seen = True
+            return True
+        return False
 
     def keep_result(self) -> None:
         """Declare the work complete, so that a return counts as success even after a request to stop."""

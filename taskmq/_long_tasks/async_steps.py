@@ -10,6 +10,7 @@ that run at the same time.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
@@ -17,11 +18,11 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
 from taskmq._app.async_variants import run_in_thread, under_async_to_sync
+from taskmq._handlers.control_flow import Suspended
 from taskmq._long_tasks.callers import WatchedFuture
 from taskmq._long_tasks.concurrency import Coordinator
-from taskmq._long_tasks.journal import enclosing_steps
 from taskmq._long_tasks.replay import Scope
-from taskmq._long_tasks.runtime import in_own_thread
+from taskmq._long_tasks.runtime import enclosing_steps, in_own_thread
 from taskmq._long_tasks.steps import Step
 from taskmq._utils.connections import is_async
 
@@ -45,6 +46,11 @@ class AsyncStep:
         # A step with a connection has no marks, because a rollback would leave a gap among them.
         call = step.call = await coordinator.begin(step.key, "checkpoint", is_ordered=self._connection is None)
         with coordinator.making(call):
+            if step.timeout is not None and call.failure is not None and call.failure.is_cancellation:
+                # The handler had an asyncio timer in place of this timeout.
+                await coordinator.take_turn(call)
+                coordinator.replay.cancel(call, call.failure)
+                raise step.timeout_error()
             await coordinator.repeat_cancellation(call)
             if (earlier_try := coordinator.step_tasks.get(step.key)) is not None:  # its caller was cancelled
                 await asyncio.wait([earlier_try])
@@ -94,6 +100,8 @@ class AsyncStep:
                 error = task.result()
             except asyncio.CancelledError:
                 await self._leave(task, scope, sibling_failed=coordinator.failure_count > failures_before)
+                if journal.suspension and not coordinator.is_in_branch():  # a wait inside the function
+                    raise Suspended from None
                 raise
         if error is not None:
             raise error
@@ -108,6 +116,8 @@ class AsyncStep:
         self._is_cancelled = True
         if not task.done():
             self._coordinator.abandoned.add(scope)
+            if sibling_failed:
+                self._coordinator.cancelled_siblings[task] = self._step.call.scope
         if task in self._coordinator.interruptible and (not sibling_failed or self._connection is not None):
             task.cancel()
             await asyncio.wait([task])
@@ -120,6 +130,7 @@ class AsyncStep:
             finished.set_result(None)
         self._journal.running.discard(scope)
         self._coordinator.abandoned.discard(scope)
+        self._coordinator.cancelled_siblings.pop(task, None)
         self._coordinator.step_tasks.pop(self._step.key, None)
         self._coordinator.note_activity()
 
@@ -131,6 +142,8 @@ class AsyncStep:
             if self._journal.has_unsaved or self._connection is not None:
                 await self._with_connection(step.prepare)
             if not self._is_cancelled:
+                if self._journal.fatal is not None:  # an unsafe form has been found around this call
+                    self._journal.check_active()
                 await self._call_function(scope)
         except BaseException as error:
             return error
@@ -141,13 +154,14 @@ class AsyncStep:
         if savepoint is not None:
             await self._use_savepoint(savepoint.create)
         try:
+            step.start_timeout(scope)
             result = (
                 self._function() if self._is_coroutine else await in_own_thread(partial(self._call_in_thread, scope))
             )
             if self._has_returned:
                 return
             if isawaitable(result):
-                result = await self._await_interruptibly(result)
+                result = await self._await_interruptibly(result, scope)
         except BaseException as error:
             if self._has_returned or not step.end_failed_try(scope, error):
                 raise
@@ -165,7 +179,7 @@ class AsyncStep:
     def _call_in_thread(self, scope: Scope) -> Any:
         """Call a synchronous function, and store its result from the same thread if possible."""
         try:
-            result = self._step.call_function(self._function)
+            result = self._step.call_function(self._function, scope)
         finally:
             if self._releases_thread:
                 self._journal.runtime.release_thread()
@@ -174,15 +188,39 @@ class AsyncStep:
         self._has_returned = True
         return self._step.store(scope, result, None)
 
-    async def _await_interruptibly(self, awaitable: Any) -> Any:
+    async def _await_interruptibly(self, awaitable: Any, scope: Scope) -> Any:
         """Await the function's result. Only during this time may the try be cancelled, and not while it is stored."""
         task = asyncio.current_task()
         assert task is not None
         self._coordinator.interruptible.add(task)
         try:
-            return await awaitable
+            return await (awaitable if self._step.timeout is None else self._await_in_time(awaitable, scope, task))
         finally:
             self._coordinator.interruptible.discard(task)
+
+    async def _await_in_time(self, awaitable: Any, scope: Scope, task: asyncio.Task[Any]) -> Any:
+        """Cancel the function at its timeout. An ``asyncio.timeout`` here would be an unsafe form for its own calls."""
+        is_expired = False
+
+        def expire() -> None:
+            nonlocal is_expired
+            is_expired = scope.has_timed_out = True
+            task.cancel()
+
+        timer = self._coordinator.loop.call_later(scope.ends_at - time.monotonic(), expire)
+        try:
+            result = await awaitable
+        except asyncio.CancelledError:
+            if not is_expired or task.cancelling() > 1:
+                raise
+            raise self._step.timeout_error() from None
+        finally:
+            timer.cancel()
+            if is_expired:
+                task.uncancel()
+        if scope.has_timed_out and not is_expired:
+            raise self._step.timeout_error()
+        return result
 
     async def _use_savepoint(self, method: Callable[[], Any]) -> None:
         result = method() if is_async(self._connection) else await run_in_thread(lambda _: method(), None)

@@ -9,7 +9,7 @@ from functools import partial
 from operator import methodcaller
 from typing import Any
 
-from taskmq._long_tasks.branches import Task
+from taskmq._long_tasks.asyncio_internals import Task
 
 _count_cancel_requests = methodcaller("cancelling")
 

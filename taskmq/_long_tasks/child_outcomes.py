@@ -54,12 +54,14 @@ class ChildOutcome(msgspec.Struct, frozen=True, omit_defaults=True):
     """The size of a result that is too large to be copied."""
     step_digests: tuple[str, ...] = ()
     """The locations of the encrypted values that the child's steps have contributed to its result."""
+    finished_at: int = 0
 
     @classmethod
     def of(cls, task: TaskInfo, step_digests: tuple[str, ...] = ()) -> ChildOutcome:
         """Return the outcome in the record of a finished task."""
         result = msgspec.Raw(msgspec.json.encode(task.result))
-        return cls(task.id, task.handler, task.epoch, task.state, result, task.reason, task.error, 0, step_digests)
+        outcome = cls(task.id, task.handler, task.epoch, task.state, result, task.reason, task.error)
+        return replace(outcome, step_digests=step_digests, finished_at=task.finished_at or 0)
 
 
 parse_outcome = msgspec.json.Decoder(ChildOutcome).decode

@@ -86,6 +86,8 @@ class Children:
         self.journal = replay.journal
         self.failed_ids: dict[str, list[str]] = {}
         """The children that have made a wait fail, by the key of the wait."""
+        self.awaited_ids: dict[str, list[str]] = {}
+        """The children of the waits that have neither returned nor raised, by the key of the wait."""
         self.outcomes: dict[str, ChildOutcome] = {}
         self.reported = 0
         """The number of outcomes that have been read from the topic."""
@@ -321,6 +323,13 @@ class Children:
                 "of results in total: store the data elsewhere and return references to it"
             )
 
+    def check_handles(self, handles: Sequence[Handle[Any]], call: object) -> None:
+        """Raise InvalidArgument unless all these are handles of the task's children."""
+        for handle in handles:
+            if not hasattr(handle, "duplicate") or handle.id not in self.positions:
+                text = f"{short(handle)} is not a child of this task: pass {call} a handle that spawn() has returned"
+                raise permanent(InvalidArgument(text))
+
     def key_for(self, positions: list[int]) -> str:
         """Return the key of a wait for these children. Each further wait for the same children gets its own."""
         digest = hashlib.blake2b(msgspec.json.encode(positions), digest_size=8).hexdigest()
@@ -360,13 +369,11 @@ class ResultsWait(Wait):
     @classmethod
     def of(cls, children: Children, handles: Sequence[Handle[Any]], timeout: Duration | None) -> ResultsWait:
         """Return the wait that a handler has asked for."""
-        for handle in handles:
-            if not hasattr(handle, "duplicate") or handle.id not in children.positions:
-                text = f"{short(handle)} is not a child of this task: pass a handle that spawn() has returned"
-                raise permanent(InvalidArgument(text))
+        children.check_handles(handles, "a wait for results")
         children.journal.runtime.parents.add(children.journal.delivery.handler)
         key = children.key_for([children.positions[handle.id] for handle in handles])
-        return cls(children, key, [handle.id for handle in handles], timeout)
+        child_ids = children.awaited_ids[key] = [handle.id for handle in handles]
+        return cls(children, key, child_ids, timeout)
 
     def __str__(self) -> str:
         return "the wait for children"
@@ -447,6 +454,7 @@ class ResultsWait(Wait):
 
     def take(self) -> list[Any]:
         """Return the results in order, or raise the wait's exception."""
+        self._children.awaited_ids.pop(self.key, None)
         if self.call.failure is not None:
             self._children.add_outcomes(self.journal.load())
             self._children.failed_ids[self.key] = self._failed_ids()

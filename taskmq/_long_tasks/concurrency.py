@@ -3,7 +3,7 @@
 A call whose outcome must wait for its turn (order.py) *parks*, and so does a wait that cannot finish. It does not
 raise, because ``gather`` could return that exception as a value, and ``TaskGroup`` would cancel running steps. A
 *supervisor* task wakes the parked calls one at a time, and lets the handler react in between. Once no step is running
-and no branch is busy (branches.py), it cancels the handler's task, and the attempt is suspended on all parked waits.
+and no branch is busy, it cancels the handler's task, and the attempt is suspended on all parked waits.
 
 A call that has its turn and no competitor returns without parking, so sequential code needs no supervisor.
 
@@ -26,15 +26,20 @@ from itertools import count
 from typing import Any, NamedTuple, TypeVar
 
 from taskmq._handlers.control_flow import Aborted, Suspended, permanent
-from taskmq._long_tasks.asyncio_timeouts import (
+from taskmq._long_tasks.asyncio_internals import (
     PausedTimers,
+    Task,
     Timer,
-    is_inside_timeout,
+    are_throttled,
+    find_branches,
+    interrupt_gather,
+    is_busy,
+    is_in_race,
     is_running,
+    location_of,
     position_of_expired,
     timers_around,
 )
-from taskmq._long_tasks.branches import Task, are_throttled, find_branches, is_busy, location_of
 from taskmq._long_tasks.callers import Callers, Slots, WatchedFuture
 from taskmq._long_tasks.entries import CHILD, name_of
 from taskmq._long_tasks.failures import Failure, TimerPosition
@@ -42,6 +47,7 @@ from taskmq._long_tasks.journal import HAND_BACK, Pending, log
 from taskmq._long_tasks.order import Mark
 from taskmq._long_tasks.replay import WORK, Call, Replay, Scope
 from taskmq._long_tasks.runtime import in_own_thread
+from taskmq._long_tasks.unsafe_forms import UnsafeForms
 from taskmq._long_tasks.waits import Wait
 from taskmq.errors import InvalidArgument, TaskMQError
 
@@ -99,6 +105,7 @@ class _Caller(NamedTuple):
     task: Task | None
     began_at: float
     cancel_requests: int
+    failure_count: int
     was_running: dict[Timer, bool]
     """Whether each timer around the call was running when the caller first blocked."""
 
@@ -127,6 +134,7 @@ class Coordinator:
     * ``step_tasks``: The asyncio task of each running step, by key.
     * ``interruptible``: The tasks of the steps that are awaiting a coroutine function.
     * ``abandoned``: The scopes of the running steps that the handler no longer awaits.
+    * ``cancelled_siblings``: The tasks of those that the failure of another call has cancelled, each with its scope.
     * ``failure_count``: The number of failures that have reached their callers.
     """
 
@@ -138,7 +146,10 @@ class Coordinator:
         self.step_tasks: dict[str, Task] = {}
         self.interruptible: set[Task] = set()
         self.abandoned: set[object] = set()
+        self.cancelled_siblings: dict[Task, Scope] = {}
         self.failure_count = 0
+        self._unsafe_forms = UnsafeForms(replay.journal)
+        self._has_warned_of_busy_handler = False
         self._journal = replay.journal
         self._owner = owner
         self._handler_task = handler_task
@@ -285,13 +296,22 @@ class Coordinator:
                 raise
         if self.failure_count and key.startswith(WORK) and self._journal.runtime.defaults.failures_are_final:
             await self._let_failures_propagate()
+        if self.cancelled_siblings and key.startswith(WORK):
+            await self._wait_for_cancelled_siblings()
         await self.reach_stopping_point(partial(self._journal.check_call, key))
         if self._open_calls and key.startswith(WORK):
             await self.hand_back_if_due()
             self.record_requested_cancellations()
+        self._unsafe_forms.check_new_call(self.replay.scope(), key)
         call = self.replay.begin(key, kind, is_ordered=is_ordered)
         self.note_activity()
         return call
+
+    async def _wait_for_cancelled_siblings(self) -> None:
+        """Delay a compensation until the steps have ended that a TaskGroup has left running."""
+        scope = self.replay.scope()
+        if tasks := [task for task, caller_scope in self.cancelled_siblings.items() if caller_scope is scope]:
+            await asyncio.wait(tasks)
 
     async def _let_failures_propagate(self) -> None:
         """Delay a branch's work after another branch's failure, and cancel the work if that failure ends the scope.
@@ -299,7 +319,7 @@ class Coordinator:
         The failed branch may have released a semaphore. The work of a sibling would then make the failure final.
         """
         scope = self.replay.scope()
-        while self._raising_tasks and asyncio.current_task() not in self._raising_tasks and self._is_in_branch():  # noqa: ASYNC110
+        while self._raising_tasks and asyncio.current_task() not in self._raising_tasks and self.is_in_branch():  # noqa: ASYNC110
             await asyncio.sleep(0)
         if scope.undecided and (self._has_handler_ended() if scope is self.replay.root else scope.is_over):
             raise asyncio.CancelledError
@@ -316,7 +336,8 @@ class Coordinator:
         task = asyncio.current_task(self.loop)
         self.callers.add(task)
         self._skipped_branches.discard(task)
-        self._open_calls[call] = _Caller(task, self.loop.time(), 0 if task is None else task.cancelling(), {})
+        cancel_requests = 0 if task is None else task.cancelling()
+        self._open_calls[call] = _Caller(task, self.loop.time(), cancel_requests, self.failure_count, {})
         self.loop.call_soon(self._record_timers, call)
         return _Making(partial(self._end_call, call, task))
 
@@ -324,6 +345,10 @@ class Coordinator:
         """Record the timers while the caller is blocked. They may be hidden when it handles its cancellation."""
         if (caller := self._open_calls.get(call)) is not None:
             caller.was_running.update({timer: is_running(timer) for timer in timers_around(caller.task)})
+            if any(is_started and timer.when() is not None for timer, is_started in caller.was_running.items()):
+                self._unsafe_forms.report_timer(call)
+            elif is_in_race(caller.task, self._handler_task()):
+                self._unsafe_forms.report_race(call)
 
     def record_requested_cancellations(self) -> None:
         """Record the cancellations that the calling scope has requested, before it starts new work.
@@ -369,6 +394,9 @@ class Coordinator:
             # The first search misses later timers, and a wait_for of Python 3.11 that expires as the call begins.
             for timer in timers_around(caller.task):
                 caller.was_running.setdefault(timer, False)
+            has_other_cause = self.failure_count > caller.failure_count or self._raising_tasks
+            if not (has_other_cause or call.scope.has_timed_out or self._may_be_stopping()):
+                call.scope.cancelled_call = call
             delay = round(self.loop.time() - caller.began_at, 3)
             self.replay.cancel(call, Failure.cancellation(delay, position_of_expired(caller.was_running)))
 
@@ -407,7 +435,7 @@ class Coordinator:
     async def take_turn(self, call: Call) -> None:
         """Wait until the caller may get the outcome of a call, which is stored or recorded."""
         if call.seen is None:
-            if not call.is_new and call in call.scope.pending and self._is_in_branch():
+            if not call.is_new and call in call.scope.pending and self.is_in_branch():
                 await self._park(_Parked(call.scope, call), self._unmarked, self.replay.rank_of(call))
         elif not (self._may_deliver() and call.scope.order.is_due(call.seen)):
             parked = _Parked(call.scope, call)
@@ -432,7 +460,7 @@ class Coordinator:
                 return wait.take()
             while True:
                 pending = await self.call_store(wait.poll)
-                if pending is None and wait.has_finished_earlier(is_in_branch=self._is_in_branch()):
+                if pending is None and wait.has_finished_earlier(is_in_branch=self.is_in_branch()):
                     await self.take_turn(call)
                 elif pending is not None or not self._is_unrivalled(call):
                     await self._park_wait(_Parked(call.scope, call, wait, pending))
@@ -454,7 +482,7 @@ class Coordinator:
         """Block the caller until the task is handed back."""
         await self._park(_Parked(self.replay.root, pending=HAND_BACK))
 
-    def _is_in_branch(self) -> bool:
+    def is_in_branch(self) -> bool:
         """Return whether the caller is neither the handler's own task nor that of the enclosing step."""
         task = asyncio.current_task()
         return task is not self._handler_task() and task not in self.interruptible
@@ -717,7 +745,10 @@ class Coordinator:
         )
         if is_handed_back or not busy_tasks:  # the next run starts immediately after a hand-back
             return True
-        if self._may_wait_for(self._delivered_at, BRANCH_TIMEOUT) or self._handler_task() in busy_tasks:
+        if self._may_wait_for(self._delivered_at, BRANCH_TIMEOUT):
+            return False
+        if (handler_task := self._handler_task()) is not None and handler_task in busy_tasks:
+            self._warn_about_busy_handler(handler_task)
             return False
         self._journal.warn(
             f"it was suspended although an await outside a step had not finished after {BRANCH_TIMEOUT:g} s, "
@@ -727,22 +758,16 @@ class Coordinator:
 
     def _suspend(self) -> None:
         waiting = sorted(self._parked, key=lambda parked: math.inf if parked.call is None else parked.call.position)
-        self._warn_about_timeouts(waiting)
         self._journal.suspension += [parked.pending for parked in waiting if parked.pending is not None]
         self._stop_handler()
 
-    def _warn_about_timeouts(self, waiting: list[_Parked]) -> None:
-        """Log a warning if an asyncio timeout surrounds an endless wait, because the suspension ends its timer."""
-        for parked in waiting:
-            is_endless = parked.wait is not None and parked.pending is not HAND_BACK and parked.wait.is_endless
-            if is_endless and (is_inside_timeout(parked.task) or is_inside_timeout(self._handler_task())):
-                log.warning(
-                    "an asyncio timeout cannot end %s of task %s while the task is suspended: "
-                    "pass timeout= to that call",
-                    parked.wait,
-                    self._journal.delivery.id,
-                )
-                return
+    def _warn_about_busy_handler(self, handler_task: Task) -> None:
+        if not self._has_warned_of_busy_handler:
+            self._has_warned_of_busy_handler = True
+            self._journal.warn(
+                f"it cannot be suspended and keeps its worker slot, because the handler awaits something other than "
+                f"its waits at {location_of(handler_task)}: await the wait itself, or use wait_first()"
+            )
 
     def _stop_handler(self) -> None:
         """End the handler and its parked calls, because the attempt is suspended or cannot continue."""
@@ -753,7 +778,9 @@ class Coordinator:
             else:
                 with suppress(asyncio.InvalidStateError):
                     parked.future.set_exception(Suspended() if self._journal.suspension else Aborted())
-        if handler_task is not None and all(parked.task is not handler_task for parked in self._parked):
+        if handler_task is None or any(parked.task is handler_task for parked in self._parked):
+            return
+        if not (self._journal.suspension and interrupt_gather(handler_task, Suspended())):
             handler_task.cancel()
 
     def cancel_waits(self) -> None:

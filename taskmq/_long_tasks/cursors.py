@@ -31,7 +31,7 @@ def read_cursor(replay: Replay, name: str, default: Any, kind: Any) -> Any:
         reject_read_annotation(f"cursor {name!r}", kind)
     journal.check_active()
     decode = replay.cursor_decoders[key] = _decoder_like(default) if kind is None else converter_for(kind).decode
-    entry = journal.cursor(key)
+    entry = journal.positions.entry_of(key)
     if entry is None:
         journal.check_room(key)
         return default
@@ -64,7 +64,7 @@ def advance_cursor(replay: Replay, name: str, value: object) -> None:
         replay.note_continuation(is_work=True, is_new=entry is None or entry.value != data)
     decode = replay.cursor_decoders.get(key)
     is_checked = decode is not None and _is_decodable(journal.runtime.keyring.decrypt(data, location), decode)
-    journal.advance(key, Entry(data, checked=is_checked))
+    journal.positions.advance(key, Entry(data, checked=is_checked))
 
 
 def _is_decodable(data: Raw, decode: Callable[[Raw], Any]) -> bool:

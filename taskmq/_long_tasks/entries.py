@@ -42,7 +42,9 @@ FAILURE, BACKOFF = "failure:", "backoff:"
 """The exceptions of a step that the handler has caught, and the state of a step that has its own retries."""
 CHILD, RESULTS = "child:", "results:"
 """A spawned child, and a wait for the results of children."""
-OWN_PREFIXES = (STEP, CURSOR, SLEEP, RECEIVE, FAILURE, BACKOFF, CHILD, RESULTS)
+FIRST = "first:"
+"""A wait for the first of several messages and children (first_wait.py)."""
+OWN_PREFIXES = (STEP, CURSOR, SLEEP, RECEIVE, FAILURE, BACKOFF, CHILD, RESULTS, FIRST)
 """The prefixes of the entries that only the handler writes, and that count towards the limits on checkpoints."""
 BEGUN = "begun:"
 """The beginning of a step or spawn that overlaps other calls. Its value counts the earlier failures of its name."""
@@ -61,11 +63,12 @@ WRITABLE_PREFIXES = (
     *(*OWN_PREFIXES, BEGUN, MESSAGE, REJECTED, EVENTS, LOG),
     *(RENEWED, LAST_PROGRESS, HAS_CHILDREN, FAILED_CHILDREN, DEFERRALS, INTERRUPTIONS, WARNING),
 )
-AWAITABLE_PREFIXES = (SLEEP, MESSAGE, RECEIVE, BACKOFF, RESULTS)
+AWAITABLE_PREFIXES = (SLEEP, MESSAGE, RECEIVE, BACKOFF, RESULTS, FIRST)
 
 UNTYPED = Converter(Any)
 _MAX_ENTRY_OVERHEAD = 1024
 _MAX_KEY_SUFFIX = 32
+_METHOD_NAMES = {"step": "checkpoint", "first": "wait_first"}
 
 
 class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -80,6 +83,8 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     * ``rank``: In their place, version 1.1 stored the order in which the calls of branches finished.
     * ``error``: The exception after which a step waits for its next try.
     * ``at``: When the handler first wrote the entry, by the worker's clock. Only timelines use it.
+    * ``arrival``: When a message was sent, by the store's clock, and its number among those of the sending process.
+    * ``moved_after``: The position of the last call that had begun when a cursor last moved.
     """
 
     value: msgspec.Raw = msgspec.Raw(b"null")
@@ -94,6 +99,8 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     began: Mark | None = None
     seen: Mark | None = None
     error: str | None = None
+    arrival: tuple[int, int] | None = None
+    moved_after: int = 0
 
     def text(self) -> str:
         """Return the entry as JSON."""
@@ -125,6 +132,36 @@ class Awaited(msgspec.Struct, frozen=True, omit_defaults=True):
 parse_awaited = msgspec.json.Decoder(Awaited).decode
 
 
+class Race(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The value of a ``wait_first``: its candidates, with children by position, and later only the winner."""
+
+    messages: list[str] = []
+    topics: list[str] = []
+    children: list[int] = []
+    winner: str | None = None
+
+
+parse_race = msgspec.json.Decoder(Race).decode
+
+
+class Renewal(msgspec.Struct, frozen=True):
+    """The value of ``RENEWED``: the last epoch that made progress, and the attempts that no longer count.
+
+    If that progress began with a cursor, ``cursors`` is a digest of the positions from which the run started. ``count``
+    is the number of renewals since the task was last suspended.
+    """
+
+    epoch: int = 0
+    forgiven: int = 0
+    cursors: str | None = None
+    count: int = 0
+
+
+def renewal_in(values: Mapping[str, str]) -> Renewal:
+    """Return the last renewal of a task's retry budget."""
+    return msgspec.json.decode(parse_entry(values[RENEWED]).value, type=Renewal) if RENEWED in values else Renewal()
+
+
 def name_of(key: str) -> str:
     """Return the name or topic that the handler gave."""
     return key.partition(":")[2].partition(SEPARATOR)[0]
@@ -147,7 +184,8 @@ def describe_call(key: str) -> str:
     """Name a call for messages, as in ``checkpoint 'charge'``."""
     if key.startswith(RESULTS):
         return "the wait for children"
-    return f"{'checkpoint' if key.startswith(STEP) else key.partition(':')[0]} {name_of(key)!r}"
+    kind = key.partition(":")[0]
+    return f"{_METHOD_NAMES.get(kind, kind)} {name_of(key)!r}"
 
 
 def json_entry(value: object) -> Entry:

@@ -42,7 +42,7 @@ class Failure(StoredError, omit_defaults=True):
     * ``id``: Tells this failure from one that a retry may put in its place.
     * ``began`` and ``seen``: The marks of the call and of this outcome (order.py).
     * ``delay``: The seconds after which the call was cancelled.
-    * ``timer_position``: The timer that has cancelled the call, if one was found (asyncio_timeouts.py).
+    * ``timer_position``: The timer that has cancelled the call, if one was found (asyncio_internals.py).
     """
 
     count: int = 1

@@ -6,18 +6,17 @@ called from several threads. A value is either *put*, which waits for the store,
 A long task's handler runs again from the top after each suspension or failure. Each such *run* has a higher ``epoch``,
 and finds the results of earlier calls here, by key (entries.py). A *step* is the function of a checkpoint. To
 *hand back* is to return the task to its queue without consuming an attempt.
+
+store_access.py calls the store, positions.py tracks cursors and events, and completion.py implements ``complete``.
 """
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import threading
-import time
 from collections.abc import Callable, Mapping
-from contextvars import ContextVar
 from functools import partial
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn
 
 import msgspec
 from msgspec.structs import replace
@@ -32,41 +31,34 @@ from taskmq._long_tasks.entries import (
     STEP,
     WARNING,
     Entry,
+    Renewal,
     call_key_of,
     describe_call,
     encode,
     json_entry,
     name_of,
     parse_entry,
+    renewal_in,
 )
-from taskmq._long_tasks.runtime import Runtime
-from taskmq._long_tasks.streams import StreamWriter, mark_of
+from taskmq._long_tasks.positions import Positions
+from taskmq._long_tasks.runtime import Runtime, enclosing_steps
+from taskmq._long_tasks.store_access import StoreAccess
+from taskmq._long_tasks.streams import StreamWriter
 from taskmq._long_tasks.transactions import ConnectionTransaction, Transaction
-from taskmq._utils.backoff import exponential
-from taskmq._utils.clock import SECOND, SystemClock
-from taskmq.errors import ConfigError, EncryptionError, InvalidArgument, LeaseLost, TaskMQError, TransportError
+from taskmq._utils.clock import SystemClock
+from taskmq.errors import EncryptionError, InvalidArgument, LeaseLost, TaskMQError, TransportError
 from taskmq.message import Delivery
-from taskmq.policy.checkpoints import COMPLETED, MAX_CHECKPOINTS, MAX_TOTAL_BYTES, MAX_VALUE_BYTES, RENEWED, SUSPENDED
-from taskmq.transport.base import Store
-from taskmq.transport.checkpoints import CANCEL_REQUESTED, Checkpoints, checkpoints_of, joining_of
+from taskmq.policy.checkpoints import MAX_CHECKPOINTS, MAX_TOTAL_BYTES, MAX_VALUE_BYTES, RENEWED, SUSPENDED
+from taskmq.transport.checkpoints import CANCEL_REQUESTED, joining_of
 from taskmq.transport.traits import traits_of
 
-T = TypeVar("T")
 log = logging.getLogger("taskmq.worker")
 _clock = SystemClock()
 
 FLUSH_INTERVAL = 1.0
 """Seconds between two writes of a task's cursors and other deferred values."""
-MAX_WAIT = 60.0
-"""Seconds for which a call is retried while the store is full or locked, unless the lease is shorter."""
-MAX_CURSOR_REPLAYS = 1000
-"""How often a test replays one task after it has moved a cursor."""
-FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.05, 1.0
-
-enclosing_steps: ContextVar[tuple[object, ...]] = ContextVar("taskmq.steps", default=())
-"""The scopes (replay.py) of the steps whose functions are running in this context, outermost first."""
-_last_ended_call: ContextVar[tuple[int, str, msgspec.Raw | None]] = ContextVar("taskmq.anchor", default=(0, "", None))
-"""The id of a journal, the key of its last call that has ended in this context, and a cursor's position."""
+MAX_NAMED_SKIPS = 5
+"""The number of steps that a stopped attempt names as skipped."""
 
 
 class Pending(NamedTuple):
@@ -80,25 +72,7 @@ HAND_BACK = Pending((), 0)
 """A suspension that waits for nothing, so the task can be claimed again immediately."""
 
 
-class Renewal(msgspec.Struct, frozen=True):
-    """The value of ``RENEWED``: the last epoch that made progress, and the attempts that no longer count.
-
-    If that progress began with a cursor, ``cursors`` is a digest of the positions from which the run started. ``count``
-    is the number of renewals since the task was last suspended.
-    """
-
-    epoch: int = 0
-    forgiven: int = 0
-    cursors: str | None = None
-    count: int = 0
-
-
-def renewal_in(values: Mapping[str, str]) -> Renewal:
-    """Return the last renewal of a task's retry budget."""
-    return msgspec.json.decode(parse_entry(values[RENEWED]).value, type=Renewal) if RENEWED in values else Renewal()
-
-
-class Journal:
+class Journal(StoreAccess):
     """The values of a task, as one attempt sees them.
 
     * ``suspension``: The waits on which the attempt has suspended itself. They apply even if ``Suspended`` is caught.
@@ -124,8 +98,7 @@ class Journal:
         on_load: Callable[[Mapping[str, str]], object] = bool,
         saw_last_attempt: Callable[[], bool] = bool,
     ) -> None:
-        self.runtime = runtime
-        self.delivery = delivery
+        super().__init__(runtime, delivery, must_stop)
         self.suspension: list[Pending] = []
         self.fatal: Exception | None = None
         self.outage: TransportError | None = None
@@ -136,28 +109,21 @@ class Journal:
         self.completion: str | None = None
         self.rejections: dict[str, Exception] = {}
         self.stream = StreamWriter()
+        self.positions = Positions(self)
         self.lock = threading.RLock()
         self._on_load = on_load
-        self._must_stop = self._must_stop_waiting = must_stop
+        self._must_stop = must_stop
         self._saw_last_attempt = saw_last_attempt
         self._is_aborted = False
-        self._checked_store: Checkpoints | None = None
         self._values: dict[str, str] | None = None if delivery.epoch > 1 else {}  # nothing precedes the first claim
         self._entry_count = self._entry_bytes = self._last_position = self._forgiven_attempts = 0
+        self._skipped_count = 0
         self._used_keys: set[str] = set()
         self._last_stored_step: str | None = None
         """The key of the last step that the handler itself has finished in earlier runs."""
         self._deferred: dict[str, str] = {}
         self._uncommitted_steps: dict[str, Callable[[], bool]] = {}
         """For each step that belongs to a transaction, a function that returns whether the transaction is open."""
-        self._uncommitted_cursors: dict[str, list[tuple[Entry, Callable[[], bool]]]] = {}
-        """For each cursor, the values set in transactions, each with such a function."""
-        self._cursor_marks: dict[str, str] = {}
-        """The marks (streams.py) of the events that were emitted since a cursor last moved, with their cursors."""
-        self._cursor_ranks: dict[str, int] = {}
-        """The order in which this run has first used its cursors."""
-        self._initial_cursors: str | None = None
-        """A digest of the positions from which this run started, or None until a cursor moves."""
         self._write_lock = threading.Lock()
         """Held during a write, so that an older cursor value never overwrites a newer one."""
 
@@ -206,7 +172,13 @@ class Journal:
     def check_call(self, key: str) -> None:
         """Raise if the attempt must not begin a call."""
         self.check_active()
-        self.stop_if_asked()
+        try:
+            self.stop_if_asked()
+        except Stopped:
+            if key.startswith(STEP) and self._skipped_count < MAX_NAMED_SKIPS and self.get(key) is None:
+                self._skipped_count += 1
+                self.warn(f"{describe_call(key)} is skipped, because no step starts after a cancellation or a timeout")
+            raise
         if key in self._uncommitted_steps:
             self._is_uncommitted(key)  # frees the key if its step was rolled back
 
@@ -221,6 +193,11 @@ class Journal:
                 raise permanent(InvalidArgument(message))
             self._used_keys.add(key)
 
+    @property
+    def last_position(self) -> int:
+        """The position of the last call that has begun, in this or an earlier run."""
+        return self._last_position
+
     def next_position(self) -> int:
         """Return the position of a call that begins now. Hold the lock."""
         self._last_position += 1
@@ -229,10 +206,6 @@ class Journal:
     def release(self, key: str) -> None:
         """Allow a key to be used again, because its call has failed."""
         self._used_keys.discard(key)
-
-    def end_call(self, key: str, position: msgspec.Raw | None = None) -> None:
-        """Record that a call has ended in this context, which identifies the events that follow it."""
-        _last_ended_call.set((id(self), key, position))
 
     # ── reading ──
 
@@ -291,55 +264,6 @@ class Journal:
             self.retrying(lambda: self.open_store().get([self.delivery.id])) if self.delivery.epoch > 1 else [None]
         )
         return 0 if task is None else task.replays
-
-    def open_store(self) -> Store:
-        """Return the store. A child process opens it here, and must then wait through an outage as other calls do."""
-        return self.retrying(self.runtime.store)
-
-    def checkpoints(self) -> Checkpoints:
-        """Return the store, or raise a permanent ConfigError if it keeps no checkpoints."""
-        try:
-            store: Any = self.runtime.store() if self._entry_count else self.open_store()
-            if store is not self._checked_store:  # in Django, it depends on the caller's transaction
-                self._checked_store = checkpoints_of(store, "a checkpoint, cursor, wait, child or event")
-        except ConfigError as error:
-            raise permanent(error) from None
-        checkpoints: Checkpoints = store
-        return checkpoints
-
-    def read(self, key: str | None) -> dict[str, str]:
-        """Read one value or all values from the store."""
-        store = self.checkpoints()
-        return self.retrying(lambda: store.load_checkpoints([self.delivery.id], key)[0])
-
-    def retrying(self, call: Callable[[], T]) -> T:
-        """Repeat a store call until an outage is over, or the attempt must stop.
-
-        A store that answers other calls has no outage. It may be full, or locked by the handler's own transaction, so
-        waiting could last forever. A retryable error is then raised after one lease, and any other after two tries.
-        """
-        max_wait = min(self.delivery.lease / SECOND, MAX_WAIT)
-        began, failures, is_last_try = time.monotonic(), 0, False
-        while True:
-            try:
-                return call()
-            except (TransportError, ConfigError) as error:
-                if is_last_try:
-                    raise
-                is_overdue = not error.retryable or time.monotonic() >= began + max_wait
-            if is_overdue and (self._is_store_available() or self._must_stop_waiting()):
-                is_last_try = True  # the outage may have ended since the call
-            else:
-                failures += 1
-                time.sleep(min(exponential(failures, FIRST_RETRY_DELAY), MAX_RETRY_DELAY))
-
-    def _is_store_available(self) -> bool:
-        """Return whether the store answers the call that the worker's readiness probe makes."""
-        try:
-            self.runtime.store().workers()
-        except (TransportError, ConfigError):
-            return False
-        return True
 
     # ── writing ──
 
@@ -465,7 +389,7 @@ class Journal:
     def may_write_at_end(self) -> bool:
         """Whether ending the attempt may call the store."""
         has_decisions = self.suspension or self.rejections or self.completion is not None
-        may_renew = self._initial_cursors is not None and not self.has_progressed
+        may_renew = self.positions.have_moved and not self.has_progressed
         return bool(has_decisions or may_renew or self.running or self._uncommitted_steps) or self.has_unsaved
 
     def flush(self, transaction: Transaction | None = None) -> None:
@@ -537,10 +461,10 @@ class Journal:
         if connection is None:
             return self.runtime.transaction()
         assumes_commit = self.runtime.assumes_commit()
-        self._require_joining("connection=")
+        self.require_joining("connection=")
         return ConnectionTransaction(connection, assumes_commit=assumes_commit)
 
-    def _require_joining(self, call: str) -> None:
+    def require_joining(self, call: str) -> None:
         """Raise unless the store can write in the caller's transaction, or substitutes for such a store in tests."""
         store = self.open_store()
         if not (self.runtime.assumes_commit() and traits_of(store).stands_for_sql):
@@ -593,7 +517,7 @@ class Journal:
             self._remove_from_memory(key)
         return False
 
-    # ── cursors and events ──
+    # ── encoding ──
 
     def encode(self, subject: str, value: object, location: Location, limit: int = MAX_VALUE_BYTES) -> msgspec.Raw:
         """Encode an event or the value of a cursor. Without an encryption key, end the attempt."""
@@ -601,83 +525,6 @@ class Journal:
             return encode(subject, value, self.runtime.keyring, location, limit=limit)
         except EncryptionError as error:
             self.abort(error)
-
-    def cursor(self, key: str) -> Entry | None:
-        """Return a cursor's entry, as the handler's transaction sees it."""
-        self._cursor_ranks.setdefault(key, len(self._cursor_ranks))
-        advances = self._uncommitted_cursors.get(key, [])
-        while advances and not advances[-1][1]():  # drop the values whose transactions have ended
-            advances.pop()
-        entry = advances[-1][0] if advances else self.get(key)
-        self.end_call(key, None if entry is None else entry.value)
-        return entry
-
-    def advance(self, key: str, entry: Entry) -> None:
-        """Set a cursor in memory, and have it stored soon, or soon after the open transaction commits."""
-        self._cursor_ranks.setdefault(key, len(self._cursor_ranks))
-        transaction = self.runtime.transaction()
-        if transaction is None or isinstance(transaction, ConnectionTransaction):
-            self._move_cursor(key, entry)
-        else:
-            # ``bool`` returns False: nothing is written in the transaction, so the store has nothing to confirm.
-            is_open = transaction.follow(partial(self._move_cursor, key, entry), bool)
-            self._uncommitted_cursors.setdefault(key, []).append((entry, is_open))
-        self.end_call(key, entry.value)
-
-    def _move_cursor(self, key: str, entry: Entry) -> None:
-        old_entry = self.get(key)
-        self._uncommitted_cursors.pop(key, None)
-        with self.lock:
-            if old_entry is None or old_entry.value != entry.value:
-                is_first_move = self._initial_cursors is None
-                self._initial_cursors = self._initial_cursors or self._cursor_digest()
-                self.defer(key, entry)
-                self._seal_at_move(key)
-                # If the last renewed run came back to its initial positions, this run may do the same. A renewal
-                # cannot be undone, so ``settle_cursors`` decides when the run ends.
-                if is_first_move and self._initial_cursors != renewal_in(self.load()).cursors:
-                    self.note_progress(self._initial_cursors)
-
-    def _seal_at_move(self, key: str) -> None:
-        """Seal the events that a later run emits again although this cursor has moved.
-
-        The move leaves behind the events of this cursor, and those of later cursors, which may belong to an inner loop.
-        """
-        self.stream.leave_position(key)
-        while self._cursor_marks:
-            mark, cursor_key = self._cursor_marks.popitem()
-            if self._cursor_ranks.get(cursor_key, 0) < self._cursor_ranks[key]:
-                self.stream.seal_until_move(mark, cursor_key)
-            self.stream.discard_unsealed(mark)
-        self.stream.seal()
-
-    def _cursor_digest(self) -> str:
-        positions = {key: entry.value for key, entry in sorted(self.entries(CURSOR).items())}
-        return hashlib.blake2b(msgspec.json.encode(positions), digest_size=8).hexdigest()
-
-    def settle_cursors(self, *, failed: bool) -> None:
-        """Count the run's cursor moves as progress, unless it has ``failed`` at the positions from which it started."""
-        if self._initial_cursors is None or self.has_progressed:
-            return
-        if not failed or self._cursor_digest() != self._initial_cursors:
-            with self.lock:
-                self.note_progress(self._initial_cursors)
-
-    def emit(self, value: msgspec.Raw, location: Location) -> None:
-        """Add an event, which is encoded for this location, to the stream, and have it stored soon."""
-        mark, is_before_move = None, False
-        if self.running.isdisjoint(enclosing_steps.get()):
-            journal_id, call_key, position = _last_ended_call.get()
-            if journal_id == id(self) and call_key.startswith(CURSOR):
-                # A resumed run reaches this position from another place in the handler, so only equal events match.
-                content = self.runtime.keyring.comparable_form(value, location)
-                mark = mark_of(f"{call_key} {bytes(position or b'')!r} {content!r}")
-                self._cursor_marks[mark] = call_key
-                is_before_move = self._initial_cursors is None and not self._uncommitted_cursors
-            else:
-                mark = mark_of(call_key if journal_id == id(self) else "") + self.last_failure_id
-        if self.stream.append(value, mark, is_before_move=is_before_move):
-            self.runtime.flush_within(0.0, self)
 
     # ── suspending ──
 
@@ -690,19 +537,13 @@ class Journal:
 
     def _is_worth_replaying(self) -> bool:
         """Return whether the next run would get further. It would not if a step has a new name in every run."""
-        if self._initial_cursors is not None:  # each run may move a cursor back, or to a new value such as the time
-            states = self.runtime.replayed_states.get(self.delivery.id, ())
-            if len(states) >= MAX_CURSOR_REPLAYS or self._state() in states:
-                return False
+        if self.positions.were_replayed(self._entry_count):
+            return False
         return self.has_progressed and (self._last_stored_step is None or self._last_stored_step in self._used_keys)
-
-    def _state(self) -> tuple[str, int]:
-        return self._cursor_digest(), self._entry_count
 
     def record_replay(self) -> None:
         """Remember the state in which a test has suspended a run that has moved a cursor."""
-        if self.runtime.replays and self._initial_cursors is not None:
-            self.runtime.replayed_states.setdefault(self.delivery.id, set()).add(self._state())
+        self.positions.record_replay(self._entry_count)
 
     def hand_back_if_due(self) -> None:
         """Hand the task back without consuming an attempt if the worker is shutting down."""
@@ -729,41 +570,6 @@ class Journal:
         """Log a warning about the task, and store it for ``why``."""
         log.warning("task %s (%s): %s", self.delivery.id, self.delivery.handler, text)
         self.defer(WARNING, json_entry((self.delivery.epoch, text)))
-
-    # ── completing ──
-
-    def complete(self, value: Any, connection: Any) -> None:
-        """Make the task's success part of the caller's transaction."""
-        store = self.open_store()
-        result = (self.runtime.encode_result(self.delivery, value) or b"null").decode()
-        self._require_joining("complete()")
-        if self.runtime.assumes_commit():
-            self.completion = result
-            return
-        if connection is None and (transaction := self.runtime.transaction()) is not None:
-            connection = transaction.connection
-        earlier, self.completion = self.completion, result
-        try:
-            is_held = joining_of(store, "complete()").complete_within(self.delivery, result, connection)
-        except InvalidArgument:
-            self.completion = earlier
-            raise
-        if not is_held:
-            self.lost = True
-            raise LeaseLost(
-                f"task {self.delivery.id} is already completed, or another worker holds it: roll the transaction back"
-            )
-
-    def committed_result(self, *, failed: bool) -> str | None:
-        """Return the result of a ``complete`` whose transaction has committed, or None.
-
-        A store for tests cannot see the transaction, and assumes a commit unless the handler has ``failed``.
-        """
-        if self.completion is None:
-            return None
-        if self.runtime.assumes_commit():
-            return None if failed else self.completion
-        return self.read(COMPLETED).get(COMPLETED)
 
 
 class _Reading:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -19,6 +20,7 @@ from taskmq._long_tasks.entries import (
     BACKOFF,
     CHILD,
     FAILURE,
+    FIRST,
     LAST_PROGRESS,
     OWN_PREFIXES,
     RECEIVE,
@@ -30,6 +32,7 @@ from taskmq._long_tasks.entries import (
     name_of,
     parse_awaited,
     parse_entry,
+    parse_race,
 )
 from taskmq._long_tasks.failures import parse_failures
 from taskmq._utils.envelope import decode_value
@@ -89,7 +92,7 @@ def activities(store: object, tasks: Sequence[TaskInfo]) -> dict[str, str]:
 def _activity(keys: list[str]) -> str:
     if any(key.startswith(MESSAGE) and topic_of(key) != OUTCOMES for key in keys):
         return AWAITS_MESSAGE
-    if any(key.startswith(RESULTS) for key in keys):
+    if any(key.startswith((RESULTS, FIRST)) for key in keys):
         return "waiting for children"
     return "sleeping" if any(key.startswith(SLEEP) for key in keys) else "retrying a checkpoint"
 
@@ -113,6 +116,8 @@ class _Listing:
                     child_outcomes.append(parse_outcome(entry.value))
                 elif key.startswith(RESULTS) and key in self._awaited:
                     self._child_deadlines |= dict.fromkeys(parse_awaited(entry.value).children, entry.until)
+                elif key.startswith(FIRST) and key in self._awaited:
+                    self._child_deadlines |= dict.fromkeys(parse_race(entry.value).children, entry.until)
         self._finished_children = self._select_finished(child_outcomes, task.state)
 
     def _select_finished(self, outcomes: Sequence[ChildOutcome], state: TaskState) -> set[str]:
@@ -138,8 +143,21 @@ class _Listing:
                 entry = self._entries[key]
                 if entry.error is not None and key in self._awaited:  # the reason for a backoff
                     items.append((Checkpoint(name=name_of(key), kind="failure", value=entry.error), entry.at))
-                items.append((self._describe(key, entry), entry.at))
+                records = self._describe_race(key, entry) if key.startswith(FIRST) else [self._describe(key, entry)]
+                items += [(record, entry.at) for record in records]
         return [(item, at) for item, at in items if item is not None]
+
+    def _describe_race(self, key: str, entry: Entry) -> Sequence[Checkpoint | None]:
+        """Return the decision of a ``wait_first``, or else a receive for each message and topic that it waits for."""
+        race = parse_race(entry.value)
+        if entry.timed_out or race.winner is not None:
+            kind: Any = "timeout" if entry.timed_out else "checkpoint"
+            return [Checkpoint(name=name_of(key), kind=kind, value=race.winner, until=entry.until)]
+        receive = partial(Checkpoint, kind="receive", until=entry.until, waiting=key in self._awaited)
+        return [
+            *(receive(name=name) for name in race.messages),
+            *(receive(name=name, topic=name) for name in race.topics),
+        ]
 
     def _describe(self, key: str, entry: Entry) -> Checkpoint | None:
         """Return the record for an entry, or None if the entry is not shown."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Container
+from itertools import count
 from typing import Any, NamedTuple
 
 import msgspec
@@ -34,6 +35,9 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect
 from taskmq.transport.checkpoints import Sent, checkpoints_of, is_remote, joining_of, stored_values
 from taskmq.transport.traits import traits_of
+
+_send_numbers = count()
+"""Orders the messages that this process sends within one tick of the clock, which stands still in a sandbox."""
 
 
 class Outgoing(NamedTuple):
@@ -117,10 +121,11 @@ def send(
         if task.state is TaskState.FAILED and _is_closed(task, defaults):
             check_sendable(store, task, outgoing, defaults)
         check_recipient(store, task, key, batch_handlers)
+    text = Entry(data, arrival=(store.now(), next(_send_numbers))).text()
     if connection is None or (traits_of(store).assumes_commit and traits_of(store).stands_for_sql):
-        sent = checkpoints.send_message(task_id, key, Entry(data).text())
+        sent = checkpoints.send_message(task_id, key, text)
     else:
-        sent = joining_of(store, "connection=").send_within(task_id, key, Entry(data).text(), connection)
+        sent = joining_of(store, "connection=").send_within(task_id, key, text, connection)
     _raise_for(sent, task_id, outgoing, defaults)
     return sent.status == "stored"
 

@@ -18,17 +18,19 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overl
 from taskmq._app.async_variants import run_in_thread
 from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import permanent, permanent_errors
+from taskmq._long_tasks import completion
 from taskmq._long_tasks import entries as values
 from taskmq._long_tasks.children import Children, ResultsWait
 from taskmq._long_tasks.cursors import advance_cursor, read_cursor
 from taskmq._long_tasks.entries import STEP
+from taskmq._long_tasks.first_wait import Candidates, FirstWait
 from taskmq._long_tasks.journal import HAND_BACK, Journal
 from taskmq._long_tasks.listing import last_progress
 from taskmq._long_tasks.replay import Replay
 from taskmq._long_tasks.runtime import Runtime
 from taskmq._long_tasks.steps import Step
 from taskmq._long_tasks.streams import MAX_EVENT_BYTES
-from taskmq._long_tasks.waits import Receive, Sleep, TopicReceive
+from taskmq._long_tasks.waits import Mailbox, Receive, Sleep, TopicReceive
 from taskmq._utils.durations import Duration
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument, TaskMQError
@@ -61,7 +63,7 @@ class LongTaskMethods:
     __slots__ = (
         *("_delivery", "_handler_task", "_host", "_journal", "_progress", "_report", "_runtime"),
         "_saw_last_attempt",
-        *("_children", "_coordinator", "_replay", "_topic_indexes"),  # these are set together with the journal
+        *("_children", "_coordinator", "_mailbox", "_replay"),  # these are set together with the journal
     )
 
     _delivery: Delivery
@@ -75,7 +77,7 @@ class LongTaskMethods:
     _replay: Replay
     _children: Children | None
     _coordinator: Coordinator | None
-    _topic_indexes: dict[str, int]
+    _mailbox: Mailbox
 
     def _must_stop(self) -> bool:
         raise NotImplementedError
@@ -94,7 +96,6 @@ class LongTaskMethods:
             with self._runtime.lock:
                 if self._journal is None:
                     self._children = self._coordinator = None
-                    self._topic_indexes = {}
                     journal = Journal(
                         self._runtime,
                         self._delivery,
@@ -102,6 +103,7 @@ class LongTaskMethods:
                         self._restore_progress,
                         lambda: self._saw_last_attempt,
                     )
+                    self._mailbox = Mailbox(journal)
                     self._replay, self._journal = Replay(journal), journal
         return self._journal
 
@@ -130,13 +132,18 @@ class LongTaskMethods:
 
     # ── checkpoints ──
 
-    def using(self, *, retry: Retry | None = None, connection: Any = None) -> StepOptions:
+    def using(
+        self, *, retry: Retry | None = None, connection: Any = None, timeout: Duration | None = None
+    ) -> StepOptions:
         """Return an object whose ``checkpoint`` and ``acheckpoint`` have these options.
 
         Args:
             retry: Retries of the function alone. A backoff of more than a second suspends the task.
             connection: A connection or session to the store's database. The result is stored in its open transaction,
                 and counts only if that commits. Inside Django's ``atomic()`` it is not needed.
+            timeout: The time limit of each call of the function. It raises TimeoutError, which is stored like any other
+                failure. A coroutine is cancelled. A plain function cannot be stopped: it times out if it reads True
+                from ``current().cancelled``, and otherwise keeps its own outcome.
 
         Raises:
             InvalidArgument: ``retry`` is not a ``Retry``.
@@ -144,7 +151,7 @@ class LongTaskMethods:
         """
         if not isinstance(retry, Retry | None):
             raise permanent(InvalidArgument(f"retry {short(retry)} is not a Retry, e.g. Retry(max_attempts=5)"))
-        return StepOptions(self, retry, connection)
+        return StepOptions(self, retry, connection, timeout)
 
     def checkpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call ``function(*args, **kwargs)`` and store its result, or return the result that an earlier run stored.
@@ -168,7 +175,7 @@ class LongTaskMethods:
             ConfigError: The store does not keep checkpoints.
 
         """
-        return StepOptions(self, None, None).checkpoint(name, function, *args, **kwargs)
+        return StepOptions(self).checkpoint(name, function, *args, **kwargs)
 
     @overload
     async def acheckpoint(
@@ -178,7 +185,7 @@ class LongTaskMethods:
     async def acheckpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def acheckpoint(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Async variant of ``checkpoint``. A function that is not ``async def`` is called in a thread."""
-        return await StepOptions(self, None, None).acheckpoint(name, function, *args, **kwargs)
+        return await StepOptions(self).acheckpoint(name, function, *args, **kwargs)
 
     def try_again(self, *names: str) -> None:
         """Let the retry of this attempt call these failed steps again, although other steps have followed them.
@@ -355,8 +362,8 @@ class LongTaskMethods:
         kind: Any,
     ) -> Receive:
         if topic is None:
-            return Receive(replay, name, timeout, until, kind)
-        return TopicReceive(replay, name, timeout, until, kind, topic, self._topic_indexes)
+            return Receive(replay, self._mailbox, name, timeout, until, kind)
+        return TopicReceive(replay, self._mailbox, name, timeout, until, kind, topic)
 
     # ── children ──
 
@@ -423,6 +430,58 @@ class LongTaskMethods:
         await coordinator.load()
         return cast(list[T], await coordinator.wait(ResultsWait.of(self._open_children(), list(children), timeout)))
 
+    # ── the first of several ──
+
+    def wait_first(
+        self,
+        name: str,
+        *,
+        messages: Iterable[str] = (),
+        topics: Iterable[str] = (),
+        children: Iterable[Handle[Any]] = (),
+        timeout: Duration | None = None,
+        until: datetime | None = None,
+    ) -> Any:
+        """Return whichever of some messages, topics and children comes first, suspending the task until one does.
+
+        The order of arrival decides, even if several have arrived by the time the task runs. Every later run gets the
+        same decision. The call takes nothing: read the winner with ``receive`` or ``result``, which do not wait for it.
+        The other candidates stay available.
+
+        Args:
+            name: The wait's name, of up to 200 bytes. Each call in a run needs its own.
+            messages: The names of messages that ``Handle.send`` delivers.
+            topics: Topics. One counts as soon as it has a message that no ``receive`` has taken.
+            children: Handles that ``spawn`` has returned. A child counts when it has finished, in any state.
+            timeout: How long to wait, counted from the first call. None waits indefinitely.
+            until: An aware datetime, instead of ``timeout``.
+
+        Returns:
+            The name of the message or topic, or the handle of the child.
+
+        Raises:
+            TimeoutError: Nothing arrived in time.
+            InvalidArgument: There is nothing to wait for, or a name is invalid or repeated.
+
+        """
+        candidates = Candidates(messages, topics, children)
+        return FirstWait(self._open_children("wait_first"), self._mailbox, name, candidates, timeout, until).run()
+
+    async def await_first(
+        self,
+        name: str,
+        *,
+        messages: Iterable[str] = (),
+        topics: Iterable[str] = (),
+        children: Iterable[Handle[Any]] = (),
+        timeout: Duration | None = None,
+        until: datetime | None = None,
+    ) -> Any:
+        """Async variant of ``wait_first``."""
+        coordinator, candidates = self._open_coordinator(), Candidates(messages, topics, children)
+        await coordinator.load()
+        return await coordinator.wait(FirstWait(self._open_children(), self._mailbox, name, candidates, timeout, until))
+
     # ── events ──
 
     def emit(self, value: object) -> None:
@@ -441,7 +500,7 @@ class LongTaskMethods:
         journal.checkpoints()
         with permanent_errors():
             location = Location.in_task(journal.delivery.id, "event")
-            journal.emit(journal.encode("the event", value, location, MAX_EVENT_BYTES), location)
+            journal.positions.emit(journal.encode("the event", value, location, MAX_EVENT_BYTES), location)
 
     async def aemit(self, value: object) -> None:
         """Async variant of ``emit``."""
@@ -470,7 +529,7 @@ class LongTaskMethods:
         journal.check_active()
         self._store_children_before(connection)
         with permanent_errors():
-            journal.complete(result, connection)
+            completion.complete(journal, result, connection)
 
     def _store_children_before(self, connection: Any) -> None:
         """Store a batch of children. If the transaction would block that, hand the task back, which ends it."""
@@ -487,16 +546,23 @@ class LongTaskMethods:
 class StepOptions:
     """The options of a checkpoint. Returned by ``current().using(...)``."""
 
-    __slots__ = ("_connection", "_context", "_retry")
+    __slots__ = ("_connection", "_context", "_retry", "_timeout")
 
-    def __init__(self, context: LongTaskMethods, retry: Retry | None, connection: Any) -> None:
+    def __init__(
+        self,
+        context: LongTaskMethods,
+        retry: Retry | None = None,
+        connection: Any = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        self._timeout = timeout
         self._context = context
         self._retry = retry
         self._connection = connection
 
     def checkpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call ``Context.checkpoint`` with these options."""
-        step = Step(self._context._open_replay("checkpoint"), name, function, args, kwargs, self._retry)
+        step = Step(self._context._open_replay("checkpoint"), name, function, args, kwargs, self._retry, self._timeout)
         if step.replay.child_batch:
             self._context._store_children_before(self._connection)
         return cast(T, step.run(partial(function, *args, **kwargs), self._connection))
@@ -509,7 +575,7 @@ class StepOptions:
     async def acheckpoint(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
     async def acheckpoint(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Call ``Context.acheckpoint`` with these options. The connection may be an async one."""
-        step = Step(self._context._open_replay(), name, function, args, kwargs, self._retry)
+        step = Step(self._context._open_replay(), name, function, args, kwargs, self._retry, self._timeout)
         if step.replay.child_batch and self._connection is not None:
             await run_in_thread(self._context._store_children_before, self._connection)
         call = partial(function, *args, **kwargs)

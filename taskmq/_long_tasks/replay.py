@@ -13,11 +13,14 @@ get marks (order.py), by which ``concurrency.py`` delivers their outcomes in the
 
 from __future__ import annotations
 
+import math
 import threading
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import dropwhile
 from typing import Any
 
 import msgspec
@@ -38,8 +41,9 @@ from taskmq._long_tasks.entries import (
     side_key,
 )
 from taskmq._long_tasks.failures import MAX_ORDERED, Failure, Failures, failures_named
-from taskmq._long_tasks.journal import Journal, enclosing_steps, log
+from taskmq._long_tasks.journal import Journal, log
 from taskmq._long_tasks.order import Mark, Order
+from taskmq._long_tasks.runtime import enclosing_steps
 from taskmq._long_tasks.stored_errors import Cipher, MissingClass, is_other_definition, rebuild
 from taskmq.errors import InvalidArgument
 
@@ -54,12 +58,17 @@ class Scope:
     * ``failure_counts``: How many failures it has seen, by key.
     * ``undecided``: The failures that it has seen and has not yet followed with new work, by key.
     * ``pending``: Its ordered calls that have not returned.
+    * ``ends_at``: When the timeout of the step's function passes, by ``time.monotonic``.
+    * ``has_timed_out``: Whether the function has been told so, by its cancellation or by ``Context.cancelled``.
+    * ``cancelled_call``: A call that its own code has cancelled (unsafe_forms.py).
     """
 
     def __init__(self, replay: Replay, name: str) -> None:
         self.replay = replay
         self.name = name
-        self.is_over = False
+        self.is_over = self.has_timed_out = False
+        self.ends_at = math.inf
+        self.cancelled_call: Call | None = None
         self.keys: set[str] = set()
         self.failure_counts: dict[str, int] = {}
         self.undecided: dict[str, list[Failure]] = {}
@@ -150,6 +159,16 @@ class Replay:
                 return scope
         return self.root
 
+    def note_step_timeout(self) -> bool:
+        """Return whether a step around the calling code has passed its timeout, and record that it has timed out."""
+        now = time.monotonic()
+        scopes = [scope for scope in enclosing_steps.get() if isinstance(scope, Scope) and scope.replay is self]
+        if not any(scope.ends_at <= now for scope in scopes):
+            return False
+        for scope in dropwhile(lambda scope: scope.ends_at > now, scopes):  # the inner steps stop early too
+            scope.has_timed_out = True
+        return True
+
     def end_try(self, scope: Scope, parent: Scope, error: BaseException | None) -> None:
         """End one try of a step's function. After an exception, the next try may repeat its calls."""
         scope.is_over = True
@@ -234,7 +253,7 @@ class Replay:
     def finish(self, call: Call) -> None:
         """Record that a call has returned or raised in the calling context."""
         call.scope.pending.pop(call, None)
-        self.journal.end_call(call.key)
+        self.journal.positions.end_call(call.key)
 
     # ── marks ──
 

@@ -33,6 +33,8 @@ def prepare_retry(replay: Replay, children: Children | None, error: BaseExceptio
     reopened_keys = replay.end_attempt(error)
     if children is not None:
         failed_ids = [child_id for key in reopened_keys for child_id in children.failed_ids.get(key, ())]
+        if failed_ids:  # the first failure of a gather leaves the other waits behind
+            failed_ids += [child_id for child_ids in children.awaited_ids.values() for child_id in child_ids]
         if failed_ids or journal.get(FAILED_CHILDREN) is not None:
             journal.defer(FAILED_CHILDREN, json_entry((journal.delivery.epoch, failed_ids)))
     failures = {} if isinstance(signal, Dead) else replay.lasting_failures()

@@ -5,12 +5,14 @@ The ``position`` of an entry is the order in which the handler began its calls.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
 from taskmq._long_tasks.entries import (
     BEGUN,
+    CURSOR,
     FAILED_CHILDREN,
     FAILURE,
     OWN_PREFIXES,
@@ -47,6 +49,14 @@ def values_before(values: Mapping[str, str], name: str) -> dict[str, str] | None
     markers = {entry.message: Entry(timed_out=True).text() for entry in discarded.values() if entry.message}
     # The events that follow a discarded call must not be skipped as duplicates when the call is made again.
     return _without(kept_values, failures, cancellations) | markers | unseal(values, discarded)
+
+
+def cursor_beyond(values: Mapping[str, str], name: str) -> str | None:
+    """Return the name of a cursor that a retry from this call would keep, although it has moved since the call."""
+    discarded = discarded_entries(values, name)
+    first_position = min((entry.position for key, entry in discarded.items() if name_of(key) == name), default=math.inf)
+    kept_keys = (key for key in values if key.startswith(CURSOR) and key not in discarded)
+    return next((name_of(key) for key in kept_keys if parse_entry(values[key]).moved_after >= first_position), None)
 
 
 def discarded_entries(values: Mapping[str, str], name: str) -> dict[str, Entry]:

@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
@@ -33,6 +33,9 @@ FLUSH_TICK = 0.045
 """Seconds between two checks for values whose write is due."""
 IDLE_THREAD_TIMEOUT = 10.0
 DEFAULT_GRACE = 25.0
+
+enclosing_steps: ContextVar[tuple[object, ...]] = ContextVar("taskmq.steps", default=())
+"""The scopes (replay.py) of the steps whose functions are running in this context, outermost first."""
 
 
 class Flushable(Protocol):

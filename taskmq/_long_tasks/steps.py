@@ -23,12 +23,13 @@ from taskmq._handlers.encryption import HIDDEN_DETAILS
 from taskmq._long_tasks import entries as values
 from taskmq._long_tasks.entries import BACKOFF, STEP, Entry
 from taskmq._long_tasks.failures import is_failure
-from taskmq._long_tasks.journal import enclosing_steps
 from taskmq._long_tasks.replay import Call, Replay, Scope
+from taskmq._long_tasks.runtime import enclosing_steps
 from taskmq._long_tasks.stored_errors import capture
 from taskmq._long_tasks.transactions import Savepoint
 from taskmq._long_tasks.waits import Backoff
 from taskmq._utils.clock import SECOND
+from taskmq._utils.durations import TEN_YEARS, Duration, seconds
 from taskmq._utils.envelope import decode_value
 from taskmq._utils.field_types import has_encrypted_part
 from taskmq._utils.randomness import system_random
@@ -54,6 +55,7 @@ class Step:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         retry: Retry | None,
+        timeout: Duration | None = None,
     ) -> None:
         with permanent_errors():
             self.key = values.key_of(STEP, "checkpoint", name)
@@ -64,6 +66,9 @@ class Step:
                     f"checkpoint {name!r} needs a function, not {short(function)}: pass the function and then its "
                     'arguments, as in checkpoint("charge", charge, order)'
                 )
+            self.timeout = None
+            if timeout is not None:
+                self.timeout = seconds(f"the timeout of checkpoint {name!r}", timeout, 0.001, TEN_YEARS)
         self.replay = replay
         self.journal = replay.journal
         self.name = name
@@ -136,12 +141,34 @@ class Step:
             return None
         return Savepoint(connection, self.journal.forget_later_steps())
 
-    def call_function(self, function: Callable[[], Any]) -> Any:
+    def call_function(self, function: Callable[[], Any], scope: Scope) -> Any:
         """Call the function. If another try may follow, undo a failed one in the framework's transaction."""
         if self._retry is None or self._retry.max_attempts == 1:
-            return function()
+            return self._call_with_timeout(function, scope)
         with self.journal.runtime.savepoint():
-            return function()
+            return self._call_with_timeout(function, scope)
+
+    def _call_with_timeout(self, function: Callable[[], Any], scope: Scope) -> Any:
+        """Call a plain function. A late result counts, because a fallback would repeat work that has succeeded."""
+        self.start_timeout(scope)
+        result = function()
+        if scope.has_timed_out:
+            raise self.timeout_error()
+        if self.timeout is not None and time.monotonic() > scope.ends_at and not isawaitable(result):
+            self.journal.warn(
+                f"checkpoint {self.name!r} has returned after its timeout of {self.timeout:g} s, and its result "
+                "counts: a plain function stops only if it checks current().cancelled"
+            )
+        return result
+
+    def start_timeout(self, scope: Scope) -> None:
+        """Set the time at which a try that begins now times out."""
+        if self.timeout is not None:
+            scope.ends_at = time.monotonic() + self.timeout
+
+    def timeout_error(self) -> TimeoutError:
+        """Return the exception of a try that has timed out."""
+        return TimeoutError(f"checkpoint {self.name!r} did not finish in time")
 
     def store(self, scope: Scope, result: Any, connection: Any) -> None:
         """Store the function's result, and keep it as later runs will get it."""
@@ -232,7 +259,7 @@ class Step:
             if (savepoint := self.savepoint(connection)) is not None:
                 savepoint.create()
             try:
-                result = self.call_function(function)
+                result = self.call_function(function, scope)
             except BaseException as error:
                 if not self.end_failed_try(scope, error):
                     raise

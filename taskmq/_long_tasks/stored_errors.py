@@ -2,7 +2,7 @@
 
 A class is looked up among those that are already loaded, and none of its Python code runs to rebuild the exception. A
 value that is not a JSON scalar is stored as a list, whose first item names its kind. A value with an encrypted part is
-encrypted as a whole. A request is never stored, because it holds credentials.
+encrypted as a whole. Of a request, only the method and the URL without credentials are stored.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from enum import Enum
 from importlib.util import find_spec
 from types import BuiltinFunctionType
 from typing import Annotated, Any, NamedTuple
+from urllib.parse import urlsplit, urlunsplit
 from uuid import UUID
 
 import msgspec
@@ -32,6 +33,8 @@ from taskmq.outcome import storable
 MAX_TEXT = 1000
 MAX_FIELD_BYTES = 4000
 """The maximum size of an argument or attribute as JSON. A response or another exception may be four times as large."""
+MAX_LONG_TEXT_BYTES = 24_000
+"""The size as JSON of the beginning that is stored of a long string."""
 MAX_BYTES = 48_000
 """The maximum size of all arguments and attributes of an exception."""
 MAX_DEPTH = 12
@@ -124,6 +127,25 @@ class Partial:
         raise AttributeError(f"{name!r} is not stored with the exception")
 
 
+class _Url(str):
+    """The URL of a stored request. Its other attributes are those of ``partial``."""
+
+    __slots__ = ("partial",)
+    partial: Partial
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "partial"), name)
+
+
+class _Record(dict[Any, Any]):
+    """An instance of a subclass of dict, such as an SDK's object. Its items are also its attributes."""
+
+    partial: Partial
+
+    def __getattr__(self, name: str) -> Any:
+        return self[name] if name in self else getattr(object.__getattribute__(self, "partial"), name)
+
+
 class _Headers(dict[str, str]):
     """The headers of a stored response. Their names are not case-sensitive."""
 
@@ -185,12 +207,18 @@ class _Freezer:
     def freeze_field(self, name: str, value: Any) -> Any:
         """Return the stored form of an attribute, or of an argument if ``name`` is empty."""
         with suppress(Exception):  # another type, an error in the user's code, or a missing key
-            is_response = name == "response" and not isinstance(value, dict | list | str | bytes | int | None)
-            data = _freeze_response(value) if is_response else _freeze(value, self._cipher, self._depth)
+            is_object = not isinstance(value, dict | list | str | bytes | int | None)
+            is_response, is_text = name == "response" and is_object, type(value) in (str, bytes)
+            if is_object and name in ("request", "_request"):
+                data = _freeze_request(value)
+            elif is_response:
+                data = _freeze_response(value)
+            else:
+                data = _freeze(_beginning_of(value) if is_text else value, self._cipher, self._depth)
             if name in self._secret_names or has_encrypted_dict(value):
                 data = ["encrypted", self._cipher.encrypt(data)]
             size, is_large = len(msgspec.json.encode(data)), is_response or isinstance(value, Exception | list)
-            if size <= min(self._free_bytes, MAX_FIELD_BYTES * (4 if is_large else 2)):
+            if size <= self._free_bytes and (is_text or size <= MAX_FIELD_BYTES * (4 if is_large else 2)):
                 self._free_bytes -= size
                 return data
         return _UNSTORED
@@ -210,7 +238,23 @@ def _freeze(value: Any, cipher: Cipher, depth: int) -> Any:
     if depth > 0 and kind in (list, tuple, dict) and len(value) <= MAX_FIELD_BYTES:
         items = [list(pair) for pair in value.items()] if kind is dict else value
         return [kind.__name__, *(_freeze(item, cipher, depth - 1) for item in items)]
+    if isinstance(value, dict) and kind is not dict:
+        return ["record", _freeze(dict(value), cipher, depth)]
     raise TypeError(kind)
+
+
+def _beginning_of(text: Any) -> Any:
+    """Return as much of a string or of bytes as ``MAX_LONG_TEXT_BYTES`` allows."""
+    text = text[: MAX_LONG_TEXT_BYTES // (2 if isinstance(text, bytes) else 1)]
+    while isinstance(text, str) and len(msgspec.json.encode(text)) > MAX_LONG_TEXT_BYTES:
+        text = text[: len(text) * 7 // 8]
+    return text
+
+
+def _freeze_request(request: Any) -> list[Any]:
+    """Keep the method, and the URL without the parts that may hold credentials: the user and the query."""
+    url = urlsplit(str(request.url))
+    return ["request", str(request.method), urlunsplit((url.scheme, url.netloc.rpartition("@")[2], url.path, "", ""))]
 
 
 def _freeze_response(response: Any) -> list[Any]:
@@ -333,6 +377,14 @@ def _thaw(data: Any, cipher: Cipher, path: str, original: Any, on_unstored: OnUn
     if tag in ("list", "tuple", "dict"):
         items = [_thaw(part, cipher, path, None, on_unstored) for part in parts]
         return items if tag == "list" else tuple(items) if tag == "tuple" else dict(items)
+    if tag == "record":
+        record = _Record(_thaw(parts[0], cipher, path, None, on_unstored))
+        record.partial = Partial(path, {}, original, on_unstored)
+        return record
+    if tag == "request":
+        url = _Url(parts[1])
+        url.partial = Partial(f"{path}.url", {}, getattr(original, "url", None), on_unstored)
+        return Partial(path, {"method": parts[0], "url": url}, original, on_unstored)
     if tag == "error":
         return rebuild(msgspec.convert(parts[0], StoredError), cipher, original, on_unstored)
     if tag == "enum":

@@ -23,7 +23,7 @@ from taskmq._handlers.conversion import lower_first
 from taskmq._handlers.encryption import HIDDEN_DETAILS, reject_read_annotation
 from taskmq._long_tasks import entries as values
 from taskmq._long_tasks.entries import BACKOFF, RECEIVE, SLEEP, Entry, name_of, parse_entry
-from taskmq._long_tasks.journal import HAND_BACK, Pending
+from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending
 from taskmq._long_tasks.replay import Call, Replay
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
@@ -141,12 +141,6 @@ class Wait(ABC):
         finally:
             self.replay.finish(self.call)
 
-    @property
-    def is_endless(self) -> bool:
-        """Whether the wait has been polled and has no time limit."""
-        entry = self.journal.get(self.key)
-        return entry is not None and entry.until is None
-
     def _remaining_time(self, first_value: Any = None) -> int:
         """Return the microseconds until the wait's time is up. The first call sets that time."""
         journal = self.journal
@@ -238,12 +232,46 @@ class Backoff(Sleep):
         return is_ended
 
 
+class Mailbox:
+    """The messages of a task, as one attempt sees them. ``next_indexes`` has each topic's next message."""
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self.next_indexes: dict[str, int] = {}
+
+    def read(self, key: str, call_key: str) -> Entry | None:
+        """Return the message with this key for a call, or None if it has not arrived."""
+        text = self._journal.load().get(key) or self._journal.read(key).get(key)
+        with self._journal.reading(call_key):
+            return None if text is None else parse_entry(text)
+
+    def next_index(self, topic: str) -> int:
+        """Return the index after the last message that a call has taken from a topic."""
+        with self._journal.lock:
+            if topic not in self.next_indexes:
+                stem = topic_key(topic, 0).removesuffix("0")
+                keys = (entry.message or "" for entry in self._journal.entries(RECEIVE).values())
+                indexes = (int(key.removeprefix(stem)) for key in keys if key.startswith(stem))
+                self.next_indexes[topic] = max(indexes, default=-1) + 1
+            return self.next_indexes[topic]
+
+    def unread_index(self, topic: str) -> int:
+        """Return the index of a topic's next message, after those that a retry from a checkpoint has dropped."""
+        index = self.next_index(topic)
+        while (text := self._journal.load().get(topic_key(topic, index))) is not None and parse_entry(text).timed_out:
+            index += 1
+        return index
+
+
 class Receive(Wait):
     """A wait for the message with the wait's own name."""
 
     kind = "receive"
 
-    def __init__(self, replay: Replay, name: str, timeout: Duration | None, until: datetime | None, kind: Any) -> None:
+    def __init__(
+        self, replay: Replay, mailbox: Mailbox, name: str, timeout: Duration | None, until: datetime | None, kind: Any
+    ) -> None:
+        self._mailbox = mailbox
         with permanent_errors():
             super().__init__(replay, values.key_of(RECEIVE, "message", name), timeout, until)
             reject_read_annotation(f"message {name!r}", kind)
@@ -281,9 +309,7 @@ class Receive(Wait):
         return None
 
     def _read(self, key: str) -> Entry | None:
-        text = self.journal.load().get(key) or self.journal.read(key).get(key)
-        with self.journal.reading(self.key):
-            return None if text is None else parse_entry(text)
+        return self._mailbox.read(key, self.key)
 
     def _restore(self) -> bool:
         stored, key = self.journal.load(), MESSAGE + self._name
@@ -328,15 +354,13 @@ class TopicReceive(Receive):
     """A wait for the next message of a topic. Its entry has the topic as its value, and the key of the message."""
 
     def __init__(
-        self, replay: Replay, name: str, timeout: Duration | None, until: datetime | None, kind: Any, topic: str,
-        next_indexes: dict[str, int],
+        self, replay: Replay, mailbox: Mailbox, name: str, timeout: Duration | None, until: datetime | None, kind: Any,
+        topic: str,
     ) -> None:  # fmt: skip
-        super().__init__(replay, name, timeout, until, kind)
+        super().__init__(replay, mailbox, name, timeout, until, kind)
         with permanent_errors():
             self._topic = check_text("the topic", topic, MAX_NAME_BYTES)
         self._location = Location.in_task(self.journal.delivery.id, "post", topic)
-        self._next_indexes = next_indexes
-        """The index of each topic's next message, shared by the waits of the attempt."""
         self._polled_index = self._index = 0
 
     def _poll(self) -> Pending | None:
@@ -346,22 +370,15 @@ class TopicReceive(Receive):
             self._next_index()
             return None
         remaining = self._remaining_time(self._topic)
-        self._polled_index = self._index = self._next_index()
-        while (message := self._read(topic_key(self._topic, self._index))) is not None and message.timed_out:
-            self._index += 1  # a retry from a checkpoint has dropped this message
+        self._polled_index, self._index = self._next_index(), self._mailbox.unread_index(self._topic)
+        message = self._read(topic_key(self._topic, self._index))
         if message is None and remaining:
             return Pending((self.key, topic_key(self._topic, self._index)), remaining)
         self._message = message or Entry(timed_out=True)
         return None
 
     def _next_index(self) -> int:
-        with self.journal.lock:
-            if self._topic not in self._next_indexes:
-                stem = topic_key(self._topic, 0).removesuffix("0")
-                keys = (entry.message or "" for entry in self.journal.entries(RECEIVE).values())
-                indexes = (int(key.removeprefix(stem)) for key in keys if key.startswith(stem))
-                self._next_indexes[self._topic] = max(indexes, default=-1) + 1
-            return self._next_indexes[self._topic]
+        return self._mailbox.next_index(self._topic)
 
     def _restore(self) -> bool:
         entry = self.journal.get(self.key)
@@ -380,7 +397,7 @@ class TopicReceive(Receive):
             if self._next_index() != self._polled_index:  # another wait has taken the message since the poll
                 return False
             self.journal.defer(self.key, replace(entry, message=topic_key(self._topic, self._index)))
-            self._next_indexes[self._topic] = self._index + 1
+            self._mailbox.next_indexes[self._topic] = self._index + 1
         return True
 
     def take(self) -> Any:

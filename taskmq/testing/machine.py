@@ -112,7 +112,7 @@ contents = st.fixed_dictionaries(
         "customer": st.sampled_from([None, "p", "p", "q"]),
         "weight": st.sampled_from([None, None, 1, 2, 5]),
         "max_running": st.sampled_from([None, None, None, 1, 2]),
-        "partition_rate": st.sampled_from([None] * 12 + PARTITION_RATES),
+        "partition_rate": st.sampled_from([*[None] * 12, *PARTITION_RATES]),
         "handler": handlers,
         "version": versions,
         "limit": limits,

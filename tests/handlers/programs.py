@@ -179,6 +179,32 @@ def generate_uncaught(seed):
     return Program(body, is_async=True, catches=False, must_succeed=True, timeout=60)
 
 
+@cache
+def generate_safe(seed):
+    """Return a program with only the safe forms: steps with timeouts, ``wait_first``, ``gather`` and a semaphore."""
+    random, numbers, is_async = Random(seed), count(), seed % 3 > 0
+
+    def node(kind, *arguments):
+        return [kind, f"n{next(numbers)}", *arguments]
+
+    def step():
+        return node("step", int(random.random() < 0.2), random.choice([0, 0.1]) * is_async, 3)
+
+    def part():
+        kind = random.choice(["limited", "limited", "first", "first", "step", "sleep"])
+        if kind == "limited":
+            return node(kind, random.choice([0.1, 0.3, 0.3]))
+        if kind == "first":
+            return node(kind, random.sample([0, 1, 3, 5, 6], 2), random.choice([None, 4]), random.random() < 0.3)
+        return step() if kind == "step" else node(kind, 2)
+
+    body = [part() for _ in range(random.choice([1, 2]))]
+    if is_async:
+        payouts = node("throttle", [node("step", 0, 0.1, 0) for _ in range(4)], 2)
+        body.insert(random.randrange(2), random.choice([node("gather", [part()], [part()]), payouts]))
+    return Program([*body, ["sleep", "end", 2], step()], is_async, catches=True)
+
+
 def _is_block(part):
     return isinstance(part, list) and bool(part) and isinstance(part[0], list)
 
@@ -222,11 +248,14 @@ class Observer:
     trace: list = field(default_factory=list)
     has_new_code: bool = False
     is_cancel_requested: bool = False
+    write_time: float = 0.0
 
     def __post_init__(self):
         self.body, self.run_count = self.program.body, 0
         self.calls, self.failures, self.rows = Counter(), Counter(), Counter()
         self.returned, self.barred, self.known, self.returned_after_request = set(), set(), set(), set()
+        self.sent = []
+        """The names of the messages in the order in which they were sent, if the subclass knows it."""
         self.histories, self.sides, self.values, self.mail = {}, {}, {}, {}
 
     def point(self):
@@ -342,7 +371,7 @@ class Run:
 
     # ── calls ──
 
-    async def checkpoint(self, scope, name, failure_count=0, seconds=0, tries=0, bars=(), inner=None):
+    async def checkpoint(self, scope, name, failure_count=0, seconds=0, tries=0, bars=(), inner=None, limit=None):
         observer, history = self.observer, self.history_of(scope)
         is_late = not observer.known.isdisjoint(observer.returned_after_request)
 
@@ -359,6 +388,10 @@ class Run:
                 await self.block(name, inner)
             if seconds and self.is_async:
                 await asyncio.sleep(seconds / max(1, observer.calls[name]) ** 2)
+            elif limit:
+                time.sleep(seconds / max(1, observer.calls[name]) ** 2)  # noqa: ASYNC251  # in a plain handler
+                if current().cancelled:
+                    return ""
             observer.point()
             if observer.calls[name] <= failure_count:
                 observer.failures[name] += not self.is_over
@@ -372,11 +405,34 @@ class Run:
         def plain_function() -> Annotated[str, Encrypted]:
             return drive(function())
 
-        options = current().using(retry=Retry(max_attempts=tries, base=2, jitter=False) if tries else None)
+        retry = Retry(max_attempts=tries, base=2, jitter=False) if tries else None
+        options = current().using(retry=retry, timeout=limit)
         return await self.call("checkpoint", name, function if self.is_async else plain_function, target=options)
 
     async def step(self, scope, name, *args, **options):
         self.check_value(name, await self.observe(scope, name, self.checkpoint(scope, name, *args, **options)))
+
+    async def limited(self, scope, name, seconds):
+        """Run a step with a timeout, and its fallback. A second call of the function would be in time."""
+        value = await self.observe(scope, name, self.checkpoint(scope, name, 0, seconds, limit=0.2))
+        if value is None and name in self.observer.returned and not self.is_over:
+            self.observer.fault("early", f"{name} has returned and timed out")
+        await self.step(scope, f"{name}={value is None}", bars=[name])
+
+    async def first(self, scope, name, delays, seconds, has_child):
+        names, children = [f"{name}-a", f"{name}-b"], []
+        if has_child:
+            message = self.observer.child_message(scope, f"{name}-c", self.history_of(scope), False)
+            children.append(await self.observe(scope, f"spawn {name}", self.call("spawn", f"{name}-c", message)))
+        for message_name, delay in zip(names, delays, strict=True):
+            self.observer.mail.setdefault(message_name, (None, delay))
+        wait = self.call("wait_first", name, messages=names, children=children, timeout=seconds)
+        winner = await self.observe(scope, name, wait)
+        if winner in names and winner != next((other for other in self.observer.sent if other in names), winner):
+            self.observer.fault("value", f"{winner} has won, but was sent later")
+        await self.step(scope, f"{name}={'child' if winner in children else winner}")
+        for message_name in names:  # the losers stay available
+            await self.observe(scope, message_name, self.call("receive", message_name))
 
     async def outer(self, scope, name, inner, tries):
         await self.step(scope, name, tries=tries, inner=inner)
@@ -496,7 +552,7 @@ class Run:
                 await self.step(node[1], *node[1:])
 
         await asyncio.gather(*map(run_step, Random(self.observer.run_count).sample(steps, len(steps))))
-        if time.monotonic() - began_at > len(steps):
+        if time.monotonic() - began_at > len(steps) * (1 + 3 * self.observer.write_time):
             self.observer.fault("slow", name)
 
     async def in_time(self, scope, name, body):

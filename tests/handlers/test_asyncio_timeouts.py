@@ -30,7 +30,7 @@ async def around_gather(awaitable, seconds):
     return (await with_timeout(asyncio.gather(awaitable), seconds))[0]
 
 
-WARNING = "an asyncio timeout cannot end"
+WARNING = "an asyncio timeout surrounds"
 
 
 @pytest.mark.parametrize("limit", [asyncio.wait_for, with_timeout, in_branch, around_gather])
@@ -43,7 +43,7 @@ def test_timeout_around_an_endless_wait_is_reported(app, caplog, limit, pool):
     with app.worker(pool=pool):
         handle = handler.enqueue()
         until(lambda: handle.state() is TaskState.RETRYING)
-        assert f"{WARNING} receive 'approval' of task {handle.id}" in caplog.text
+        assert f"{WARNING} receive 'approval'" in caplog.text
         handle.send("approval", "yes")
         assert handle.result(timeout=30) == "yes"
 
@@ -66,8 +66,8 @@ def test_other_timeouts_are_not_reported(app, caplog):
     async def handler():
         task = current()
         async with asyncio.timeout(600) as finished_scope:
-            await task.asleep("sleep", "1h")
-            first = await task.areceive("first", timeout="3d")
+            await asyncio.sleep(0)
+        first = await task.areceive("first", timeout="3d")
         return first, await task.areceive("second"), finished_scope.expired()
 
     with Sandbox(app) as tasks:

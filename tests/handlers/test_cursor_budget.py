@@ -83,7 +83,7 @@ def test_replaying_sandbox_finishes_a_handler_that_moves_its_cursor_back(is_coro
 
 
 def test_replaying_sandbox_finishes_a_handler_whose_cursor_differs_in_every_run(monkeypatch):
-    monkeypatch.setattr("taskmq._long_tasks.journal.MAX_CURSOR_REPLAYS", 5)
+    monkeypatch.setattr("taskmq._long_tasks.positions.MAX_CURSOR_REPLAYS", 5)
     app = App("memory://")
     task = app.task(name="stamp")(lambda: current().advance("seen", current().epoch))
     with Sandbox(app, replay=True) as sandbox:

@@ -46,12 +46,12 @@ def test_write_does_not_replace_a_cursor_that_moved_meanwhile(app, journal, monk
     key, save = f"{CURSOR}row", app.store.save_checkpoints
 
     def advance_during_write(delivery, values):
-        journal.advance(key, Entry(msgspec.Raw(b"222")))
+        journal.positions.advance(key, Entry(msgspec.Raw(b"222")))
         if fails:
             raise RequestRejected("rejected")
         return save(delivery, values)
 
-    journal.advance(key, Entry(msgspec.Raw(b"111")))
+    journal.positions.advance(key, Entry(msgspec.Raw(b"111")))
     with monkeypatch.context() as patch:
         patch.setattr(app.store, "save_checkpoints", advance_during_write)
         journal.flush_in_background()

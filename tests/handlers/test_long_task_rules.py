@@ -29,7 +29,6 @@ from taskmq import (
     TransportUnavailable,
     current,
 )
-from taskmq._long_tasks import journal
 from taskmq.testing import Sandbox
 from taskmq.testing.signals import TIMEOUT
 from taskmq.worker.execution import eager
@@ -184,8 +183,8 @@ def break_store(monkeypatch, store, error, has_ended):
             raise error
         return method(*args)
 
-    monkeypatch.setattr(journal, "MAX_WAIT", 0)
-    monkeypatch.setattr(journal, "MAX_RETRY_DELAY", 0)
+    monkeypatch.setattr("taskmq._long_tasks.store_access.MAX_WAIT", 0)
+    monkeypatch.setattr("taskmq._long_tasks.store_access.MAX_RETRY_DELAY", 0)
     for name in ("save_checkpoints", "load_checkpoints", "workers"):
         monkeypatch.setattr(store, name, partial(call_or_fail, getattr(store, name)))
 
@@ -272,7 +271,7 @@ def test_wait_for_the_end_of_an_outage_ends_when_the_attempt_must_stop(app, monk
 
 
 def test_failed_write_after_a_step_is_not_taken_for_its_failure(app, monkeypatch):
-    monkeypatch.setattr(journal, "MAX_WAIT", 0)
+    monkeypatch.setattr("taskmq._long_tasks.store_access.MAX_WAIT", 0)
     calls, outages = [], [TransportUnavailable("locked")] * 2
 
     @app.task

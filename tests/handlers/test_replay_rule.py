@@ -37,6 +37,7 @@ from tests.handlers.programs import (
     deploy,
     drive,
     generate,
+    generate_safe,
     generate_timed,
     generate_uncaught,
 )
@@ -66,7 +67,7 @@ class Execution(Observer):
         self.number, self.point_count, self.run, self.delivery = next(harness.numbers), 0, None, None
         self.is_interrupted = self.is_due = False
         self.previous_error = ""
-        self.children, self.sent, self.commits = {}, set(), set()
+        self.children, self.commits, self.write_time = {}, set(), harness.write_time
 
     def point(self):
         if self.delivery is None:
@@ -147,7 +148,7 @@ class Execution(Observer):
     def send_mail(self):
         for name, (topic, delay) in self.mail.items():
             if delay <= 0 and name not in self.sent:
-                self.sent.add(name)
+                self.sent.append(name)
                 with suppress(TaskMQError):  # the wait has timed out, or the task has ended
                     self.handle.post(topic, f"for {name}") if topic else self.handle.send(name, f"for {name}")
 
@@ -204,9 +205,10 @@ class Halt(Glitch, Dead):
 class Harness:
     """Runs programs on a real store and the workers' executor."""
 
-    def __init__(self, name, folder):
+    def __init__(self, name, folder, defaults="1.2", write_time=0.001):
+        self.write_time = write_time
         self.clock, self.connect, self.loop, self.numbers = FakeClock(), None, LoopThread(), count()
-        self.app = App("memory://", defaults="1.2", encryption_keys=["k" * 43 + "="])
+        self.app = App("memory://", defaults=defaults, encryption_keys=["k" * 43 + "="])
         self.app._store = self.store = STORES[name](self.clock, folder)
         if name == "sqlite":
             self.connect = lambda: sqlite3.connect(folder / "q.db", check_same_thread=False)
@@ -242,7 +244,7 @@ class Harness:
     def between_points(self, function):
         def call(*args):
             self.execution.point()
-            time.sleep(0.001)
+            time.sleep(self.write_time)
             result = function(*args)
             self.execution.point()
             return result
@@ -268,8 +270,8 @@ class Harness:
         self.app.close()
 
 
-def find_faults(store, folder, seeds, samples, generate=generate):
-    with simulate(seed=0), closing(Harness(store, folder)) as harness:
+def find_faults(store, folder, seeds, samples, generate=generate, **settings):
+    with simulate(seed=0), closing(Harness(store, folder, **settings)) as harness:
         return next(harness.find_faults(seeds, samples, generate), None)
 
 
@@ -294,6 +296,13 @@ def _quiet(caplog):
 )
 def test_interrupted_handler_follows_the_rule(store, seeds, part, tmp_path):
     assert find_faults(store, tmp_path, seeds[part::PART_COUNT], size(1, 3)) is None
+
+
+@pytest.mark.timeout(size(300, 1800))
+@pytest.mark.parametrize(("write_time", "first_seed"), [(0.001, 0), (0.5, 1000)], ids=["quick writes", "slow writes"])
+def test_handler_with_safe_forms_follows_the_rule(write_time, first_seed, tmp_path):
+    seeds = range(first_seed, first_seed + size(9, 100))
+    assert find_faults("memory", tmp_path, seeds, 1, generate_safe, defaults="1.3", write_time=write_time) is None
 
 
 @pytest.mark.timeout(size(300, 1800))

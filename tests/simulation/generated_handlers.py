@@ -94,7 +94,8 @@ class GeneratedHandlers:
     def produce(self, app: App) -> None:
         """Enqueue a program every two seconds, and start a sender for each."""
         for number in self._run.scenario.programs:
-            task = self.tasks[number] = GeneratedTask(programs.generate(number), simulation=self._run, number=number)
+            program = programs.generate_safe(number) if number % 5 == 4 else programs.generate(number)
+            task = self.tasks[number] = GeneratedTask(program, simulation=self._run, number=number)
             message = app.handlers["generated_async" if task.program.is_async else "generated"].message(number)
             task.task_id = persist("enqueue", partial(app.enqueue_many, [message]))[0].id
             self._run.world.spawn(partial(self._send_messages, app, task), "sender")

@@ -24,8 +24,9 @@ from taskmq._handlers.control_flow import Aborted, Stopped, Suspended
 from taskmq._handlers.inheritance import has_own_priority, takes_customer
 from taskmq._long_tasks.child_outcomes import ChildOutcome
 from taskmq._long_tasks.children import Children
-from taskmq._long_tasks.entries import INTERRUPTIONS, LAST_PROGRESS, json_entry, parse_entry
-from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending, renewal_in
+from taskmq._long_tasks.completion import committed_result
+from taskmq._long_tasks.entries import INTERRUPTIONS, LAST_PROGRESS, json_entry, parse_entry, renewal_in
+from taskmq._long_tasks.journal import HAND_BACK, Journal, Pending
 from taskmq._long_tasks.replay import Replay
 from taskmq._long_tasks.retries import prepare_retry
 from taskmq._long_tasks.runtime import Runtime, in_own_thread
@@ -157,10 +158,11 @@ def end_attempt(attempt: Execution, journal: Journal, result: Any, error: BaseEx
 
 def _needs_loop(attempt: Execution, journal: Journal, error: BaseException | None) -> bool:
     """Return whether the attempt must end with ``aclose``, to await its steps or to keep the loop responsive."""
-    coordinator = attempt.context._coordinator
-    if coordinator is not None and attempt.context._handler_task is not None and coordinator.is_active:
+    context = attempt.context
+    coordinator = context._coordinator
+    if coordinator is not None and context._handler_task is not None and coordinator.is_active:
         return True
-    may_call_store = error is not None or attempt.context._topic_indexes or attempt.context._replay.child_batch
+    may_call_store = error is not None or context._mailbox.next_indexes or context._replay.child_batch
     return is_on_loop() and bool(journal.may_write_at_end or may_call_store)
 
 
@@ -195,7 +197,7 @@ def close(attempt: Execution, journal: Journal, result: Any, error: BaseExceptio
     finally:
         journal.closed = True
     try:
-        completed = journal.committed_result(failed=error is not None)
+        completed = committed_result(journal, failed=error is not None)
     except TaskMQError as failure:
         log.warning("task %s (%s) is handed back, and succeeds if its transaction has committed: %s", *task, failure)
         return Ending(Defer(0), None)
@@ -247,9 +249,9 @@ def _store_last_values(attempt: Execution, journal: Journal, error: BaseExceptio
         for name, rejection in journal.rejections.items():
             if any(leaf is rejection for leaf in _leaves(error)):
                 journal.write({REJECTED + name: IS_REJECTED})
-    journal.settle_cursors(failed=not (error is None or is_suspended or isinstance(error, control_flow.Defer)))
+    journal.positions.settle(failed=not (error is None or is_suspended or isinstance(error, control_flow.Defer)))
     if error is None and not is_suspended:
-        _warn_about_unread_posts(journal, context._topic_indexes)
+        _warn_about_unread_posts(journal, context._mailbox.next_indexes)
     if journal.has_unsaved:
         journal.write({})
     return advice

@@ -1,0 +1,61 @@
+"""Report the *unsafe forms*: an asyncio timer, race or cancellation that decides about a call (long-tasks.md).
+
+Such a decision is not stored, so a later run may decide differently. The setting ``defaults`` chooses between a warning
+and an error.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from taskmq._handlers.control_flow import Aborted, permanent
+from taskmq._long_tasks.entries import STEP, name_of
+from taskmq._long_tasks.journal import Journal
+from taskmq._long_tasks.replay import Call, Scope
+from taskmq.errors import InvalidArgument
+
+_FIRST_MESSAGE = "await task.await_first(NAME, messages=[…], children=[…], timeout=…)"
+
+
+class UnsafeForms:
+    """Reports the first unsafe form of an attempt."""
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self._has_reported = False
+
+    def report_timer(self, call: Call) -> None:
+        """Report an ``asyncio.timeout`` or ``wait_for`` around a call."""
+        self._report(f"an asyncio timeout surrounds {call}", _with_timeout(call))
+
+    def report_race(self, call: Call) -> None:
+        """Report an ``asyncio.wait`` that may return before a call does."""
+        fix = f"use {_FIRST_MESSAGE}"
+        if call.key.startswith(STEP):
+            fix = f"gather the steps and {_with_timeout(call)}, or spawn children and {fix}"
+        self._report(f"asyncio.wait may return before {call} does", fix)
+
+    def check_new_call(self, scope: Scope, key: str) -> None:
+        """Report a call that follows a cancellation by the same code. Raise Aborted if that is an error."""
+        if (call := scope.cancelled_call) is not None and self._journal.get(key) is None:
+            self._report(
+                f"the handler has cancelled {call} and continued", f"{_with_timeout(call)}, or use {_FIRST_MESSAGE}"
+            )
+            self._journal.check_active()
+
+    def _report(self, form: str, fix: str) -> None:
+        if self._has_reported or not self._journal.is_active:
+            return
+        self._has_reported = True
+        text = f"{form}, which is unsafe because a later run may decide differently: {fix}"
+        if self._journal.runtime.defaults.rejects_unsafe_forms:
+            with suppress(Aborted):  # this may be a callback of the event loop, and the next call raises it again
+                self._journal.abort(permanent(InvalidArgument(text)))
+        else:
+            self._journal.warn(text)
+
+
+def _with_timeout(call: Call) -> str:
+    if call.key.startswith(STEP):
+        return f"write await task.using(timeout=…).acheckpoint({name_of(call.key)!r}, …)"
+    return "pass timeout= to each wait for messages or children"
