@@ -7,6 +7,7 @@ from dataclasses import asdict, replace
 
 import click
 
+from taskmq._config.defaults import STANDARD
 from taskmq.cli.errors import FAILED, OK
 from taskmq.cli.output import echo_json, echo_table, json_option
 from taskmq.cli.target import Target, open_app, require_store, target_options
@@ -14,6 +15,10 @@ from taskmq.cli.terminal import echo, with_program_name
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Finding
 
+_DEFAULTS_HINT = (
+    'hint: this app has the defaults of version 1.1. App(defaults="1.3") gives it safer retries and long tasks: '
+    'see "The setting defaults" in the manual'
+)
 _COLUMNS = ("level", "check", "what is wrong", "what to do")
 
 
@@ -53,4 +58,6 @@ def _examine(target: Target) -> list[Finding]:
 
         return [unusable(error)]
     with closing(app):
+        if app.handlers and app.config._defaults is STANDARD:
+            echo(_DEFAULTS_HINT, err=True)
         return app.doctor()

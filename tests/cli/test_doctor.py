@@ -547,7 +547,8 @@ def test_healthy_store_has_no_findings(taskmq: Taskmq, fault_setup: FaultSetup) 
     fault_setup.work(store)
     fault_setup.publish(store, count=2, partition="p")
     ran = taskmq("doctor", "shop")
-    assert (ran.code, ran.out, ran.err) == (0, "no problems found\n", "")
+    assert (ran.code, ran.out) == (0, "no problems found\n")
+    assert ran.err.startswith('hint: this app has the defaults of version 1.1. App(defaults="1.3")')
     assert taskmq("doctor", "shop", "--json").out == ""
 
 

@@ -22,7 +22,6 @@ from click.testing import CliRunner
 from fastapi.testclient import TestClient
 
 import taskmq
-from taskmq import TaskFailed
 from taskmq._config.sources import SETTINGS
 from taskmq.cli.main import cli
 from taskmq.transport.redis.keys import ALONE, NAMED_STRUCTURES
@@ -239,48 +238,47 @@ def test_orders_of_the_page_are_stored_with_their_tasks(tmp_path: Path, monkeypa
 
 
 def test_the_tutorial_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    first, second = blocks("tutorial", "python")
+    (code,), text = blocks("tutorial", "python"), page_text("tutorial")
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("TASKMQ_URL", f"sqlite:///{tmp_path}/taskmq.db?synchronous=off")
-    commands = re.findall(
-        r"^    taskmq ((?:task|schedule|workflow) .+?)(?: +#.*)?$", page_text("tutorial"), re.MULTILINE
-    )
-    orders = re.findall(r"curl -X POST 'http://127.0.0.1:8000(.+)'", page_text("tutorial"))
-    assert (len(commands), len(orders)) == (6, 2)
+    configure, why, list_failed, release = re.findall(r"^    taskmq ((?:task|why|partition) .+)$", text, re.MULTILINE)
+    paths = re.findall(r"curl -X POST 'http://127.0.0.1:8000(.+)'", text)
+    updates: list[str] = []
 
-    def say(command: str, dead: str = "") -> str:
-        done = CliRunner().invoke(cli, ["--debug", *shlex.split(command.replace("ID", dead))], prog_name="taskmq")
+    def run(command: str, task_id: str = "") -> str:
+        done = CliRunner().invoke(cli, ["--debug", *shlex.split(command.replace("ID", task_id))], prog_name="taskmq")
         assert done.exit_code == 0, (command, done.output)
         return done.stdout
 
-    def load(code: str) -> Any:
-        (tmp_path / "shop.py").write_text(code)
+    def load(source: str) -> Any:
+        (tmp_path / "shop.py").write_text(source.replace("sleep(0.1)", "sleep(0)"))
         monkeypatch.delitem(sys.modules, "shop", raising=False)
         importlib.invalidate_caches()
-        return importlib.import_module("shop")
+        shop = importlib.import_module("shop")
+        shop.print = updates.append
+        return shop
 
-    shop = load(first)
-    with shop.tasks as app, app.worker(), TestClient(shop.api) as client:
-        tea, coffee = (client.post(order).json()["task"] for order in orders)
-        assert app.handle(tea).result(timeout=20) == "order 7: 4 EUR"
-        with pytest.raises(TaskFailed):
-            app.handle(coffee).result(timeout=20)
-        assert client.get(f"/tasks/{tea}").json()["result"] == "order 7: 4 EUR"
-        assert [client.get(f"/tasks/{bad}").status_code for bad in ("ID", "0" * 32)] == [404, 404]
-    assert coffee in say(commands[0])
-    assert "KeyError" in say(commands[1], coffee)
+    shop = load(code)
+    with shop.tasks as app, TestClient(shop.api) as client:
+        _, _, crest_ids = (client.post(path.replace("=1000", "=40")).json() for path in paths)
+        run(configure)
+        with app.worker(concurrency=1) as worker:
+            worker.drain()
+            assert f"held by the failed task {crest_ids[1]}" in run(why, crest_ids[2])
+    assert updates.index("bolt: order 0 is delivered") < 60
+    assert [update[17:] for update in updates if update.startswith("acme: order 7 ")] == [
+        "paid",
+        "shipped",
+        "delivered",
+    ]
+    assert crest_ids[1] in run(list_failed)
 
-    (fixed,) = re.findall(r"Add the price, `(.+?)`", page_text("tutorial"))
-    shop = load(re.sub("^PRICES = .+$", fixed, first + second, flags=re.MULTILINE))
-    with shop.tasks as app, app.worker():
-        say(commands[2], coffee)
-        assert app.handle(coffee).result(timeout=20) == "order 8: 5 EUR"
-        assert "shop.close_the_day" in say(commands[3])
-        closed = say(commands[4]).split()
-        (task,) = (word for word in closed if re.fullmatch("[0-9a-f]{32}", word))
-        assert app.handle(task).result(timeout=20) == "3 invoices"
-        assert "shop.report" in say(commands[5], task)
+    (fixed,) = re.findall(r"Add the carrier, `(.+?)`", text)
+    with load(re.sub("^CARRIERS = .+$", fixed, code, flags=re.MULTILINE)).tasks as app, app.worker():
+        run(release)
+        app.handle(crest_ids[2]).result(timeout=20)
+    assert updates[-2:] == ["crest: order 0 is shipped", "crest: order 0 is delivered"]
 
 
 def test_documented_server_commands_work(tmp_path: Path) -> None:
