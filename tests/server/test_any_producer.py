@@ -56,6 +56,7 @@ def test_payload_worker_never_gets_a_part_of_the_arguments(
     assert [task["task_id"] for task in worker.claim(5)] == [plain_id]
     assert holds(tenant, task_id) == ["handler_unknown"]
     until(lambda: "cannot hold its arguments" in app.why(task_id))
+    assert any(f"task {task_id} of queue initial waits" in finding.text for finding in app.doctor())
     task_object = tenant.task(task_id)
     assert (task_object["args"], task_object["kwargs"], task_object["handler_version"], task_object["attempt"]) == (
         [7],

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from taskmq._diagnostics.doctor.facts import Facts
 from taskmq._diagnostics.doctor.schedules import schedule_health
+from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
 from taskmq._utils.text import counted
 from taskmq._workflows.runtime import ROOT
 from taskmq.policy import key_rate
@@ -117,6 +118,20 @@ def handlers(facts: Facts) -> Iterator[Finding]:
                 yield _error("handlers", f"{problem}, which no live worker of the queue knows{nor}", fix)
             elif facts.handlers and name not in facts.handlers:
                 yield _make_warning("handlers", f"{problem}, which this app does not know", fix)
+
+
+def unclaimable_tasks(facts: Facts) -> Iterator[Finding]:
+    """Report tasks whose version or arguments none of the server's workers with their handler takes."""
+    tasks_by_reason: dict[str, TaskInfo] = {}
+    for task in facts.waiting:
+        workers = [
+            worker for worker in facts.workers_of(task.queue) if not worker.handlers or task.handler in worker.handlers
+        ]
+        if workers and not any(can_claim(worker, task) for worker in workers):
+            tasks_by_reason.setdefault(why_unclaimable(task, workers)[0], task)
+    for reason, task in tasks_by_reason.items():
+        fix = f"start such a worker, or run `taskmq task cancel {task.id}`"
+        yield _make_warning("handlers", f"task {task.id} of queue {task.queue} waits because {reason}", fix)
 
 
 def misfits(facts: Facts) -> Iterator[Finding]:
@@ -440,6 +455,7 @@ CHECKS: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
     without_workers,
     worker_problems,
     handlers,
+    unclaimable_tasks,
     misfits,
     paused_queues,
     paused_limits,

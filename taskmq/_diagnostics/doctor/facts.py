@@ -112,6 +112,8 @@ class Facts:
     raised_maximums: Sequence[tuple[Message, PartitionInfo, str]] = ()
     """Waiting tasks that declare a lower ``max_running`` than their partition has, and the handler that raised it."""
     slot_holders: Sequence[SlotHolder] = ()
+    waiting: Sequence[TaskInfo] = ()
+    """A sample of the ready tasks."""
 
     def workers_of(self, queue: str) -> list[WorkerInfo]:
         """Return the live workers that subscribe to a queue."""
@@ -158,6 +160,7 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         schedules=read(lambda: _schedules(app, store), findings),
         workflows=read(lambda: examine_workflows(store, queues, stopped, quick=quick), findings),
         paused_keys=read(lambda: _paused_keys(store, waiting, quick=quick), findings),
+        waiting=waiting,
         has_limit_rules=bool(rules.text),
         limits=[rules.current(task.limit) for task in (*waiting, *delayed) if task.limit],
         raised_maximums=read(lambda: _raised_maximums(store, waiting), findings),
