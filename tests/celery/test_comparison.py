@@ -24,6 +24,7 @@ DIFFERENCES = {
     "child processes": {},
     "`retry()`": {},
     "`rate_limit`": {},
+    "outages": {},
     "transactions": {},
     "schedules": {},
     "django-celery-beat": {},
