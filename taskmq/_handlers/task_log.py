@@ -20,13 +20,13 @@ from taskmq._app.async_variants import run_in_thread
 from taskmq._handlers.context import IN_CALLER, Context
 from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.stored_log import AttemptLog
-from taskmq._long_tasks.entries import LOG, Entry
+from taskmq._long_tasks.entries import LOG, Entry, parse_entry
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.escaping import sanitize
 from taskmq._utils.huge_text import cut_if_huge
 from taskmq.errors import TaskMQError
 from taskmq.message import BatchDelivery, Delivery
-from taskmq.transport.checkpoints import checkpoints_of
+from taskmq.transport.checkpoints import checkpoints_of, stored_values
 
 MAX_RUNS = 10
 MAX_LINES = 100
@@ -66,7 +66,7 @@ def _finish(store: Callable[[], object], context: Context, _: object) -> Awaitab
         return None
     if isinstance(context._delivery, BatchDelivery) and not _has_one_owner(context._delivery):
         return None
-    save = partial(_save, store, context._delivery, _last_lines(list(records)))
+    save = partial(_save, store, context._delivery, _last_lines(list(records)), is_batch=context._runtime is None)
     asyncio = sys.modules.get("asyncio")
     if asyncio is not None and asyncio._get_running_loop() is not None:
         return run_in_thread(lambda _: save(), None)
@@ -79,7 +79,11 @@ def _has_one_owner(batch: BatchDelivery) -> bool:
 
 
 def _last_lines(records: Iterable[logging.LogRecord]) -> list[tuple[int, str, str, str]]:
-    lines = deque((round(record.created * 1e6), record.levelname, record.name, _message(record)) for record in records)
+    return _trim((round(record.created * 1e6), record.levelname, record.name, _message(record)) for record in records)
+
+
+def _trim(all_lines: Iterable[tuple[int, str, str, str]]) -> list[tuple[int, str, str, str]]:
+    lines = deque(all_lines, maxlen=MAX_LINES)
     size = sum(len(msgspec.json.encode(line)) + 1 for line in lines)
     while size > MAX_BYTES:
         size -= len(msgspec.json.encode(lines.popleft())) + 1
@@ -98,10 +102,18 @@ def _message(record: logging.LogRecord) -> str:
     return text if len(text) <= MAX_LINE_LENGTH else f"{text[: MAX_LINE_LENGTH - 1]}…"
 
 
-def _save(store: Callable[[], object], delivery: Delivery, lines: list[tuple[int, str, str, str]]) -> None:
+def _save(
+    store: Callable[[], object], delivery: Delivery, lines: list[tuple[int, str, str, str]], *, is_batch: bool
+) -> None:
+    key = f"{LOG}{delivery.epoch % MAX_RUNS}"
+    if is_batch:  # a failed call is repeated with fewer items, within the same claim
+        with suppress(TaskMQError, msgspec.DecodeError):
+            for text in stored_values(store(), [delivery.id], key)[0].values():
+                earlier_log = msgspec.json.decode(parse_entry(text).value, type=AttemptLog)
+                lines = _trim([*earlier_log.lines, *lines]) if earlier_log.epoch == delivery.epoch else lines
     entry = Entry(msgspec.Raw(msgspec.json.encode(AttemptLog(delivery.epoch, delivery.attempt, lines))))
     try:
         checkpoints = checkpoints_of(store(), "task_log")
-        checkpoints.save_checkpoints(delivery, {f"{LOG}{delivery.epoch % MAX_RUNS}": entry.text()})
+        checkpoints.save_checkpoints(delivery, {key: entry.text()})
     except TaskMQError as error:
         log.warning("the log of task %s was not stored: %s", delivery.id, error)

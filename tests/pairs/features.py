@@ -671,7 +671,8 @@ class Cancellation(Feature):
     own_task = "cancelled"
 
     def handle(self, run):
-        if run.name == self.own_task and self.count("run") == 1:
+        """Defer the task in its first round, in which a batch that has timed out calls it again."""
+        if run.name == self.own_task and (not self.seen or run.round == self.seen[0].round):
             self.seen.append(run)
             raise Defer(WAIT)
 
@@ -681,7 +682,7 @@ class Cancellation(Feature):
 
     def check(self):
         assert self.scenario.record(self.own_task).state is TaskState.CANCELLED
-        assert self.scenario.runs_of(self.own_task)[-1] is self.seen[0]
+        assert self.scenario.runs_of(self.own_task)[-1] is self.seen[-1]
 
 
 class Expiry(Feature):
