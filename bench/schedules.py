@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from bench.common import BODY, Median, acknowledge, alternate, claim, duration, fill, message, report, seconds
 from bench.stores import NAMES, each_store, new_url
-from taskmq._app.scheduler import BATCH, build_write, decide_due
+from taskmq._scheduling.scheduler import BATCH, build_write, decide_due
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.policy import schedule as policy

@@ -15,21 +15,20 @@ from msgspec.structs import replace
 from taskmq._actions import early_start
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.replays import replay
-from taskmq._app.async_variants import (
+from taskmq._async_variants import (
     StoreUser,
     async_iterator_variant,
     async_variant,
     run_in_thread,
     under_async_to_sync,
 )
-from taskmq._config.defaults import STANDARD, Defaults
+from taskmq._defaults import STANDARD, Defaults
 from taskmq._diagnostics.explain import why
-from taskmq._handlers import stored_log
 from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.encryption import NO_KEYS, NO_STEP_SECRETS, Keyring
 from taskmq._handlers.running import about_to_block, about_to_wait
 from taskmq._handlers.signature import Signature
-from taskmq._long_tasks import messages, streams
+from taskmq._long_tasks import messages, stored_log, streams
 from taskmq._long_tasks.listing import list_checkpoints, status_of
 from taskmq._long_tasks.messages import Outgoing
 from taskmq._utils.celery_terms import celery_attribute

@@ -1,4 +1,4 @@
-"""The public API for declaring, inspecting and controlling schedules. ``_app/scheduler.py`` runs them."""
+"""The public API for declaring, inspecting and controlling schedules. ``_scheduling/scheduler.py`` runs them."""
 
 from __future__ import annotations
 
@@ -10,8 +10,12 @@ from typing import Any, Literal, Protocol, TypedDict, get_args
 
 from msgspec.structs import replace
 
-from taskmq._app.async_variants import async_variant
-from taskmq._app.scheduler import (
+from taskmq._async_variants import async_variant
+from taskmq._handlers.signature import Signature
+from taskmq._handlers.unwrap import may_fit
+from taskmq._scheduling import schedule_health as health
+from taskmq._scheduling.schedule_health import Block
+from taskmq._scheduling.scheduler import (
     Stored,
     change,
     declare,
@@ -22,10 +26,6 @@ from taskmq._app.scheduler import (
     read_all,
     task_of,
 )
-from taskmq._diagnostics import schedule_health as health
-from taskmq._diagnostics.schedule_health import Block
-from taskmq._handlers.signature import Signature
-from taskmq._handlers.unwrap import may_fit
 from taskmq._utils import envelope
 from taskmq._utils.annotations import signature_of
 from taskmq._utils.durations import Duration, as_datetime, microseconds, to_moment

@@ -23,7 +23,7 @@ except ImportError as error:
     raise ConfigError(f"sentry_sdk is not installed: {how_to_install('sentry')}") from error
 
 if TYPE_CHECKING:
-    from taskmq._handlers.context import Context
+    from taskmq._context.context import Context
     from taskmq.app import App
     from taskmq.outcome import Dead
 

@@ -15,7 +15,7 @@ from time import time_ns
 from typing import TYPE_CHECKING, Any, Literal
 
 from taskmq import __version__
-from taskmq._handlers.context import killed_after
+from taskmq._context.context import killed_after
 from taskmq._utils.extras import how_to_install
 from taskmq.errors import ConfigError, PayloadTooLarge
 from taskmq.message import Message
@@ -31,7 +31,7 @@ except ImportError as error:
     raise ConfigError(f"traces need OpenTelemetry, which is not installed: {install_hint}") from error
 
 if TYPE_CHECKING:
-    from taskmq._handlers.context import Context
+    from taskmq._context.context import Context
     from taskmq.app import App
     from taskmq.outcome import Outcome
 

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from taskmq import App, ConfigError, InvalidArgument, Limit, Retry, TaskState
 from taskmq._actions.limit_definitions import DeclaredLimits
-from taskmq._actions.schedule_options import follow_handlers
 from taskmq._handlers.code_digest import code_digest
+from taskmq._scheduling.schedule_options import follow_handlers
 from taskmq.cli.limit import command
 from taskmq.schedules import interval_trigger, make_definition, put
 from taskmq.testing import Sandbox

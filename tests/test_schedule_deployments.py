@@ -14,8 +14,8 @@ import msgspec
 import pytest
 
 from taskmq import App, Retry, TaskState
-from taskmq._actions.schedule_options import follow_handlers
-from taskmq._app.scheduler import decide_due
+from taskmq._scheduling.schedule_options import follow_handlers
+from taskmq._scheduling.scheduler import decide_due
 from taskmq.message import Message
 from taskmq.outcome import Ack
 from taskmq.testing import Sandbox

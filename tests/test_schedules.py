@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq import App, ConfigError, InvalidArgument, ScheduleNotFound, TaskState, current
-from taskmq._app.scheduler import change, decide_due, declare, read_all
+from taskmq._scheduling.scheduler import change, decide_due, declare, read_all
 from taskmq.policy.schedule import Cron, Definition, define
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import PUBLISH_BATCH

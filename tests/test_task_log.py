@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from taskmq import App, Retry, TaskFailed, TaskNotFound, current
-from taskmq._handlers import task_log
+from taskmq._context import task_log
 from taskmq._utils.clock import SystemClock
 from taskmq.cli.main import cli
 from taskmq.logs import mark_records

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from taskmq._diagnostics.state_names import is_deferred
 from taskmq._long_tasks.entries import BACKOFF
+from taskmq._long_tasks.state_names import is_deferred
 from taskmq._utils.paging import pages_of
 from taskmq.policy.checkpoints import awaited_keys
 from taskmq.state import TaskInfo, TaskState

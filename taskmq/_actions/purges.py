@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from taskmq._actions.endings import cancel_tasks, react_to_all_pending
 from taskmq._actions.retries import skip_head
+from taskmq._actions.workflow_purges import Selector, disarm_for, disarm_workflows
 from taskmq._utils.ids import is_step
 from taskmq._utils.paging import pages_of
-from taskmq._workflows.purge import Selector, disarm_for, disarm_workflows
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, PartitionInfo
 from taskmq.transport.checkpoints import has_checkpoints

@@ -8,9 +8,9 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from taskmq._actions.schedule_options import with_inherited
 from taskmq._app.registry import Registry, wrapped_options
 from taskmq._handlers.hooks import Hooks
+from taskmq._scheduling.schedule_options import with_inherited
 from taskmq._utils.validation import check_name
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message

@@ -12,14 +12,14 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from taskmq._diagnostics.backlogs import complete_partitions
-from taskmq._diagnostics.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
 from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
 from taskmq._diagnostics.slot_holders import find_slot_holder
-from taskmq._diagnostics.state_names import is_deferred
 from taskmq._long_tasks.listing import list_checkpoints, warning_of
+from taskmq._long_tasks.state_names import is_deferred
 from taskmq._utils.ids import number_of
 from taskmq._utils.text import counted
 from taskmq._utils.validation import covers
+from taskmq._workflows.blockers import WorkflowView, describe_deadlock, find_deadlock, partition_holder
 from taskmq._workflows.runtime import IN_DEADLOCK, STEPS, waits_for
 from taskmq.errors import ConfigError
 from taskmq.policy import key_rate

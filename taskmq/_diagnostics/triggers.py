@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from taskmq._diagnostics.blockers import Blocker, WorkflowView, awaits_turn, in_ordered_partition, partition_holder
 from taskmq._long_tasks.child_outcomes import awaited_children
 from taskmq._utils.ids import is_step, number_of, workflow_of
+from taskmq._workflows.blockers import Blocker, WorkflowView, awaits_turn, in_ordered_partition, partition_holder
 from taskmq.policy.workflow import parents_of
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Unblocking

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from taskmq._config.defaults import Defaults
+from taskmq._defaults import Defaults
 from taskmq._handlers.named_options import removes_customer
 from taskmq._handlers.running import current_context
 from taskmq._utils.envelope import HTTP_HEADER, Envelope

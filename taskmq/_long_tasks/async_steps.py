@@ -17,7 +17,7 @@ from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from typing import Any
 
-from taskmq._app.async_variants import run_in_thread, under_async_to_sync
+from taskmq._async_variants import run_in_thread, under_async_to_sync
 from taskmq._handlers.control_flow import Suspended
 from taskmq._long_tasks.callers import WatchedFuture
 from taskmq._long_tasks.concurrency import Coordinator

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -57,14 +57,18 @@ from taskmq.transport.base import Store
 from taskmq.transport.endings import records_endings
 from taskmq.transport.queue_config import queues_with_rates
 
-if TYPE_CHECKING:
-    from taskmq.handle import Handle
-
 MIN_RECHECK, MAX_RECHECK = 5 * SECOND, 600 * SECOND
 """The range of the delay after which the children's records are checked: a quarter of the time waited so far."""
 MAX_SINGLE_READS = 4
 """The number of new outcomes above which all values are read together."""
 MAX_ANCESTORS = 100
+
+
+class ChildHandle(Protocol):
+    """The part of a child's ``Handle`` that waits use."""
+
+    @property
+    def id(self) -> str: ...
 
 
 class _ChildrenStatus(NamedTuple):
@@ -117,7 +121,7 @@ class Children:
                 raise InvalidArgument(f"child {name!r} needs the result of task.message(…), not {short(message)}")
         return key
 
-    def spawn(self, name: str, message: Message) -> Handle[Any]:
+    def spawn(self, name: str, message: Message) -> Any:
         """Enqueue a child unless an earlier run has, and return its handle."""
         call = self.replay.begin_blocking(self.key_of(name, message), "child")
         try:
@@ -134,12 +138,12 @@ class Children:
         """Return whether an earlier run has stored the outcome of a spawn."""
         return call.failure is not None or (call.entry is not None and self._child_of(call).enqueued)
 
-    def take(self, call: Call) -> Handle[Any]:
+    def take(self, call: Call) -> Any:
         """Return the handle of a spawned child, or raise the error of its enqueue."""
         if call.failure is not None:
             raise self.replay.error_of(call)
         child = self._child_of(call)
-        handle: Handle[Any] = self.journal.runtime.spawner.handle(child.id, child.queue)
+        handle = self.journal.runtime.spawner.handle(child.id, child.queue)
         if call.is_new and self.replay.child_batch:
             handle._source = self._store_with_children
         return handle
@@ -323,7 +327,7 @@ class Children:
                 "of results in total: store the data elsewhere and return references to it"
             )
 
-    def check_handles(self, handles: Sequence[Handle[Any]], call: object) -> None:
+    def check_handles(self, handles: Sequence[ChildHandle], call: object) -> None:
         """Raise InvalidArgument unless all these are handles of the task's children."""
         for handle in handles:
             if not hasattr(handle, "duplicate") or handle.id not in self.positions:
@@ -367,7 +371,7 @@ class ResultsWait(Wait):
         self._is_late = False
 
     @classmethod
-    def of(cls, children: Children, handles: Sequence[Handle[Any]], timeout: Duration | None) -> ResultsWait:
+    def of(cls, children: Children, handles: Sequence[ChildHandle], timeout: Duration | None) -> ResultsWait:
         """Return the wait that a handler has asked for."""
         children.check_handles(handles, "a wait for results")
         children.journal.runtime.parents.add(children.journal.delivery.handler)

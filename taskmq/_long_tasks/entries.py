@@ -13,7 +13,7 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from taskmq._config.defaults import Defaults
+from taskmq._defaults import Defaults
 from taskmq._handlers.ciphertext import Location, same_message
 from taskmq._handlers.conversion import Converter, decode_any
 from taskmq._handlers.encryption import Keyring

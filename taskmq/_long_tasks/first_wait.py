@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from taskmq._handlers.control_flow import permanent, permanent_errors
-from taskmq._long_tasks.children import MAX_RECHECK, Children
+from taskmq._long_tasks.children import MAX_RECHECK, ChildHandle, Children
 from taskmq._long_tasks.entries import FIRST, Race, json_entry, key_of, parse_race
 from taskmq._long_tasks.journal import Pending
 from taskmq._long_tasks.waits import Mailbox, Wait
@@ -24,16 +24,13 @@ from taskmq.policy.checkpoints import MAX_MESSAGES, MAX_NAME_BYTES, MESSAGE, OUT
 from taskmq.transport.endings import records_endings
 from taskmq.transport.traits import traits_of
 
-if TYPE_CHECKING:
-    from taskmq.handle import Handle
-
 
 class Candidates(NamedTuple):
     """The arguments of ``wait_first`` that can end the wait."""
 
     messages: Iterable[str]
     topics: Iterable[str]
-    children: Iterable[Handle[Any]]
+    children: Iterable[ChildHandle]
 
 
 class _Arrival(NamedTuple):
@@ -84,7 +81,7 @@ class FirstWait(Wait):
             raise InvalidArgument(f"{self} has {len(names):,} {argument}, and the limit is {MAX_MESSAGES:,}")
         return [check_text(f"a name in {argument} of {self}", name, MAX_NAME_BYTES) for name in names]
 
-    def _checked_handles(self, items: object) -> list[Handle[Any]]:
+    def _checked_handles(self, items: object) -> list[ChildHandle]:
         handles = self._as_list("children", items)
         self._children.check_handles(handles, self)
         return handles
@@ -168,7 +165,7 @@ class FirstWait(Wait):
             self.journal.defer(self.key, replace(entry, value=decision, timed_out=self._winner is None))
         return True
 
-    def take(self) -> str | Handle[Any]:
+    def take(self) -> str | ChildHandle:
         """Return the name or handle that came first, or raise TimeoutError."""
         if self._winner is None:
             raise TimeoutError(f"nothing arrived in time for {self}")

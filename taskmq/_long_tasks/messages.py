@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from taskmq._config.defaults import STANDARD, Defaults
+from taskmq._defaults import STANDARD, Defaults
 from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.encryption import NO_KEYS, Keyring
 from taskmq._long_tasks import entries as values

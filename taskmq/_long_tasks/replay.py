@@ -7,7 +7,7 @@ one run of the handler, or one try of a step's function, and the rule applies to
 * When a scope ends with an exception, its other failures are *reopened*, so that the retry makes those calls again.
 * A failure is *spent* if the step's own policy is used up. Only an operator's retry reopens it.
 
-The setting ``defaults`` changes when a failure becomes final (``_config/defaults.py``). The calls of coroutines also
+The setting ``defaults`` changes when a failure becomes final (``_defaults.py``). The calls of coroutines also
 get marks (order.py), by which ``concurrency.py`` delivers their outcomes in the same order in every run.
 """
 

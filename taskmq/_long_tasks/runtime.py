@@ -14,8 +14,8 @@ from contextvars import ContextVar, copy_context
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
-from taskmq._app.async_variants import run_in_thread, under_async_to_sync
-from taskmq._config.defaults import STANDARD
+from taskmq._async_variants import run_in_thread, under_async_to_sync
+from taskmq._defaults import STANDARD
 from taskmq._handlers.encryption import NO_KEYS
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.message import Delivery, Message

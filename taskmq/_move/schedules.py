@@ -11,8 +11,8 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from taskmq._app import scheduler
-from taskmq._app.scheduler import Stored
+from taskmq._scheduling import scheduler
+from taskmq._scheduling.scheduler import Stored
 from taskmq._utils.paging import pages_of
 from taskmq.errors import InvalidArgument
 from taskmq.policy.schedule import Moved, Schedule, same_times

@@ -13,17 +13,17 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from taskmq._diagnostics.blockers import (
+from taskmq._long_tasks.state_names import describe_state
+from taskmq._utils.envelope import Place, Returned
+from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
+from taskmq._utils.paging import pages_of
+from taskmq._utils.text import counted
+from taskmq._workflows.blockers import (
     Blocker,
     WorkflowView,
     describe_deadlock,
     find_deadlock,
 )
-from taskmq._diagnostics.state_names import describe_state
-from taskmq._utils.envelope import Place, Returned
-from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
-from taskmq._utils.paging import pages_of
-from taskmq._utils.text import counted
 from taskmq.errors import ConfigError, TaskNotFound
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Store, Workflows

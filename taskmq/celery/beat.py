@@ -19,9 +19,9 @@ import celery
 from celery import beat, schedules
 from kombu.utils.imports import symbol_by_name
 
-from taskmq._app.scheduler import read_all
-from taskmq._handlers.context import current
+from taskmq._context.context import current
 from taskmq._handlers.control_flow import Dead
+from taskmq._scheduling.scheduler import read_all
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.app import App
 from taskmq.celery.broker import queue_for

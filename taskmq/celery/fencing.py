@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 
-from taskmq._handlers.context import Context
+from taskmq._context.context import Context
 from taskmq.errors import TaskMQError, TransportError
 from taskmq.policy.lease import DIED
 from taskmq.state import TaskState

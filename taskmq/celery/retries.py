@@ -15,7 +15,7 @@ from typing import Any
 from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
-from taskmq._handlers.context import Context
+from taskmq._context.context import Context
 from taskmq._handlers.control_flow import RetryLater
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.envelope import decode_value

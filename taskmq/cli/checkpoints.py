@@ -9,7 +9,7 @@ from typing import Any
 import click
 import msgspec
 
-from taskmq._handlers import stored_log
+from taskmq._long_tasks import stored_log
 from taskmq._long_tasks.listing import activities, list_checkpoints
 from taskmq._utils.validation import short
 from taskmq._workflows.runtime import with_retention

@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 
 import click
 
-from taskmq._config.defaults import STANDARD
+from taskmq._defaults import STANDARD
 from taskmq.cli.errors import FAILED, OK
 from taskmq.cli.output import echo_json, echo_table, json_option
 from taskmq.cli.target import Target, open_app, require_store, target_options
@@ -54,7 +54,7 @@ def _examine(target: Target) -> list[Finding]:
     try:
         app = open_app(target)
     except ConfigError as error:  # report an invalid URL or a failed import as a finding
-        from taskmq._diagnostics.doctor import unusable
+        from taskmq._doctor import unusable
 
         return [unusable(error)]
     with closing(app):

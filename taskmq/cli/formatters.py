@@ -15,9 +15,9 @@ from taskmq._actions.deletions import delete_tasks
 from taskmq._actions.replays import replay
 from taskmq._diagnostics.explain import describe_limit
 from taskmq._diagnostics.search import check_id_part, full_id
-from taskmq._diagnostics.state_names import describe_state, is_deferred
 from taskmq._diagnostics.wait_counts import longest_waits
 from taskmq._long_tasks.listing import activities
+from taskmq._long_tasks.state_names import describe_state, is_deferred
 from taskmq._utils.envelope import CIPHERTEXT_KEY, Place
 from taskmq._utils.redaction import MASK, call_of
 from taskmq._utils.text import counted

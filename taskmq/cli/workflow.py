@@ -10,9 +10,9 @@ from itertools import islice
 import click
 
 from taskmq._actions.endings import cancel_tasks
-from taskmq._diagnostics.blockers import WorkflowView
 from taskmq._diagnostics.explain import error_text
 from taskmq._diagnostics.search import full_id
+from taskmq._workflows.blockers import WorkflowView
 from taskmq._workflows.runtime import names_of, root_of, waits_for
 from taskmq.cli.formatters import (
     TASK_COLUMNS,

@@ -20,7 +20,7 @@ from taskmq._long_tasks.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.commands import DJANGO_PROGRAM
 from taskmq._utils.ids import new_workflow
 from taskmq._utils.validation import check_id, check_name
-from taskmq._workflows.builder import Plan, decoder
+from taskmq._workflow_builder import Plan, decoder
 from taskmq.app import App
 from taskmq.control import DeadLetters, LimitControl, PartitionControl, QueueControl, TaskQuery
 from taskmq.debounce import for_store

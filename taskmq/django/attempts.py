@@ -14,7 +14,7 @@ import msgspec
 from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
 from django.db import connections
 
-from taskmq._handlers.context import IN_CALLER, Context
+from taskmq._context.context import IN_CALLER, Context
 from taskmq._handlers.encryption import NO_KEYS, Keyring
 from taskmq._handlers.running import current_context
 from taskmq._utils.annotations import signature_of

@@ -13,7 +13,7 @@ from typing import Any
 
 from django.db import OperationalError
 
-from taskmq._handlers.context import _current
+from taskmq._context.context import _current
 from taskmq._utils.library_names import require_names
 from taskmq.transport.sql.constants import RUNNING
 

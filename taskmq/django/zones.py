@@ -6,7 +6,7 @@ import logging
 
 from django.conf import settings
 
-from taskmq._app.scheduler import read_all
+from taskmq._scheduling.scheduler import read_all
 from taskmq.policy.schedule import Cron
 from taskmq.transport.base import Store
 

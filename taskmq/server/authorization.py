@@ -18,9 +18,9 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from taskmq._diagnostics.blockers import WorkflowView
 from taskmq._long_tasks.child_outcomes import children_of, failed_children_of
 from taskmq._utils.ids import is_step, workflow_of
+from taskmq._workflows.blockers import WorkflowView
 from taskmq._workflows.runtime import with_step_results
 from taskmq.errors import TaskNotFound
 from taskmq.server.errors import ApiError, permission_denied

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from sqlalchemy import Connection
 
-from taskmq._app import scheduler
+from taskmq._scheduling import scheduler
 from taskmq.errors import ConfigError
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database import tenants

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from uuid import UUID, uuid5
 
-from taskmq._app.scheduler import PollResult
+from taskmq._scheduling.scheduler import PollResult
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
 from taskmq.server.stores import Stores

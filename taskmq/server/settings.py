@@ -7,8 +7,8 @@ import socket
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from taskmq._config.defaults import Defaults, defaults_for
 from taskmq._config.sources import find
+from taskmq._defaults import Defaults, defaults_for
 from taskmq._protocol.codes import MAX_BATCH_BODY, MAX_MESSAGE, MAX_PAYLOAD
 from taskmq._utils.urls import address_of, is_loopback
 from taskmq.errors import ConfigError

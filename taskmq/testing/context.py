@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
 
-from taskmq._handlers.context import Context, _current
+from taskmq._context.context import Context, _current
 from taskmq._handlers.conversion import encode
 from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.clock import SystemClock

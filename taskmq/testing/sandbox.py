@@ -10,11 +10,11 @@ from collections.abc import Mapping
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from taskmq._actions.endings import react_to_all_pending
+from taskmq._actions.workflow_recovery import recover_workflows
 from taskmq._handlers.resources import Resource, Scope
 from taskmq._utils.clock import SystemClock
 from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import short
-from taskmq._workflows.recovery import recover_workflows
 from taskmq._workflows.runtime import ROOT
 from taskmq.app import App
 from taskmq.errors import InvalidArgument, TaskMQError

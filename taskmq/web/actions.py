@@ -11,10 +11,10 @@ from taskmq._actions import early_start
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.retries import failed_ids_in_retry_order, release_partition, retry_tasks, skip_head
+from taskmq._actions.workflow_purges import ResultGuard
 from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._utils.text import counted
 from taskmq._utils.validation import check_code, check_id, check_name
-from taskmq._workflows.purge import ResultGuard
 from taskmq.control import check_deletable
 from taskmq.errors import InvalidArgument, QueueFull
 from taskmq.queue import MAX_COUNT, MAX_WEIGHT, QueueConfig

@@ -14,8 +14,8 @@ from re import Pattern
 from typing import TYPE_CHECKING, Any
 
 from taskmq._diagnostics.backlogs import Backlogs, read_backlogs, with_backlog
-from taskmq._diagnostics.doctor import examine
 from taskmq._diagnostics.wait_counts import FullPartition, WaitCounts, count_waits, full_partitions
+from taskmq._doctor import examine
 from taskmq._utils.redaction import HIDE
 from taskmq.control import MAX_LIMIT_KEYS
 from taskmq.errors import InvalidArgument, ScheduleNotFound, TaskMQError, TaskNotFound, TransportError

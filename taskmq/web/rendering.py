@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 from taskmq import __version__
 from taskmq._diagnostics.explain import describe_limit, error_text
-from taskmq._diagnostics.state_names import describe_state, state_name
+from taskmq._long_tasks.state_names import describe_state, state_name
 from taskmq._utils.commands import PROGRAM, with_program
 from taskmq._utils.escaping import escape_controls
 from taskmq._utils.extras import how_to_install

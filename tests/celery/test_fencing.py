@@ -9,7 +9,7 @@ import pytest
 
 import taskmq.celery
 from taskmq import current
-from taskmq._handlers.context import Context
+from taskmq._context.context import Context
 from taskmq._utils.clock import SECOND, SystemClock, monotonic
 from taskmq.celery.fencing import Fence
 from taskmq.celery.worker import load

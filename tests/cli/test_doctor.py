@@ -17,12 +17,12 @@ import msgspec
 import pytest
 
 from taskmq import App, ConfigError, Limit
-from taskmq._app.scheduler import decide_due, declare
 from taskmq._config.app_config import Config
-from taskmq._diagnostics.doctor import examine, facts
+from taskmq._doctor import examine, facts
 from taskmq._handlers.hooks import Hooks
+from taskmq._scheduling.scheduler import decide_due, declare
 from taskmq._utils.durations import Moment
-from taskmq._workflows.builder import Plan
+from taskmq._workflow_builder import Plan
 from taskmq._workflows.runtime import ROOT
 from taskmq.cli.target import Target, open_app
 from taskmq.message import Message

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from taskmq._diagnostics.doctor import checks
+from taskmq._doctor import checks
 from taskmq.cli import errors, main
 from tests.cli.test_doctor import FAULTS
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from taskmq import App, TaskState
-from taskmq._diagnostics.doctor import find_blocked_queues
+from taskmq._doctor import find_blocked_queues
 from taskmq.transport.base import Reserve
 from tests.support.processes import is_running
 from tests.support.waiting import until

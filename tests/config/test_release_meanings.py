@@ -12,7 +12,7 @@ from typing import Annotated
 import pytest
 
 from taskmq import App, Config, Dead, Encrypted, IdempotencyConflict, MessageConflict, Retry, current
-from taskmq._config.defaults import BY_VERSION, STANDARD
+from taskmq._defaults import BY_VERSION, STANDARD
 from taskmq.testing import Sandbox
 from tests.handlers.test_replay_cases import run
 from tests.support.waiting import until

@@ -8,11 +8,13 @@ from typing import Any
 import msgspec
 import pytest
 
+from taskmq import _workflow_builder as builder
 from taskmq._actions import endings
-from taskmq._diagnostics import blockers
+from taskmq._actions import workflow_purges as purge
+from taskmq._actions import workflow_recovery as recovery
 from taskmq._utils.durations import Moment
 from taskmq._utils.ids import is_step, new_id
-from taskmq._workflows import builder, purge, recovery
+from taskmq._workflows import blockers
 from taskmq._workflows import runtime as workflow
 from taskmq.message import Message
 from taskmq.outcome import Ack

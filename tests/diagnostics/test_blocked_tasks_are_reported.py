@@ -30,10 +30,10 @@ from taskmq import (
     failed,
     optional,
 )
-from taskmq._app.scheduler import decide_due
-from taskmq._diagnostics.blockers import WorkflowView, awaits_turn, partition_holder
+from taskmq._actions.workflow_recovery import recover_workflows
+from taskmq._scheduling.scheduler import decide_due
 from taskmq._utils.ids import number_of, workflow_of
-from taskmq._workflows.recovery import recover_workflows
+from taskmq._workflows.blockers import WorkflowView, awaits_turn, partition_holder
 from taskmq._workflows.runtime import ROOT
 from taskmq.message import Delivery
 from taskmq.policy.workflow import parents_of

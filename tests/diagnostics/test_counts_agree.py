@@ -12,9 +12,9 @@ from click.testing import CliRunner
 
 from taskmq import App, Limit, Partition, current
 from taskmq._diagnostics.explain import reasons, why
-from taskmq._diagnostics.state_names import state_name
 from taskmq._diagnostics.wait_counts import COUNTED_STATES
 from taskmq._long_tasks.listing import AWAITS_MESSAGE, activities
+from taskmq._long_tasks.state_names import state_name
 from taskmq._workflows.runtime import ROOT
 from taskmq.cli.status import command as status_command
 from taskmq.outcome import Ack, Dead, Retry

@@ -13,8 +13,8 @@ import pytest
 
 from taskmq import App, QueueConfig, StoreFull, TaskInfo, TaskState
 from taskmq._config.app_config import Config
-from taskmq._diagnostics.doctor import checks, examine, facts
-from taskmq._diagnostics.doctor.facts import Facts
+from taskmq._doctor import checks, examine, facts
+from taskmq._doctor.facts import Facts
 from taskmq.transport.base import Finding, PartitionInfo, QueueStats, WorkerInfo
 from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.sql.sqlite import diagnostics as checkup

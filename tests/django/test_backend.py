@@ -665,7 +665,7 @@ def test_schedules_use_the_project_zone_and_priority(
     """A schedule that an earlier release stored in UTC keeps its times, with a warning."""
     from django.test import override_settings
 
-    from taskmq._app.scheduler import declare
+    from taskmq._scheduling.scheduler import declare
 
     with override_settings(TIME_ZONE="Asia/Tokyo"), backend(url="memory://", namespace="zones") as app:
         for name in ("new", "old"):

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, Context, Retry, TaskMQError, current
-from taskmq._handlers.context import enter
+from taskmq._context.context import enter
 from taskmq._utils.envelope import Envelope
 from taskmq.message import Delivery
 

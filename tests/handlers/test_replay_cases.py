@@ -28,7 +28,7 @@ from taskmq import (
     TaskState,
     current,
 )
-from taskmq._config.defaults import UNSET
+from taskmq._defaults import UNSET
 from taskmq._long_tasks import concurrency
 from taskmq._long_tasks.order import mark_between
 from taskmq.outcome import Defer as Deferred

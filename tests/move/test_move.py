@@ -12,8 +12,8 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from taskmq._app.scheduler import decide_due
 from taskmq._move.run import Move
+from taskmq._scheduling.scheduler import decide_due
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import Envelope, encode
 from taskmq._utils.ids import new_id

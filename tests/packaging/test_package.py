@@ -64,7 +64,7 @@ def test_type_checkers_find_the_import_paths_of_earlier_releases(built, tmp_path
     zipfile.ZipFile(built[0]).extractall(tmp_path)
     assert [path for path in MOVED if not (tmp_path / f"{path.replace('.', '/')}.pyi").exists()] == []
     stub = (tmp_path / "taskmq/context.pyi").read_text()
-    assert stub == "from taskmq._handlers.context import *\n"
+    assert stub == "from taskmq._context.context import *\n"
 
 
 @pytest.fixture(scope="module")

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 
 from taskmq import App, __version__, outcome
 from taskmq._actions.endings import react_to_all_pending
-from taskmq._app.scheduler import decide_due
+from taskmq._actions.workflow_recovery import recover_workflows
 from taskmq._handlers.resources import Scope
+from taskmq._scheduling.scheduler import decide_due
 from taskmq._utils import envelope
 from taskmq._utils.clock import monotonic
-from taskmq._workflows.recovery import recover_workflows
 from taskmq._workflows.runtime import ROOT
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.testing.inline import InlineWorker

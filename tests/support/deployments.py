@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from taskmq import App
-from taskmq._app.scheduler import declare
+from taskmq._scheduling.scheduler import declare
 from taskmq.transport.base import Store, WorkerInfo
 
 YEAR = 365 * 86_400_000_000

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, InvalidArgument, QueueConfig, TaskState
-from taskmq._app.scheduler import decide_due
+from taskmq._scheduling.scheduler import decide_due
 from taskmq.outcome import Dead
 from taskmq.testing.clock import FakeClock
 from taskmq.transport import reordering

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from taskmq import TaskState, TransportUnavailable
-from taskmq._diagnostics.blockers import WorkflowView
 from taskmq._utils.ids import workflow_of
+from taskmq._workflows.blockers import WorkflowView
 from taskmq.cli.workflow import _rows
 from taskmq.testing.conformance.kit import Kit
 from taskmq.testing.conformance.steps import _Shop

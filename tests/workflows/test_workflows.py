@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, ConfigError, QueueFull, Retry, TaskFailed, TaskState, current, ended, failed
-from taskmq._workflows.recovery import recover_workflows
+from taskmq._actions.workflow_recovery import recover_workflows
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
 from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.registry import open_schema, open_store

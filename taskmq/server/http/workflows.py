@@ -15,7 +15,7 @@ from taskmq._protocol.tasks import ENVELOPE_FIELDS
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.validation import short
-from taskmq._workflows.builder import Call, Plan, Step, ended, failed, optional
+from taskmq._workflow_builder import Call, Plan, Step, ended, failed, optional
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
 from taskmq.options import Fields

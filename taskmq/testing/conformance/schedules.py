@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from taskmq._app.scheduler import change, decide_due, declare, delete, made_by_hand, note_run, read_all
+from taskmq._scheduling.scheduler import change, decide_due, declare, delete, made_by_hand, note_run, read_all
 from taskmq._utils import envelope, system
 from taskmq._utils.durations import Moment
 from taskmq.errors import QueueFull

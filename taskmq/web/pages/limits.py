@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from taskmq._diagnostics.explain import describe_limit
 from taskmq._diagnostics.over_budget import count_over_budget
-from taskmq._diagnostics.state_names import is_deferred
+from taskmq._long_tasks.state_names import is_deferred
 from taskmq._utils.escaping import restore_invisible
 from taskmq._utils.validation import check_key
 from taskmq.control import LimitControl, busy_limits

@@ -10,8 +10,8 @@ from heapq import nsmallest
 
 from taskmq._actions.stopped_customers import find_partition
 from taskmq._diagnostics.backlogs import complete_partitions
-from taskmq._diagnostics.doctor.checks import reports_pause
-from taskmq._diagnostics.doctor.workflows import reports_failed_steps
+from taskmq._doctor.checks import reports_pause
+from taskmq._doctor.workflows import reports_failed_steps
 from taskmq.errors import ConfigError
 from taskmq.transport.base import MAX_PAGE_SIZE, Finding, QueueStats
 from taskmq.web.blockages import causes_by_queue, find_blockages

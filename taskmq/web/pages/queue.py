@@ -8,9 +8,9 @@ from typing import Any
 
 from taskmq._config.queue_settings import SETTINGS, Setting
 from taskmq._diagnostics.explain import blocking_reason, describe_queue
-from taskmq._diagnostics.state_names import describe_state, is_deferred
 from taskmq._diagnostics.wait_counts import count_waits
 from taskmq._long_tasks.listing import activities
+from taskmq._long_tasks.state_names import describe_state, is_deferred
 from taskmq._workflows.runtime import ROOT
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig, Rate

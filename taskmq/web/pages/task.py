@@ -9,9 +9,9 @@ from itertools import groupby
 import msgspec
 
 from taskmq._diagnostics.explain import error_text, reasons
-from taskmq._diagnostics.state_names import describe_state
-from taskmq._handlers import stored_log
+from taskmq._long_tasks import stored_log
 from taskmq._long_tasks.listing import activities, timed_checkpoints
+from taskmq._long_tasks.state_names import describe_state
 from taskmq._long_tasks.streams import latest_events
 from taskmq._utils.ids import is_step, workflow_of
 from taskmq._utils.redaction import MASK, as_json, as_line, redacted

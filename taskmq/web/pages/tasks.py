@@ -6,9 +6,9 @@ import dataclasses
 from datetime import datetime
 
 from taskmq._diagnostics.search import scan, search_page
-from taskmq._diagnostics.state_names import state_name
 from taskmq._diagnostics.wait_counts import COUNTED_STATES
 from taskmq._long_tasks.listing import activities
+from taskmq._long_tasks.state_names import state_name
 from taskmq._utils.escaping import restore_invisible
 from taskmq._workflows.runtime import ROOT
 from taskmq.control import task_query

@@ -15,8 +15,8 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from taskmq._diagnostics.explain import why
-from taskmq._diagnostics.state_names import describe_state
 from taskmq._long_tasks.listing import activities
+from taskmq._long_tasks.state_names import describe_state
 from taskmq._utils.ids import number_of, step_id
 from taskmq._workflows.runtime import ROOT, names_of, root_of, workflows_in
 from taskmq.errors import ConfigError, TaskNotFound

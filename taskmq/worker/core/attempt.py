@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from taskmq._handlers.context import Context
+from taskmq._context.context import Context
 from taskmq._utils.clock import monotonic
 from taskmq._utils.envelope import Envelope
 from taskmq.message import Delivery

@@ -23,7 +23,7 @@ from taskmq._handlers import control_flow
 from taskmq._handlers.encryption import NO_KEYS
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.validation import short
-from taskmq._workflows.builder import has_steps
+from taskmq._workflow_builder import has_steps
 from taskmq.batch import ItemSignature
 from taskmq.errors import InvalidArgument
 from taskmq.message import BatchDelivery, Delivery

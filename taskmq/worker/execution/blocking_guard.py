@@ -18,7 +18,7 @@ from taskmq.errors import TaskMQError
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
-    from taskmq._handlers.context import Context
+    from taskmq._context.context import Context
     from taskmq._handlers.resources import Scope
 
 log = logging.getLogger("taskmq.worker")

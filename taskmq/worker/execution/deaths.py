@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from taskmq._actions.endings import needs_reaction, react_to_all_pending, react_to_settled
-from taskmq._handlers.context import Context, Host, enter
+from taskmq._context.context import Context, Host, enter
 from taskmq._utils import envelope
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from taskmq import outcome
 from taskmq._actions.endings import react_to_all_pending
-from taskmq._handlers.context import IN_CALLER
+from taskmq._context.context import IN_CALLER
 from taskmq._handlers.control_flow import Dead, Defer, RetryLater
 from taskmq._utils.clock import SECOND
 from taskmq._utils.durations import TEN_YEARS

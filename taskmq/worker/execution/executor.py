@@ -32,15 +32,15 @@ import msgspec
 
 from taskmq import outcome
 from taskmq._actions.retries import cancel_if_workflow_stopped, may_be_retried_step
+from taskmq._context.context import Context, Host, Report, enter, killed_after
 from taskmq._handlers import control_flow
-from taskmq._handlers.context import Context, Host, Report, enter, killed_after
 from taskmq._handlers.precedence import timeout_for
 from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import EMPTY_ARGS, EMPTY_KWARGS, Envelope, has_cancel_intent
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.handler_versions import is_from_http
-from taskmq._workflows.builder import has_steps
+from taskmq._workflow_builder import has_steps
 from taskmq._workflows.runtime import ROOT
 from taskmq._workflows.step_secrets import decrypt_sources
 from taskmq.errors import ConfigError, InvalidArgument, TransportError

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from taskmq._diagnostics.blockers import deadlock_victim, describe_deadlock, find_deadlock
 from taskmq._handlers import control_flow
 from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import Aborted, Stopped, Suspended
@@ -33,6 +32,7 @@ from taskmq._long_tasks.runtime import Runtime, in_own_thread
 from taskmq._utils.clock import monotonic
 from taskmq._utils.envelope import CIPHERTEXT, decode_value
 from taskmq._utils.text import counted
+from taskmq._workflows.blockers import deadlock_victim, describe_deadlock, find_deadlock
 from taskmq._workflows.runtime import DEADLOCK, with_step_results
 from taskmq._workflows.step_secrets import result_annotation, step_digests
 from taskmq.errors import LeaseLost, TaskMQError

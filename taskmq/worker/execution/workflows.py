@@ -21,14 +21,7 @@ import msgspec
 
 from taskmq._actions.endings import cancel_own_task, cancel_waiting_steps
 from taskmq._actions.retries import retry_for_workflow, was_reopened
-from taskmq._diagnostics.blockers import (
-    Blocker,
-    WorkflowView,
-    awaits_turn,
-    describe_deadlock,
-    find_deadlock,
-    ready_near,
-)
+from taskmq._actions.workflow_recovery import withdraw
 from taskmq._diagnostics.triggers import needs_partition, undecided_steps
 from taskmq._handlers.inheritance import Heritage
 from taskmq._handlers.propagation import Carrier, carried
@@ -39,8 +32,15 @@ from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import is_step, new_workflow, number_of, step_id, workflow_of
 from taskmq._utils.paging import pages_of
 from taskmq._utils.text import counted, failure_text
-from taskmq._workflows.builder import Plan, reject_old_workers
-from taskmq._workflows.recovery import withdraw
+from taskmq._workflow_builder import Plan, reject_old_workers
+from taskmq._workflows.blockers import (
+    Blocker,
+    WorkflowView,
+    awaits_turn,
+    describe_deadlock,
+    find_deadlock,
+    ready_near,
+)
 from taskmq._workflows.runtime import DEADLOCK, PAGE, ROOT, START, STEPS, Source, culprit, fill, workflows_in
 from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound, TransportError
 from taskmq.message import Delivery

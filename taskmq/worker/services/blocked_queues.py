@@ -39,7 +39,7 @@ class BlockedQueueLog:
 
     def check(self, store: Store) -> None:
         """Log new blockers. A missing worker or handler must be seen twice, because a deployment may be under way."""
-        from taskmq._diagnostics.doctor import find_blocked_queues  # imported here to keep a worker's start fast
+        from taskmq._doctor import find_blocked_queues  # imported here to keep a worker's start fast
 
         now, previous_log_times, self._next_log = monotonic(), self._next_log, {}
         for finding in find_blocked_queues(store):

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from taskmq._actions.limit_definitions import DeclaredLimits
-from taskmq._actions.schedule_options import follow_handlers
-from taskmq._app.scheduler import declare, mark_created_on_import, read
+from taskmq._scheduling.schedule_options import follow_handlers
+from taskmq._scheduling.scheduler import declare, mark_created_on_import, read
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError, InvalidArgument, TaskMQError, TransportError
 from taskmq.queue import Limit, QueueConfig

@@ -15,7 +15,7 @@ from contextlib import suppress
 from math import inf
 from threading import Event
 
-from taskmq._app.scheduler import PollResult, decide_due
+from taskmq._scheduling.scheduler import PollResult, decide_due
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Store

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import pytest
 
 from taskmq import App, Retry, current
-from taskmq._diagnostics.doctor import examine
+from taskmq._doctor import examine
 from taskmq.transport.amqp.transport import AmqpTransport
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until

@@ -19,7 +19,7 @@ from taskmq._handlers.hooks import Hooks
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import Envelope, encode
 from taskmq._utils.ids import new_id
-from taskmq._workflows.builder import Plan
+from taskmq._workflow_builder import Plan
 from taskmq.errors import OutcomeUnknown, QueueFull, TransportUnavailable
 from taskmq.message import Message
 from taskmq.outcome import Ack, Dead, Retry

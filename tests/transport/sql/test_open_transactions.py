@@ -9,7 +9,7 @@ import pymysql
 import pytest
 
 from taskmq import App
-from taskmq._app.scheduler import decide_due
+from taskmq._scheduling.scheduler import decide_due
 from taskmq.errors import TransportError
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.registry import open_store
@@ -53,7 +53,7 @@ def test_locked_schedule_waits_alone_and_runs_once_afterwards(database, clock, e
 
 def test_full_batch_of_locked_schedules_is_not_polled_again_immediately(database, clock, monkeypatch):
     app, connection = database
-    monkeypatch.setattr("taskmq._app.scheduler.BATCH", 1)
+    monkeypatch.setattr("taskmq._scheduling.scheduler.BATCH", 1)
     app.schedule("a", app.ref("report").message(), every=60)
     app.schedule("a", app.ref("report").message("changed"), every=60, connection=connection)
     clock.advance(60)
@@ -62,7 +62,7 @@ def test_full_batch_of_locked_schedules_is_not_polled_again_immediately(database
 
 def test_locked_schedules_beyond_one_batch_delay_no_other(database, clock, monkeypatch):
     app, connection = database
-    monkeypatch.setattr("taskmq._app.scheduler.BATCH", 2)
+    monkeypatch.setattr("taskmq._scheduling.scheduler.BATCH", 2)
     report = app.ref("report")
     for name in "abcde":
         app.schedule(name, report.message(name), every=30)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from taskmq._app.scheduler import decide_due
+from taskmq._scheduling.scheduler import decide_due
 from taskmq.message import Message
 from taskmq.policy.schedule import MINUTE, Definition, Interval
 from taskmq.schedules import put

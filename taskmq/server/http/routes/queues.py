@@ -14,10 +14,10 @@ from sqlalchemy import Connection
 from taskmq._actions.mistaken_names import check_pause
 from taskmq._actions.purges import purge_waiting
 from taskmq._actions.retries import release_partition, skip_head
+from taskmq._actions.workflow_purges import Selector, disarm_workflows
 from taskmq._diagnostics.backlogs import complete_stats
 from taskmq._protocol.queues import QueueRate, QueueSettings
 from taskmq._utils.validation import check_code
-from taskmq._workflows.purge import Selector, disarm_workflows
 from taskmq.errors import InvalidArgument
 from taskmq.server.auth import unauthenticated_error
 from taskmq.server.authorization import CANCEL, MANAGE_QUEUE, READ, Scopes

@@ -9,9 +9,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from taskmq import schedules
-from taskmq._app import scheduler
-from taskmq._app.scheduler import Stored
 from taskmq._protocol.times import format_time
+from taskmq._scheduling import scheduler
+from taskmq._scheduling.scheduler import Stored
 from taskmq.errors import InvalidArgument
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Definition, Schedule, Version

@@ -15,7 +15,7 @@ from datetime import datetime
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
 
-from taskmq._app.async_variants import run_in_thread
+from taskmq._async_variants import run_in_thread
 from taskmq._handlers.ciphertext import Location
 from taskmq._handlers.control_flow import permanent, permanent_errors
 from taskmq._long_tasks import completion

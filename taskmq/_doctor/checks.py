@@ -6,9 +6,9 @@ import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator
 
-from taskmq._diagnostics.doctor.facts import Facts
-from taskmq._diagnostics.doctor.schedules import schedule_health
 from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
+from taskmq._doctor.facts import Facts
+from taskmq._doctor.schedules import schedule_health
 from taskmq._utils.text import counted
 from taskmq._workflows.runtime import ROOT
 from taskmq.policy import key_rate

@@ -14,8 +14,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from taskmq._app.scheduler import change, read_all
 from taskmq._handlers.named_options import named_fields
+from taskmq._scheduling.scheduler import change, read_all
 from taskmq._utils import envelope
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Message

@@ -12,8 +12,8 @@ from typing import Any, Protocol, TypeVar
 from taskmq._config.app_config import Config
 from taskmq._config.sources import APP
 from taskmq._diagnostics.backlogs import Backlogs, complete_partitions, read_backlogs, with_backlog
-from taskmq._diagnostics.doctor.workflows import examine_workflows
 from taskmq._diagnostics.slot_holders import SlotHolder, find_slot_holder
+from taskmq._doctor.workflows import examine_workflows
 from taskmq._utils.validation import covers
 from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, TransportUnavailable
 from taskmq.message import Message

@@ -16,11 +16,11 @@ from functools import partial
 
 import msgspec
 
-from taskmq._app.async_variants import run_in_thread
-from taskmq._handlers.context import IN_CALLER, Context
+from taskmq._async_variants import run_in_thread
+from taskmq._context.context import IN_CALLER, Context
 from taskmq._handlers.hooks import Hooks
-from taskmq._handlers.stored_log import AttemptLog
 from taskmq._long_tasks.entries import LOG, Entry, parse_entry
+from taskmq._long_tasks.stored_log import AttemptLog
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.escaping import sanitize
 from taskmq._utils.huge_text import cut_if_huge

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 
-from taskmq._diagnostics.doctor.checks import CHECKS, handlers, partitions, without_workers
-from taskmq._diagnostics.doctor.encryption import examine_keys
-from taskmq._diagnostics.doctor.facts import ExaminedApp, read, read_facts, read_queue_facts, unusable
+from taskmq._doctor.checks import CHECKS, handlers, partitions, without_workers
+from taskmq._doctor.encryption import examine_keys
+from taskmq._doctor.facts import ExaminedApp, read, read_facts, read_queue_facts, unusable
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding, QuickCheckup, Store
 from taskmq.transport.markers import supports

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from taskmq._actions.schedule_options import differing_options
-from taskmq._diagnostics.doctor.facts import Facts
-from taskmq._diagnostics.schedule_health import CONFLICT_FIX
+from taskmq._doctor.facts import Facts
+from taskmq._scheduling.schedule_health import CONFLICT_FIX
+from taskmq._scheduling.schedule_options import differing_options
 from taskmq.transport.base import Finding
 
 

@@ -7,7 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Literal
 
-from taskmq._diagnostics.blockers import (
+from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
+from taskmq._utils.text import counted
+from taskmq._workflows.blockers import (
     WorkflowView,
     awaits_turn,
     deadlock_victim,
@@ -16,8 +18,6 @@ from taskmq._diagnostics.blockers import (
     partition_holder,
     waiting_tasks,
 )
-from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
-from taskmq._utils.text import counted
 from taskmq._workflows.runtime import PAGE, START, interrupted_start, is_stalled
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import PUBLISH_BATCH, Finding, PartitionInfo, QueueStats, Store, Workflows

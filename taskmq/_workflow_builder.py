@@ -30,7 +30,7 @@ from typing import Any, NamedTuple, NoReturn, TypeVar, cast
 import msgspec
 
 from taskmq._actions.retries import retry_for_workflow
-from taskmq._diagnostics.blockers import awaits_turn
+from taskmq._actions.workflow_recovery import withdraw
 from taskmq._handlers.computed_options import Placeholder
 from taskmq._handlers.encryption import NO_KEYS
 from taskmq._handlers.hooks import Hooks
@@ -46,7 +46,7 @@ from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.field_types import has_encrypted_part
 from taskmq._utils.ids import is_step, new_workflow, step_id, workflow_of
 from taskmq._utils.validation import short
-from taskmq._workflows.recovery import withdraw
+from taskmq._workflows.blockers import awaits_turn
 from taskmq._workflows.runtime import ROOT, STALLED_AFTER, START, tasks_of, workflows_in
 from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound
 from taskmq.message import Message

@@ -7,14 +7,14 @@ import logging
 from taskmq._actions.deletions import delete_tasks
 from taskmq._actions.endings import cancel_steps, cancel_tasks, cancel_waiting_steps
 from taskmq._actions.retries import reopen_root
-from taskmq._diagnostics.blockers import (
+from taskmq._utils.ids import step_id
+from taskmq._workflows.blockers import (
     WorkflowView,
     deadlock_victim,
     describe_deadlock,
     find_deadlock,
     in_ordered_partition,
 )
-from taskmq._utils.ids import step_id
 from taskmq._workflows.runtime import PAGE, START, STEPS, is_stalled, workflows_in
 from taskmq.policy.workflow import recheck_delay
 from taskmq.state import TaskInfo, TaskState

@@ -10,9 +10,9 @@ from datetime import UTC, datetime
 from numbers import Real
 from typing import TYPE_CHECKING, Any, Protocol
 
+from taskmq._context.long_task_methods import Guard, LongTaskMethods
 from taskmq._handlers.control_flow import permanent
 from taskmq._handlers.running import current_context
-from taskmq._long_tasks.methods import Guard, LongTaskMethods
 from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.durations import as_datetime
 from taskmq._utils.envelope import Envelope, decode

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._diagnostics import schedule_health as health
+from taskmq._scheduling import schedule_health as health
 from taskmq._utils import envelope
 from taskmq._utils.durations import as_datetime
 from taskmq._utils.ids import new_id

@@ -1,0 +1,1 @@
+"""The ``Context`` of a running task: its methods for long tasks, and its stored log."""

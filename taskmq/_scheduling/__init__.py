@@ -1,0 +1,1 @@
+"""The work behind ``taskmq.schedules``: firing ticks, updating options and reporting health."""
