@@ -384,7 +384,7 @@ class LongTaskMethods:
 
         """
         children = self._open_children("spawn")
-        child = children.spawn(name, message)
+        child: Handle[T] = children.spawn(name, message)
         children.journal.hand_back_if_due()
         return child
 
@@ -397,7 +397,7 @@ class LongTaskMethods:
             if not (children.recall(call) or children.add_to_batch(call, message)):
                 await coordinator.write_step(partial(children.enqueue, call, message))
             await coordinator.take_turn(call)
-            child = children.take(call)
+            child: Handle[T] = children.take(call)
         await coordinator.hand_back_if_due()
         return child
 

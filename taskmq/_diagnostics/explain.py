@@ -30,6 +30,7 @@ from taskmq.queue import Limit, Rate
 from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Line, PartitionInfo, QueueStats, Store, WorkerInfo
 from taskmq.transport.limit_rules import stored_rules
+from taskmq.transport.traits import traits_of
 
 MAX_NAMED = 3
 _STEP_ERROR = re.compile(r"^(\S+) ended FAILED: (?:(?:max_attempts|failed): )?")
@@ -298,11 +299,11 @@ def _queue_limits(queue: QueueStats) -> Iterator[Reason]:
 
 def _quota(store: Store) -> Iterator[Reason]:
     """Evaluate the concurrency and rate quotas of the application that owns a server environment."""
-    if not hasattr(store, "allowances"):
+    if (read_allowances := traits_of(store).allowances) is None:
         return
     starts: Allowance
     try:
-        _, starts = store.allowances()
+        _, starts = read_allowances()
     except ConfigError:  # no server has tables in this database
         return
     running, opens_at = starts.current, starts.opens_at(store.now())

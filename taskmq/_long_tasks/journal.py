@@ -472,13 +472,14 @@ class Journal(StoreAccess):
 
     def locks_store(self, transaction: Transaction | None) -> bool:
         """Return whether the transaction holds SQLite's only write lock, for which any other write would wait."""
-        return transaction is not None and transaction.connection is not None and self.open_store().name == "sqlite"
+        is_joined = transaction is not None and transaction.connection is not None
+        return is_joined and traits_of(self.open_store()).has_one_write_lock
 
     def _write_in_transaction(self, values: Mapping[str, str], connection: Any) -> None:
         """Write in the handler's transaction. Deferred values stay deferred, because it may be rolled back."""
         store = self.open_store()
         with self.lock:
-            values = {**self._deferred, **values} if store.name == "sqlite" else values
+            values = {**self._deferred, **values} if traits_of(store).has_one_write_lock else values
         if not joining_of(store, "connection=").save_within(self.delivery, values, connection):
             self._raise_lost()
 

@@ -34,6 +34,7 @@ from taskmq.errors import ConfigError
 from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import WorkerInfo
+from taskmq.transport.traits import traits_of
 
 MARKER = "celery.revoked"
 MARKER_LIFETIME = "3h"
@@ -101,7 +102,8 @@ def revoke(celery_app: Any, ids: Iterable[str], terminate: bool | None, signal: 
     store = app._open_store()
     if not store.capabilities.waiting:
         raise ConfigError(f"revoke cannot find waiting tasks in {store.name}: use Redis or a database as the store")
-    sent_tasks = transactions.sent_tasks(app) if store.name != "sqlite" else []  # SQLite can cancel in a transaction
+    # SQLite can cancel in a transaction.
+    sent_tasks = [] if traits_of(store).has_one_write_lock else transactions.sent_tasks(app)
     for task_id in [str(task_id) for task_id in ids if task_id]:
         uncommitted = [task for task in sent_tasks if task.celery_id == task_id]
         for task in uncommitted:

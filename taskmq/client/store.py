@@ -136,6 +136,7 @@ class ServerStore(ServerEndings):
     )
     limitations: Mapping[str, str] = LIMITATIONS
     max_batch_bytes = MAX_REQUEST_BYTES
+    is_remote = True
     max_page_size = store_api.MAX_TASKS
     stores_handler_options = True
     _client: Client

@@ -14,7 +14,7 @@ from taskmq.transport.traits import traits_of
 
 def _sizes(store: Transport, messages: Sequence[Message]) -> list[int]:
     """Measure each message with the store's ``message_bytes``, or by its body if the store has no such method."""
-    measure = getattr(store, "message_bytes", None)
+    measure = traits_of(store).message_bytes
     return [len(message.body) for message in messages] if measure is None else list(map(measure, messages))
 
 

@@ -93,7 +93,7 @@ def has_checkpoints(store: object) -> bool:
 
 def is_remote(store: object) -> bool:
     """Return whether the store is a taskmq server, which checks messages and cancels children itself."""
-    return hasattr(store, "clear_checkpoints")
+    return traits_of(store).is_remote
 
 
 def checkpoints_of(store: object, call: str) -> Checkpoints:

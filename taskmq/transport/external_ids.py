@@ -22,6 +22,7 @@ from taskmq.errors import InvalidArgument
 from taskmq.message import Message
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Inspect, Receipt
+from taskmq.transport.traits import traits_of
 
 log = logging.getLogger("taskmq.app")
 
@@ -57,7 +58,7 @@ def clear_slots(store: object, messages: Sequence[Message], connection: Any) -> 
 
     Only SQL stores delete those later than the task. A UUID is taken to be unique, unless its task leaves no record.
     """
-    forget = getattr(store, "forget_predecessors", None)
+    forget = traits_of(store).forget_predecessors
     task_ids = [message.id for message in messages if forget is not None and _may_reuse_id(message)]
     if forget is not None and task_ids:
         forget(task_ids, connection)
@@ -112,7 +113,7 @@ def resolve_collision(
     tried = set()
     while receipt.duplicate and receipt.id == message.id and message.id in ids:
         tried.add(message.id)
-        get_within = None if connection is None else getattr(store, "get_within", None)
+        get_within = None if connection is None else traits_of(store).get_within
         tasks = store.get(ids) if get_within is None else get_within(ids, connection)
         for task in filter(None, tasks):
             is_same_call = (task.args, task.kwargs, task.attachment) == call or task._call_digest == call_digest

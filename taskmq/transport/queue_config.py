@@ -18,6 +18,7 @@ from taskmq.transport.base import Store
 from taskmq.transport.markers import marked_by, supports
 from taskmq.transport.named_leases import forget_deletion, record_deletion
 from taskmq.transport.reordering import ORDER_SETTINGS, sorting_settings, without_blocking_reorders
+from taskmq.transport.traits import traits_of
 
 
 class StoredConfig(NamedTuple):
@@ -67,7 +68,7 @@ def queue_names(store: Store) -> list[str]:
 
 def queues_with_rates(store: Store, queues: Sequence[str]) -> set[str]:
     """Return the queues among ``queues`` that have a rate. The stores that can do so count no tasks for this."""
-    read_configs = getattr(store, "_queue_configs", None)
+    read_configs = traits_of(store)._queue_configs
     configs = read_configs(queues) if read_configs else {stats.name: stats.config for stats in store.stats(queues)}
     return {name for name, config in configs.items() if config.rate is not None}
 

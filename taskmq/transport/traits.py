@@ -7,7 +7,13 @@ protocols.
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Sequence
 from typing import Any, cast
+
+from taskmq.message import Message
+from taskmq.policy.quota import Allowance
+from taskmq.queue import QueueConfig
+from taskmq.state import TaskInfo
 
 
 class Traits:
@@ -21,6 +27,25 @@ class Traits:
     """Whether ``end_delays`` ignores suspended tasks, so that the caller need not read the tasks first."""
     stores_handler_options: bool = False
     """Whether the store accepts the outcome ``WithLimit`` although it does not implement ``DefinesLimits``."""
+    is_remote: bool = False
+    """Whether the store is a server's client, whose token may lack a scope."""
+    has_one_write_lock: bool = False
+    """Whether a caller's open transaction blocks every other write, as on SQLite."""
+    max_page_size: int | None = None
+    """The number of tasks that one listing returns at most, if that is below ``MAX_PAGE_SIZE``."""
+
+    # ── single methods, which are None in a store that lacks them ──
+
+    message_bytes: Callable[[Message], int] | None = None
+    """Returns the size with which a message counts towards ``max_batch_bytes``."""
+    get_within: Callable[[Sequence[str], Any], list[TaskInfo | None]] | None = None
+    """Reads tasks in the transaction of a connection."""
+    forget_predecessors: Callable[[Sequence[str], Any], None] | None = None
+    """Deletes the values that earlier tasks with these ids have left."""
+    allowances: Callable[[], tuple[Allowance, Allowance]] | None = None
+    """Returns the quotas of the application that owns a server's environment."""
+    _queue_configs: Callable[[Sequence[str]], dict[str, QueueConfig]] | None = None
+    """Reads the settings of queues more cheaply than ``stats`` does."""
 
     # ── the sandbox and eager mode, which replace the app's real store ──
 

@@ -494,7 +494,7 @@ def _revive_later(
     limit = None if dead.limit_key is None else part(dead.limit_key, dead.limit_n)
     handler_id = queue_state.handler(dead.handler, dead.version, limit is not None)
     if partition is not queue_state.unpartitioned:
-        partition.n_wait, partition.dirty = partition.n_wait + 1, True
+        partition.retrying_or_parked, partition.dirty = partition.retrying_or_parked + 1, True
     queue_state.count(handler_id, dead.priority, into=COUNT_RETRYING)
     control.move_from_history(
         session,

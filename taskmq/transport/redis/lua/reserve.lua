@@ -106,13 +106,18 @@ end
 
 -- @body
 
-local n, lease, handlers, plan = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[8]), plans.of(ARGV[10])
-local from, names, unopened, next_due_at = 12 + handler_count(handlers), nil, nil, nil
-if ARGV[9] == '0' then
-  names = #ARGV == from and {ARGV[from]} or without_repeats(ARGV, from)
-elseif many_queues.is_known(ARGV[from]) then
-  names, unopened, next_due_at = many_queues.open(ARGV[from], n, handlers == -1 and ARGV[7] == '1')
-  local claimed = #names <= n and not queue_list[1] and fast_path.reserve(ARGV, names, unopened)
+local claim_limit, lease, worker, batch = tonumber(ARGV[3]), tonumber(ARGV[4]), ARGV[5], ARGV[6]
+local takes_limited_tasks, handlers, has_digest = ARGV[7] == '1', tonumber(ARGV[8]), ARGV[9] ~= '0'
+local plan_text, reap_until, first_handler = ARGV[10], tonumber(ARGV[11]), 12
+local first_queue = first_handler + handler_count(handlers)
+
+local plan, names, unopened, next_due_at = plans.of(plan_text), nil, nil, nil
+if not has_digest then
+  names = #ARGV == first_queue and {ARGV[first_queue]} or without_repeats(ARGV, first_queue)
+elseif many_queues.is_known(ARGV[first_queue]) then
+  local runs_all_tasks = handlers == -1 and takes_limited_tasks
+  names, unopened, next_due_at = many_queues.open(ARGV[first_queue], claim_limit, runs_all_tasks)
+  local claimed = #names <= claim_limit and not queue_list[1] and fast_path.reserve(ARGV, names, unopened)
   if claimed then
     send()
     return claimed
@@ -126,45 +131,47 @@ for i = 1, #names do -- a claim does not create queues
   local queue = queues[names[i]]
   if queue.number then queue.number, queue.dirty = nil, nil end
   if not queue.paused then
-    queue.is_claimed, queue.runs = true, specs_to_run(queue, handlers, ARGV, 12, ARGV[7] == '1')
+    queue.is_claimed, queue.runs = true, specs_to_run(queue, handlers, ARGV, first_handler, takes_limited_tasks)
   end
 end
 
-local named_handlers = set_aside.named_handlers(ARGV, 12, from - 1)
-local has_more, skip_claim = process_timers(names, n, tonumber(ARGV[11]), named_handlers, handlers < 0)
+local named_handlers = set_aside.named_handlers(ARGV, first_handler, first_queue - 1)
+local has_more, skip_claim = process_timers(names, claim_limit, reap_until, named_handlers, handlers < 0)
 if skip_claim then
   commit()
   return {'1', ''}
 end
 
 local candidates = {unopened = unopened}
-local page = #names == 1 and n or min(n, math.ceil(n / #names) + 1)
+local page = #names == 1 and claim_limit or min(claim_limit, math.ceil(claim_limit / #names) + 1)
 for i = 1, #names do
   local queue = queues[names[i]]
   -- An earlier version scores the partitions of an aging queue by dispatch_at, which is above every tag.
-  if queue.aging > 0 and Clocks.are_used(queue) then Clocks.renew_turns(queue, int_text(PRIORITY_STEP), int_text(BATCH)) end
+  if queue.aging > 0 and Clocks.are_used(queue) then
+    Clocks.renew_turns(queue, int_text(PRIORITY_STEP), int_text(BATCH))
+  end
   sync(queue)
   if not queue.paused then
     local candidate = queue_candidate(queue, queue.runs, page)
     candidates[#candidates + 1], candidates.gated = candidate, candidates.gated or candidate.gated
   end
 end
-if ARGV[10] == 'peek' then return peek(names, candidates, n, has_more) end
-local picks = choose(candidates, n, ARGV[10], plan)
+if plan_text == 'peek' then return peek(names, candidates, claim_limit, has_more) end
+local picks = choose(candidates, claim_limit, plan_text, plan)
 
 for i = 1, plan and #candidates or 0 do
   candidates[i].served = plans.served(plan, candidates[i].q.served, candidates[i].taken)
 end
-local claimed_tasks = deliver(picks, ARGV[5], ARGV[6], lease)
+local claimed_tasks = deliver(picks, worker, batch, lease)
 for i = 1, #candidates do
   write_back(candidates[i])
   release_missed_slots(candidates[i].q)
 end
-has_more = limits.finish_claim(#claimed_tasks, max(0, n - #claimed_tasks)) or has_more
+has_more = limits.finish_claim(#claimed_tasks, max(0, claim_limit - #claimed_tasks)) or has_more
 local next_due = #claimed_tasks == 0 and next_due_text(names, next_due_at) or ''
-if ARGV[9] ~= '0' then many_queues.retire(names) end
+if has_digest then many_queues.retire(names) end
 
-local reply = {(has_more or (unopened and #claimed_tasks < n) or parked_now > PARK) and '1' or '0', next_due}
+local reply = {(has_more or (unopened and #claimed_tasks < claim_limit) or parked_now > PARK) and '1' or '0', next_due}
 for i = 1, #candidates do
   local candidate = candidates[i]
   if candidate.taken > 0 then

@@ -20,7 +20,22 @@
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
-local ARGUMENTS = {A = 0, a = 1, r = 3, n = 5, d = 1, s = 2, y = 0, x = 3, X = 3, w = 2, l = 2, k = 4, c = 1}
+-- What each kind does. `returns_task` means that the task has not started, and goes back to its ready list.
+local OUTCOMES = {
+  A = {argument_count = 0, action = 'ack', uses_attempt = true},
+  a = {argument_count = 1, action = 'ack', uses_attempt = true, has_result = true},
+  r = {argument_count = 3, action = 'retry', uses_attempt = true},
+  n = {argument_count = 5, action = 'retry', uses_attempt = true, has_new_body = true},
+  d = {argument_count = 1, action = 'defer'},
+  s = {argument_count = 2, action = 'defer', suspends = true},
+  y = {argument_count = 0, action = 'yield', returns_task = true},
+  l = {argument_count = 2, action = 'leave', returns_task = true},
+  k = {argument_count = 4, action = 'replace_limit', returns_task = true},
+  x = {argument_count = 3, action = 'fail', uses_attempt = true},
+  X = {argument_count = 3, action = 'fail', uses_attempt = true, reports_death = true},
+  w = {argument_count = 2, action = 'wait_for_steps'},
+  c = {argument_count = 1},
+}
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
 -- waits outside its ready list.
@@ -77,75 +92,72 @@ local function suspend(task, awaited)
   return not arrived
 end
 
--- Return until when an outcome of this kind and first argument blocks the customer of a lent task, if it does.
-local function customer_blocked_until(kind, argument)
-  local delay = (kind == 'r' or kind == 'n' or kind == 'd') and tonumber(match(argument, '^(%d+),1$'))
+-- Return until when an outcome with this first argument blocks the customer of a lent task, if it does.
+local function customer_blocked_until(outcome, argument)
+  local has_delay = outcome.action == 'retry' or (outcome.action == 'defer' and not outcome.suspends)
+  local delay = has_delay and tonumber(match(argument, '^(%d+),1$'))
   return delay and delay > 1 and now + delay - 1
 end
 
 -- Settle one delivery. The arguments of its kind begin at ARGV[position]. Port of policy/transitions.py.
-local function settle(task, kind, ago, ARGV, position, correction, ran_for)
+local function settle(task, outcome, ago, ARGV, position, correction, ran_for)
   local queue = load_queue(task.texts.queue)
-  local partition, is_returned = get_partition(queue, partition_code(task)), kind == 'y' or kind == 'l' or kind == 'k'
+  local partition, is_returned = get_partition(queue, partition_code(task)), outcome.returns_task
+  local action = outcome.action
   -- a run is settled in order
   if partition.ordered and partition.run[1][2] ~= ready_member(task) and not is_returned then return '0' end
   time_share.record_duration(queue, task, tonumber(ran_for or ago))
   if task.numbers.lent then
-    customers.take_back(queue, task, customer_blocked_until(kind, ARGV[position]))
+    customers.take_back(queue, task, customer_blocked_until(outcome, ARGV[position]))
     partition = get_partition(queue, task.texts.partition)
   end
-  local rerun = kind == 'n'
-  if rerun then kind = 'r' end
-  local reports_death = kind == 'X'
-  if reports_death then kind = 'x' end
-  local awaited = kind == 's' and ARGV[position + 1]
-  if awaited then kind = 'd' end
+  local awaited = outcome.suspends and ARGV[position + 1]
   if ago ~= '' then task.started_at = now - ago end
   if correction and task.texts.limit then
     local cost, claimed_at, pause = match(correction, '^(%d*),(%d+),(%d+)$')
     limits.correct(task, tonumber(cost), tonumber(claimed_at), tonumber(ago))
     if pause ~= '0' then limits.pause(task.texts.limit, now + pause) end
   end
-  local acked = kind == 'A' or kind == 'a'
+  local acked = action == 'ack'
   if partition.ordered and not acked and not is_returned then set(task, 'keeps_partition', 1) end
-  if kind ~= 'd' and not is_returned and kind ~= 'w' then task.attempts = task.attempts + 1 end
+  if outcome.uses_attempt then task.attempts = task.attempts + 1 end
   local forced = not acked and endings.forced_state(task)
-  if kind == 'r' then
+  if action == 'retry' then
     local delay = tonumber(match(ARGV[position], '^%d+'))
     local again_at = delay > 0 and not forced and now + delay
     endings.log_attempt(task, 'retry', ARGV[position + 1], ARGV[position + 2], again_at)
   end
-  if kind == 'x' then endings.log_attempt(task, 'dead', ARGV[position + 1], ARGV[position + 2]) end
-  local holds_partition = kind == 'x' and partition.ordered and queue.hold and not forced
-  if partition.ordered and (holds_partition or kind == 'r' or kind == 'd' or is_returned or kind == 'w') then
+  if action == 'fail' then endings.log_attempt(task, 'dead', ARGV[position + 1], ARGV[position + 2]) end
+  local holds_partition = action == 'fail' and partition.ordered and queue.hold and not forced
+  if partition.ordered and (holds_partition or not (acked or action == 'fail')) then
     hand_back_rest(queue, task, partition)
   end
   release(queue, task, partition)
   if acked then
-    finish(queue, task, 'S', kind == 'a' and '"result":' .. ARGV[position] or '')
+    finish(queue, task, 'S', outcome.has_result and '"result":' .. ARGV[position] or '')
   elseif forced then
     finish(queue, task, forced)
-  elseif kind == 'x' then
+  elseif action == 'fail' then
     if holds_partition then partition.held_by = task.id end
     finish(queue, task, 'F',
       '"reason":' .. ARGV[position] .. (ARGV[position + 1] ~= '' and ',"error":' .. ARGV[position + 1] or '')
-      .. (ARGV[position + 2] ~= '' and ',"traceback":' .. ARGV[position + 2] or ''), reports_death)
+      .. (ARGV[position + 2] ~= '' and ',"traceback":' .. ARGV[position + 2] or ''), outcome.reports_death or false)
   elseif is_returned then
-    if kind == 'l' then
+    if action == 'leave' then
       relabel(queue, task, 'version', ARGV[position])
       task.text, task.body = ARGV[position + 1], 1
-    elseif kind == 'k' then
+    elseif action == 'replace_limit' then
       replace_limit(queue, task, ARGV[position], ARGV[position + 1], ARGV[position + 2])
       task.text, task.body = ARGV[position + 3], 1
       queue.limited, queue.dirty = true, true
     end
     make_ready(queue, task, partition)
-  elseif kind == 'w' then
+  elseif action == 'wait_for_steps' then
     if task.texts.limit then replace_limit(queue, task, '', '', '') end
     task.text, task.body = ARGV[position + 1], 1
     delay_task(queue, task, partition, steps.begin(ARGV[position], task) and steps.UNKNOWN - now or 0, false)
   else
-    if rerun then
+    if outcome.has_new_body then
       task.text, task.body = ARGV[position + 3], 1
       set(task, 'max_attempts', tonumber(ARGV[position + 4]))
     end
@@ -185,7 +197,7 @@ while ARGV[position + 1] do
     n = n + 1
     ids[n], start_ages[n], positions[n] = id, ago, position
   end
-  position = position + 2 + ARGUMENTS[sub(ARGV[position], 1, 1)]
+  position = position + 2 + OUTCOMES[sub(ARGV[position], 1, 1)].argument_count
 end
 local flows, shares_time, durations = false, false, {}
 for i = 1, #names do
@@ -203,12 +215,13 @@ local reply = {}
 for i = 1, n do
   local id, ago, first = ids[i], start_ages[i], positions[i]
   local kind, _, epoch = match(ARGV[first], pattern.KIND_QUEUE_EPOCH)
-  if (kind == 'A' or kind == 'a') and ack_as_text(id, epoch, ago, kind == 'a' and ARGV[first + 2] or nil) then
+  local outcome = OUTCOMES[kind]
+  if outcome.action == 'ack' and ack_as_text(id, epoch, ago, outcome.has_result and ARGV[first + 2] or nil) then
     reply[i] = '1'
   else
     local task = load_task(id)
     local holds = task and task.state == 'R' and task.epoch == tonumber(epoch)
-    reply[i] = holds and settle(task, kind, ago, ARGV, first + 2, corrections[i], durations[id]) or '0'
+    reply[i] = holds and settle(task, outcome, ago, ARGV, first + 2, corrections[i], durations[id]) or '0'
   end
 end
 for i = 1, #queue_list do finish_operation(queue_list[i]) end

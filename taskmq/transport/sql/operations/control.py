@@ -269,7 +269,7 @@ def skip_head(session: Session, queue: str, code: str) -> bool:
         if partition is not None:
             queue_state.recall(partition)
         head = None if partition is None else partition.first_waiting()
-        if partition is None or partition.n_run or not (partition.held_by or head):
+        if partition is None or partition.running_count or not (partition.held_by or head):
             return False
         if partition.held_by is None and head is not None:
             partition.blocked_until = partition.blocked_seq = None

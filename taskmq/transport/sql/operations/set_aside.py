@@ -104,5 +104,5 @@ def _set_tasks_aside(
             session.execute(DELAY_TASKS, seqs=[task.seq for task in tasks], until=until)
             for task in tasks:
                 queue_state.count(task.handler_id, task.priority, into=COUNT_RETRYING)
-                queue_state.lane(task.lane).n_wait += 1
+                queue_state.lane(task.lane).retrying_or_parked += 1
     queue_state.finish_operation()
