@@ -8,7 +8,7 @@ from itertools import pairwise
 from math import inf
 
 from taskmq import TaskInfo, TaskState
-from taskmq._long_tasks.journal import MAX_RETRY_DELAY
+from taskmq._long_tasks.store_access import MAX_RETRY_DELAY
 from tests.simulation.application import RETRY, TICK_INTERVAL
 from tests.simulation.history import PROMPT_START_DELAY, STORE, Attempt, History, seconds_of, spec_name
 
