@@ -42,7 +42,7 @@ def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) ->
     batch = list(messages)
     if current_context.get(None) is not None and (customer := running_customer(app)) is not None:
         batch = [with_customer(app, item, customer) if isinstance(item, Message) else item for item in batch]
-    needs_debouncing = has_budget = has_customer = False
+    needs_debouncing = has_budget = needs_partition_checks = False
     for message in batch:
         if not isinstance(message, Message):
             raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
@@ -51,14 +51,14 @@ def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) ->
         if message.limit is not None and message.limit.budget is not None:
             has_budget = True
         if message.customer is not None or (message.partition is not None and message.partition.rate is not None):
-            has_customer = True
+            needs_partition_checks = True
     if has_budget:
         require_budgets(app._enqueue_store)
     if needs_debouncing:
         batch = [for_store(message) for message in batch]
         debouncing.require_support(app._enqueue_store, batch, in_transaction=connection is not None)
-        has_customer = has_customer or any(message.customer is not None for message in batch)
-    if has_customer:
+        needs_partition_checks = needs_partition_checks or any(message.customer is not None for message in batch)
+    if needs_partition_checks:
         customers.require_customers(app._enqueue_store, batch)
         batch = customers.for_live_workers(app._enqueue_store, batch)
     if app.hooks.aborted:

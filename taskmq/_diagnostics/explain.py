@@ -133,6 +133,7 @@ def _reasons(store: Store, task: TaskInfo, new_workers: Sequence[WorkerInfo] = (
         errors = [item.value for item in checkpoints if (item.kind, item.name) == ("failure", suspension.name)]
         details = f"; {IN_DEADLOCK}: {describe_deadlock(cycle)}" if cycle else ""
         details += f"; its last try has raised {errors[-1]}" if errors and suspension.kind == "backoff" else ""
+        details += _other_waits(checkpoints, suspension)
         yield _suspension_reason(task, suspension, details + finished + _describe_warning(store, task))
     elif task.state is TaskState.SCHEDULED:
         yield Reason("due", f"it is not due before {due}", "not_due", task.available_at)
@@ -534,6 +535,19 @@ def _time(us: int | None) -> str:
 def _awaited_checkpoint(checkpoints: Sequence[Checkpoint]) -> Checkpoint | None:
     """Return the first wait or child on which the task is suspended, if any."""
     return next((checkpoint for checkpoint in checkpoints if checkpoint.waiting), None)
+
+
+def _other_waits(checkpoints: Sequence[Checkpoint], first: Checkpoint) -> str:
+    """Return a clause that names the other messages and children that would wake a task which waits for a message."""
+    others = [item for item in checkpoints if item.waiting and item is not first]
+    if not any(item.kind == "receive" for item in (first, *others)):
+        return ""
+    names = [
+        f"topic {item.topic!r}" if item.topic else f"{'message' if item.kind == 'receive' else item.kind} {item.name!r}"
+        for item in others
+    ]
+    listed_names = [*names[:MAX_NAMED], "…"] if len(names) > MAX_NAMED else names
+    return f"; it also waits for {', '.join(listed_names)}" if names else ""
 
 
 def finished_text(checkpoints: Sequence[Checkpoint]) -> str:

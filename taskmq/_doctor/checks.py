@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Callable, Iterable, Iterator
 
 from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
-from taskmq._doctor.facts import Facts
+from taskmq._doctor.facts import LONG_BLOCK, Facts
 from taskmq._doctor.schedules import schedule_health
 from taskmq._utils.text import counted
 from taskmq._workflows.runtime import ROOT
@@ -21,7 +21,6 @@ SECOND = 1_000_000
 _RESUME_FIX = "to resume it"
 MAX_CLOCK_SKEW = 5 * SECOND
 """The largest difference between two clocks that is not reported."""
-LONG_BLOCK = 600 * SECOND
 LONG_WAIT = 600 * SECOND
 MAX_MAINTENANCE_LAG = 10 * SECOND
 """How long maintenance may be overdue before it is reported. A live worker runs it once a second."""

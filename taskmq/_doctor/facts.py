@@ -19,7 +19,7 @@ from taskmq.errors import ConfigError, StoreFull, TaskMQError, TransportError, T
 from taskmq.message import Message
 from taskmq.queue import Limit, Partition
 from taskmq.schedules import ScheduleInfo, list_schedules
-from taskmq.state import TaskInfo, TaskState
+from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import (
     MAX_PAGE_SIZE,
     MAX_SCANNED,
@@ -37,6 +37,8 @@ from taskmq.transport.limit_rules import DefinesLimits, Rules, stored_rules
 from taskmq.transport.markers import supports
 
 SAMPLE = 100
+LONG_BLOCK = 600_000_000
+"""The remaining time above which a block or pause is reported, in microseconds."""
 NOTICEABLE_WAIT = 2_000_000
 """How long a customer waits before another one is reported for holding the workers, in microseconds."""
 MAX_COMPARED_MAXIMUMS = 10
@@ -223,7 +225,16 @@ def _running_tasks(store: Store, queues: Sequence[QueueStats]) -> list[TaskInfo]
 def _stopped_partitions(store: Store, queue: str) -> list[PartitionInfo]:
     partitions = store.partitions(queue, stopped=True)
     customers = complete_partitions(store, [info for info in partitions if not info.ordered])
-    return [*(info for info in partitions if info.ordered), *customers]
+    return [*_without_set_aside(store, [info for info in partitions if info.ordered]), *customers]
+
+
+def _without_set_aside(store: Store, orders: Sequence[PartitionInfo]) -> list[PartitionInfo]:
+    """Omit the orders whose first task no worker can run. The checks of handlers and arguments report those tasks."""
+    threshold = store.now() + LONG_BLOCK if orders else 0
+    head_ids = [info.head for info in orders if info.head and threshold < (info.blocked_until or 0) < UNKNOWN]
+    heads = store.get(head_ids[:SAMPLE]) if head_ids else []
+    set_aside_ids = {head.id for head in heads if head is not None and head.state is TaskState.QUEUED}
+    return [info for info in orders if info.paused or info.head not in set_aside_ids]
 
 
 def _held_partitions(store: Store, queue: str) -> list[PartitionInfo]:

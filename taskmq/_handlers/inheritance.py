@@ -43,7 +43,7 @@ class Heritage(NamedTuple):
         if code is not None:
             infos = store.partitions(delivery.queue, [code])
             partition = Partition(code)
-            if infos:
+            if infos and not infos[0].is_configured:  # an operator's settings must end with their reset
                 partition = Partition(code, infos[0].weight, infos[0].max_running, rate=infos[0].rate)
         return cls(partition, delivery.priority, *_inherited_labels(envelope))
 
@@ -129,9 +129,13 @@ def with_customer(app: Any, message: Message, customer: Partition) -> Message:
     """Return a message that a handler enqueues with the inherited customer, unless its call or handler decides."""
     if removes_customer(message):
         return message
+    if message.queue != current_context.get()._delivery.queue:  # the settings belong to one queue
+        customer = Partition(customer.code)
     has_customers = app._enqueue_store.capabilities.customers
-    is_taken = has_customers and takes_customer(app.handlers.get(message.handler), app.config._defaults)
-    heir = inherit(message, Heritage(customer), sets_priority=True, takes_customer=is_taken)
-    if message.key is None or heir.partition == message.partition:
-        return heir
-    return replace(heir, body=encode_envelope(replace(decode_envelope(heir.body), has_inherited_partition=True)))
+    inherits_customer = has_customers and takes_customer(app.handlers.get(message.handler), app.config._defaults)
+    new_message = inherit(message, Heritage(customer), sets_priority=True, takes_customer=inherits_customer)
+    if message.key is None or new_message.partition == message.partition:
+        return new_message
+    return replace(
+        new_message, body=encode_envelope(replace(decode_envelope(new_message.body), has_inherited_partition=True))
+    )

@@ -10,6 +10,7 @@ that run at the same time.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -26,6 +27,9 @@ from taskmq._long_tasks.runtime import enclosing_steps, in_own_thread
 from taskmq._long_tasks.steps import Step
 from taskmq._utils.connections import is_async
 
+EXPIRY_POLL_INTERVAL = 0.05
+"""Seconds between checks whether a step that is past its timeout still runs a plain function."""
+
 
 class AsyncStep:
     """One call of ``acheckpoint``."""
@@ -37,6 +41,10 @@ class AsyncStep:
         self._function = function
         self._connection = connection
         self._is_coroutine = iscoroutinefunction(function.func)
+        self._timed_scopes = [
+            scope for scope in enclosing_steps.get() if isinstance(scope, Scope) and scope.ends_at < math.inf
+        ]
+        """The scopes of the steps with a timeout around this one."""
         self._is_cancelled = self._has_returned = False
         self._releases_thread = not under_async_to_sync()  # there, the function runs in the thread of the caller
 
@@ -55,10 +63,14 @@ class AsyncStep:
             if (earlier_try := coordinator.step_tasks.get(step.key)) is not None:  # its caller was cancelled
                 await asyncio.wait([earlier_try])
                 coordinator.replay.reload_outcome(call)
-            if not step.recall():
-                await self._call_until_outcome()
-            await coordinator.take_turn(call)
-            return step.take()
+            try:
+                if not step.recall():
+                    await self._call_until_outcome()
+                await coordinator.take_turn(call)
+                return step.take()
+            finally:
+                for scope in self._timed_scopes:
+                    scope.plain_steps.discard(self)
 
     async def _call_until_outcome(self) -> None:
         step, coordinator = self._step, self._coordinator
@@ -90,6 +102,8 @@ class AsyncStep:
             await coordinator.reach_stopping_point(journal.stop_if_asked)
             if await coordinator.call_journal(journal.must_hand_back):
                 return False
+            if self._timed_scopes:
+                await self._enter_timed_scopes()
             failures_before, scope = coordinator.failure_count, Scope(coordinator.replay, step.key)
             journal.running.add(scope)
             task = coordinator.step_tasks[step.key] = coordinator.loop.create_task(self._call_and_record(scope))
@@ -106,6 +120,15 @@ class AsyncStep:
         if error is not None:
             raise error
         return True
+
+    async def _enter_timed_scopes(self) -> None:
+        """Keep the timeouts of outer steps from abandoning a plain function, and start nothing after one has passed."""
+        if any(scope.is_expiring for scope in self._timed_scopes):
+            for scope in self._timed_scopes:
+                scope.plain_steps.discard(self)
+            await asyncio.Event().wait()  # until the outer step is cancelled
+        for scope in () if self._is_coroutine else self._timed_scopes:
+            scope.plain_steps.add(self)
 
     async def _leave(self, task: asyncio.Task[Any], scope: Scope, *, sibling_failed: bool) -> None:
         """Handle the cancellation of the caller.
@@ -200,14 +223,18 @@ class AsyncStep:
 
     async def _await_in_time(self, awaitable: Any, scope: Scope, task: asyncio.Task[Any]) -> Any:
         """Cancel the function at its timeout. An ``asyncio.timeout`` here would be an unsafe form for its own calls."""
-        is_expired = False
+        loop, is_expired = self._coordinator.loop, False
 
-        def expire() -> None:
-            nonlocal is_expired
-            is_expired = scope.has_timed_out = True
-            task.cancel()
+        def expire(had_plain_steps: bool) -> None:
+            nonlocal is_expired, timer
+            scope.is_expiring = True
+            if scope.plain_steps or had_plain_steps:  # after the last of them, the function gets time to return
+                timer = loop.call_later(EXPIRY_POLL_INTERVAL, expire, bool(scope.plain_steps))
+            else:
+                is_expired = scope.has_timed_out = True
+                task.cancel()
 
-        timer = self._coordinator.loop.call_later(scope.ends_at - time.monotonic(), expire)
+        timer = loop.call_later(scope.ends_at - time.monotonic(), expire, False)
         try:
             result = await awaitable
         except asyncio.CancelledError:

@@ -345,7 +345,7 @@ class Coordinator:
         """Record the timers while the caller is blocked. They may be hidden when it handles its cancellation."""
         if (caller := self._open_calls.get(call)) is not None:
             caller.was_running.update({timer: is_running(timer) for timer in timers_around(caller.task)})
-            if any(is_started and timer.when() is not None for timer, is_started in caller.was_running.items()):
+            if any(timer.when() is not None for timer in caller.was_running):
                 self._unsafe_forms.report_timer(call)
             elif is_in_race(caller.task, self._handler_task()):
                 self._unsafe_forms.report_race(call)
@@ -394,11 +394,13 @@ class Coordinator:
             # The first search misses later timers, and a wait_for of Python 3.11 that expires as the call begins.
             for timer in timers_around(caller.task):
                 caller.was_running.setdefault(timer, False)
+            if (timer_position := position_of_expired(caller.was_running)) is not None:
+                self._unsafe_forms.report_timer(call)
             has_other_cause = self.failure_count > caller.failure_count or self._raising_tasks
             if not (has_other_cause or call.scope.has_timed_out or self._may_be_stopping()):
                 call.scope.cancelled_call = call
             delay = round(self.loop.time() - caller.began_at, 3)
-            self.replay.cancel(call, Failure.cancellation(delay, position_of_expired(caller.was_running)))
+            self.replay.cancel(call, Failure.cancellation(delay, timer_position))
 
     async def repeat_cancellation(self, call: Call) -> None:
         """Wait for the handler to cancel a call as it did in an earlier run. Return if the call is to be made."""

@@ -37,7 +37,7 @@ from taskmq.transport.checkpoints import Sent, checkpoints_of, is_remote, joinin
 from taskmq.transport.traits import traits_of
 
 _send_numbers = count()
-"""Orders the messages that this process sends within one tick of the clock, which stands still in a sandbox."""
+"""Orders the messages that this process sends within one tick of the clock, which does not advance in a sandbox."""
 
 
 class Outgoing(NamedTuple):

@@ -33,7 +33,7 @@ class Positions:
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
         self._uncommitted_cursors: dict[str, list[tuple[Entry, Callable[[], bool]]]] = {}
-        """For each cursor, the values set in transactions, each with such a function."""
+        """For each cursor, the values set in transactions, each with a function that says whether that is open."""
         self._cursor_marks: dict[str, str] = {}
         """The marks (streams.py) of the events that were emitted since a cursor last moved, with their cursors."""
         self._cursor_ranks: dict[str, int] = {}

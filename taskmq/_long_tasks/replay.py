@@ -60,13 +60,16 @@ class Scope:
     * ``pending``: Its ordered calls that have not returned.
     * ``ends_at``: When the timeout of the step's function passes, by ``time.monotonic``.
     * ``has_timed_out``: Whether the function has been told so, by its cancellation or by ``Context.cancelled``.
+    * ``is_expiring``: Whether a coroutine function is past its timeout, and is cancelled once ``plain_steps`` is empty.
+    * ``plain_steps``: The inner steps of a coroutine function that have called a plain function and not returned.
     * ``cancelled_call``: A call that its own code has cancelled (unsafe_forms.py).
     """
 
     def __init__(self, replay: Replay, name: str) -> None:
         self.replay = replay
         self.name = name
-        self.is_over = self.has_timed_out = False
+        self.is_over = self.has_timed_out = self.is_expiring = False
+        self.plain_steps: set[object] = set()
         self.ends_at = math.inf
         self.cancelled_call: Call | None = None
         self.keys: set[str] = set()

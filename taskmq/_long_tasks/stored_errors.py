@@ -2,7 +2,7 @@
 
 A class is looked up among those that are already loaded, and none of its Python code runs to rebuild the exception. A
 value that is not a JSON scalar is stored as a list, whose first item names its kind. A value with an encrypted part is
-encrypted as a whole. Of a request, only the method and the URL without credentials are stored.
+encrypted as a whole. Of a request, only the method and the URL without its user and query are stored.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from taskmq._long_tasks.journal import Journal
 from taskmq._long_tasks.replay import Call, Scope
 from taskmq.errors import InvalidArgument
 
-_FIRST_MESSAGE = "await task.await_first(NAME, messages=[…], children=[…], timeout=…)"
+_AWAIT_FIRST_EXAMPLE = "await task.await_first(NAME, messages=[…], children=[…], timeout=…)"
 
 
 class UnsafeForms:
@@ -26,20 +26,21 @@ class UnsafeForms:
 
     def report_timer(self, call: Call) -> None:
         """Report an ``asyncio.timeout`` or ``wait_for`` around a call."""
-        self._report(f"an asyncio timeout surrounds {call}", _with_timeout(call))
+        self._report(f"an asyncio timeout surrounds {call}", _timeout_advice(call))
 
     def report_race(self, call: Call) -> None:
         """Report an ``asyncio.wait`` that may return before a call does."""
-        fix = f"use {_FIRST_MESSAGE}"
+        fix = f"use {_AWAIT_FIRST_EXAMPLE}"
         if call.key.startswith(STEP):
-            fix = f"gather the steps and {_with_timeout(call)}, or spawn children and {fix}"
+            fix = f"gather the steps and {_timeout_advice(call)}, or spawn children and {fix}"
         self._report(f"asyncio.wait may return before {call} does", fix)
 
     def check_new_call(self, scope: Scope, key: str) -> None:
         """Report a call that follows a cancellation by the same code. Raise Aborted if that is an error."""
         if (call := scope.cancelled_call) is not None and self._journal.get(key) is None:
             self._report(
-                f"the handler has cancelled {call} and continued", f"{_with_timeout(call)}, or use {_FIRST_MESSAGE}"
+                f"the handler has cancelled {call} and continued",
+                f"{_timeout_advice(call)}, or use {_AWAIT_FIRST_EXAMPLE}",
             )
             self._journal.check_active()
 
@@ -55,7 +56,7 @@ class UnsafeForms:
             self._journal.warn(text)
 
 
-def _with_timeout(call: Call) -> str:
+def _timeout_advice(call: Call) -> str:
     if call.key.startswith(STEP):
         return f"write await task.using(timeout=…).acheckpoint({name_of(call.key)!r}, …)"
     return "pass timeout= to each wait for messages or children"

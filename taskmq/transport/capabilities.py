@@ -25,5 +25,10 @@ def with_all_features(*, durable: bool, shared: bool) -> Capabilities:
 
 
 def builtin_capabilities(*, durable: bool, shared: bool) -> Capabilities:
+    """Return the capabilities of version 1.2. Its stores call this function, so it must not gain a later feature."""
+    return replace(with_all_features(durable=durable, shared=shared), fairness=True, customers=True)
+
+
+def current_capabilities(*, durable: bool, shared: bool) -> Capabilities:
     """Return the capabilities of a store that is part of taskmq, and so has every feature of this version."""
-    return replace(with_all_features(durable=durable, shared=shared), fairness=True, customers=True, shares=True)
+    return replace(builtin_capabilities(durable=durable, shared=shared), shares=True)

@@ -93,9 +93,9 @@ def earlier_workers(workers: Sequence[WorkerInfo]) -> list[str]:
 
 
 def for_live_workers(store: Store, messages: Sequence[Message]) -> list[Message]:
-    """Return the messages, without their customers while a worker is alive that would not continue their orders."""
-    has_customers = store.capabilities.customers and any(message.customer is not None for message in messages)
-    if not has_customers or not _has_earlier_workers(store):
+    """Return the messages, without their customers if the store or a live worker would not continue their orders."""
+    has_customers = any(message.customer is not None for message in messages)
+    if not has_customers or (store.capabilities.customers and not _has_earlier_workers(store)):
         return list(messages)
     return [replace(message, customer=None, same=message.same + message.customer_digests()) for message in messages]
 

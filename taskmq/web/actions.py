@@ -75,17 +75,19 @@ def _limit_paused(paused: bool) -> Do:
 
 
 def _configure_partition(context: PageContext, form: Mapping[str, str]) -> bool:
-    """Change a partition's weight, and those of its other settings that the form has.
+    """Override those settings of a partition that the form has changed.
 
     An empty ``max_running`` removes the maximum. An empty rate keeps the rate, and "none" removes it.
     """
-    settings: dict[str, Any] = {"weight": number_of(form.get("weight", "").strip(), "the weight", 1, MAX_WEIGHT)}
-    if "max_running" in form:
+    settings: dict[str, Any] = {}
+    if form.get("weight", "") != form.get("was_weight"):
+        settings["weight"] = number_of(form.get("weight", "").strip(), "the weight", 1, MAX_WEIGHT)
+    if "max_running" in form and form["max_running"] != form.get("was_max_running"):
         text = form["max_running"].strip()
         settings["max_running"] = number_of(text, "the maximum of running tasks", 1, MAX_COUNT) if text else None
     if rate := form.get("rate", "").strip():
         settings["rate"] = None if rate == "none" else rate
-    return context.app.partition(context.queue(_queue(form)).name, _code(form)).configure(**settings)
+    return not settings or context.app.partition(context.queue(_queue(form)).name, _code(form)).configure(**settings)
 
 
 def _reset_partition(context: PageContext, form: Mapping[str, str]) -> bool:

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import subprocess
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
 from types import SimpleNamespace
 
@@ -119,6 +120,30 @@ def test_no_fallback_overlaps_or_repeats_a_plain_function(app, is_async, pay, ex
     assert events == expected
 
 
+@pytest.mark.parametrize(("names", "expected"), [("a", ["paid"]), ("ab", ["paid", "fallback"])])
+def test_timeout_waits_for_an_inner_plain_function_and_starts_no_other(app, names, expected):
+    events = []
+
+    def pay() -> None:
+        time.sleep(1)
+        events.append("paid")
+
+    async def outer() -> None:
+        for name in names:
+            await current().acheckpoint(name, pay)
+
+    @app.task
+    async def order() -> None:
+        try:
+            await current().using(timeout=0.5).acheckpoint("first", outer)
+        except TimeoutError:
+            await current().acheckpoint("second", events.append, "fallback")
+
+    with Sandbox(app):
+        order.enqueue().result()
+    assert events == expected
+
+
 def test_timeout_replays_the_cancellation_of_the_asyncio_timer_that_it_replaces():
     app, calls, deployments = App("memory://"), [], []
 
@@ -176,6 +201,7 @@ def test_first_message_to_arrive_wins_and_the_other_stays_available(app, is_asyn
         tasks.run()
         assert handle.status().waiting_for == ["approve", "withdraw"]
         assert "waits for message 'approve'" in app.why(handle.id)
+        assert "also waits for message 'withdraw'" in app.why(handle.id)
         for name in names:
             handle.send(name, name.upper())
         tasks.run("25h")
@@ -308,6 +334,12 @@ async def _timeout() -> None:
         await _step()
 
 
+async def _overdue_timeout() -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(0):
+            await current().acheckpoint("first", hang, [])
+
+
 async def _wait_for() -> None:
     await asyncio.wait_for(current().asleep("first", 1), 100)
 
@@ -327,7 +359,7 @@ async def _cancellation() -> None:
     await asyncio.wait([listener])
 
 
-@pytest.mark.parametrize("form", [_timeout, _wait_for, _race, _wait_with_timeout, _cancellation])
+@pytest.mark.parametrize("form", [_timeout, _overdue_timeout, _wait_for, _race, _wait_with_timeout, _cancellation])
 def test_unsafe_form_is_a_warning_and_with_the_newest_defaults_an_error(app, form, caplog):
     calls = []
 

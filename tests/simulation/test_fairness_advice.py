@@ -59,6 +59,14 @@ def test_doctor_warns_that_aging_without_share_ignores_customers(share: str | No
     assert sum("aging" in text for text in _findings(shop, "fairness")) == count
 
 
+def test_order_whose_handler_is_unknown_is_not_reported_as_a_retry() -> None:
+    shop = Shop()
+    shop.app.ref("newer").using(partition="acme", ordered_by="order").enqueue()
+    with shop.workers(1):
+        time.sleep(30)
+        assert (len(_findings(shop, "handlers")), _findings(shop, "partitions")) == (1, [])
+
+
 def test_why_names_the_priority_of_a_started_head() -> None:
     app = App("memory://")
 

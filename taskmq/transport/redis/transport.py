@@ -58,7 +58,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.capabilities import builtin_capabilities
+from taskmq.transport.capabilities import current_capabilities
 from taskmq.transport.group_commit import Group, GroupCall
 from taskmq.transport.queue_config import config_drift
 from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
@@ -104,7 +104,7 @@ class RedisTransport(
     """A store in Redis or Valkey."""
 
     name = "redis"
-    capabilities = builtin_capabilities(durable=True, shared=True)
+    capabilities = current_capabilities(durable=True, shared=True)
     limitations: Mapping[str, str] = {}
 
     max_batch_bytes = 4 << 20

@@ -38,7 +38,7 @@ def partitions(context: PageContext) -> Page:
     by_name = queue.partitions <= MAX_LISTED_BY_NAME or "by" in parameters
     cursor = None
     if text:
-        listed = [] if "from" in parameters else _find_exact(context, name, check_code(text))
+        listed = [] if "from" in parameters else _find_by_name(context, name, check_code(text))
         if by_name:
             listed, cursor = _search(context, name, check_code(text), parameters.get("from"), listed)
     else:
@@ -72,7 +72,7 @@ def _matches(text: str, code: str) -> bool:
     return text.casefold() in code.casefold()
 
 
-def _find_exact(context: PageContext, queue: str, text: str) -> list[PartitionInfo]:
+def _find_by_name(context: PageContext, queue: str, text: str) -> list[PartitionInfo]:
     """Return the partitions with exactly this name, and the customers of stopped orders whose names contain it."""
     store, codes = context.store, [code for code in (f"!{text}", text) if len(code.encode()) <= MAX_CODE_BYTES]
     stopped = store.partitions(queue, stopped=True, limit=MAX_PAGE_SIZE) if store.capabilities.customers else []
@@ -118,6 +118,5 @@ def _page_by_name(context: PageContext, queue: str, after: str | None) -> tuple[
             return listed, listed[-1].code
         after = None
     orders = [info for info in context.store.partitions(queue, after=after, limit=PAGE_SIZE) if info.code <= LAST_ORDER]
-    return listed + [info for info in orders if info.customer is None], orders[-1].code if len(
-        orders
-    ) == PAGE_SIZE else None
+    cursor = orders[-1].code if len(orders) == PAGE_SIZE else None
+    return listed + [info for info in orders if info.customer is None], cursor

@@ -29,7 +29,7 @@ def search(context: PageContext) -> Response:
     if text and text.isprintable() and len(text.encode()) <= MAX_CODE_BYTES:
         for queue in [queue.name for queue in context.snapshot.queues if queue.partitions][:MAX_QUEUES]:
             with suppress(ConfigError):
-                for code in (text, f"!{text}")[: 1 + (len(text.encode()) < MAX_CODE_BYTES)]:
+                for code in (code for code in (text, f"!{text}") if len(code.encode()) <= MAX_CODE_BYTES):
                     if find_partition(store, queue, code):
                         return redirect(context.url("/partitions", queue=queue, code=code))
     return redirect(context.url("/tasks", q=text))

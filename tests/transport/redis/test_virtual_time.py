@@ -11,6 +11,7 @@ import pytest
 
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Retry
+from taskmq.queue import QueueConfig
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement, Store
 from taskmq.transport.redis.keys import Keys
@@ -124,6 +125,14 @@ def test_rebase_preserves_claim_order(stores: StorePair, seed: int) -> None:
             highest = max(highest, stores.v())
             stores.tidy()
     assert highest > LIMIT
+    assert stores.v() < LIMIT
+
+
+def test_clocks_of_an_aging_queue_with_turns_are_rebased(stores: StorePair) -> None:
+    stores.redis.configure_queues({"q": QueueConfig(order="aging", share="starts")})
+    stores.publish("c", "d")
+    stores.move(LIMIT)
+    stores.tidy()
     assert stores.v() < LIMIT
 
 

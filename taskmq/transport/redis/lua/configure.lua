@@ -84,7 +84,7 @@ end
 local function change_turns(queue, settings)
   if queue.share == 'time' and settings.share ~= 'time' then time_share.reset(queue) end
   if settings.aging ~= queue.aging then reorder(queue, settings.aging) end
-  if queue.aging == 0 or not queue.share == not settings.share then return end
+  if queue.aging == 0 or (not queue.share) == (not settings.share) then return end
   queue.share = settings.share or false
   Clocks.renew_turns(queue, '-inf', '-1')
 end

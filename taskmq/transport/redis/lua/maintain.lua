@@ -85,7 +85,7 @@ if slot_name then
     write('ZREM', shared_prefix .. 'moved', moved[i])
   end
 end
-if queue.aging == 0 and Clocks.of_queue(queue):is_near_end() then rebase_clocks(queue) end
+if Clocks.are_used(queue) and Clocks.of_queue(queue):is_near_end() then rebase_clocks(queue) end
 commit()
 has_more = has_more or more_reaped or reaped >= maximum or more_expired or more_done or #ids == BATCH
 return {promoted, reaped, expired, deleted_count, has_more and 1 or 0}

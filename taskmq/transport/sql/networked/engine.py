@@ -23,7 +23,7 @@ from taskmq._utils.clock import Clock
 from taskmq._utils.randomness import system_random
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
 from taskmq.transport.base import Finding, Reserve, Reserved, Wait
-from taskmq.transport.capabilities import builtin_capabilities
+from taskmq.transport.capabilities import current_capabilities
 from taskmq.transport.reconnect import RESTART_TIMEOUT, KeyInUse, RecoverableConfigError, retry_while_unreachable
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Notice
@@ -74,7 +74,7 @@ class ServerEngine(ABC, Generic[C]):
     """
 
     name: str
-    capabilities = builtin_capabilities(durable=True, shared=True)
+    capabilities = current_capabilities(durable=True, shared=True)
     batch: ClassVar[int] = SHARED_BATCH
     publishes_unlocked: ClassVar[bool] = True
     has_fast_statements: ClassVar[bool] = False

@@ -58,7 +58,9 @@ class Floods:
     def is_overloaded(self, name: str, now: Callable[[], int]) -> bool:
         """Return whether a recent claim has found this queue overloaded."""
         flood = self.by_queue.get(name)
-        return flood is not None and flood.found_at + MAX_CLAIM_DELAY <= flood.seen_at > now() - MAX_CLAIM_DELAY
+        if flood is None or flood.seen_at < flood.found_at + MAX_CLAIM_DELAY:
+            return False
+        return now() < flood.seen_at + MAX_CLAIM_DELAY
 
     def delays_claim(self, queue_state: QueueState, now: int) -> bool:
         """Return whether a claim must promote another batch of this queue before it takes tasks."""

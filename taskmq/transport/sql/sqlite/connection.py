@@ -22,7 +22,7 @@ from taskmq._utils.paths import absolute_path
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, TransportError
 from taskmq.transport.base import Finding, Reserve, Reserved, Wait
-from taskmq.transport.capabilities import builtin_capabilities
+from taskmq.transport.capabilities import current_capabilities
 from taskmq.transport.sql.constants import (
     ADDED_COLUMNS,
     ADDED_INDEXES,
@@ -103,7 +103,7 @@ class SqliteEngine:
     batch = BATCH
     publishes_unlocked = has_fast_statements = False
     restart = 0.0
-    capabilities = builtin_capabilities(durable=True, shared=True)
+    capabilities = current_capabilities(durable=True, shared=True)
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None = None) -> None:
         if sqlite3.sqlite_version_info < MIN_SQLITE_VERSION:
