@@ -87,3 +87,25 @@ def test_enqueued_task_inherits_the_customer_from_1_3_on(defaults: Any, parent_o
     }
     inherited = dict.fromkeys(("plain", "keyed", "ordered", "debounced", "step"), "acme" if defaults == "1.3" else None)
     assert customers == {**inherited, "removed": None, "call": "call", "handler": "handler"}
+
+
+def test_settings_of_an_operator_or_of_another_queue_are_not_inherited() -> None:
+    app = App("memory://", defaults="1.3")
+    row = app.task(name="row")(lambda: None)
+
+    @app.task(partition=Partition("acme", weight=3))
+    def parent(queue: str) -> None:
+        row.using(queue=queue).enqueue()
+        row.using(queue=queue).enqueue()
+        app.queue(queue).pause()
+
+    with Sandbox(app) as sandbox:
+        parent.enqueue("other")
+        sandbox.run()
+        assert app.partition("other", "acme").info().weight == 1
+        customer = app.partition("default", "acme")
+        parent.enqueue("default")
+        customer.configure(weight=9, rate="5/m")
+        sandbox.run()
+        customer.reset()
+        assert (customer.info().weight, customer.info().rate) == (3, None)

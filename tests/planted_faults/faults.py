@@ -339,6 +339,30 @@ FAULTS = {
         "retry_at = fits_at",
         tests("transport/test_idle_keys.py", "starves"),
     ),
+    "fairness: an urgent task costs its partition its turn": PlantedFault(
+        "policy/partition_fairness.py",
+        "tag = min(tag, places.pop(priority, tag))",
+        "places.pop(priority, None)",
+        tests("conformance/test_memory.py", "urgent_tasks_cost_their_partition_no_turn"),
+    ),
+    "fairness: a granted task waits behind its partition's backlog": PlantedFault(
+        "policy/granted_tasks.py",
+        "pending = [key for key in self._granted if not checks.hides(key)]",
+        "pending = []",
+        tests("conformance/test_memory.py", "unrelated_backlog"),
+    ),
+    "fairness: a partition's backlog is parked again after each block": PlantedFault(
+        "policy/claim.py",
+        "self.parking_room = usage.parking_tokens(rate, now)",
+        "self.parking_room = None",
+        tests("simulation/test_partition_rate.py", "parked_at_most_twice"),
+    ),
+    "long tasks: the first listed message wins": PlantedFault(
+        "_long_tasks/first_wait.py",
+        "return arrival.time, arrival.rank",
+        "return 0, 0",
+        tests("handlers/test_replay_rule.py", "safe_forms"),
+    ),
     "a hidden partition gets turns at a key": PlantedFault(
         "policy/key_line.py",
         " and not front.is_hidden(list_id, is_own)",

@@ -3,7 +3,7 @@
 import json
 import sys
 
-from taskmq import App, Limit
+from taskmq import App, Limit, Partition, QueueConfig
 from taskmq.outcome import Ack
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement
@@ -20,6 +20,15 @@ if __name__ == "__main__":
             message = task.using(queue=queue, partition=partition, priority=priority, limit=Limit(**limit)).message()
             store.publish(Publish(messages=[message]))
             ids = [message.id]
+        elif operation == "enqueue_in_order":
+            customer, order, rate = arguments
+            partition = Partition(customer, rate=rate) if rate else customer
+            message = task.using(queue="a", partition=partition, ordered_by=order).message()
+            store.publish(Publish(messages=[message]))
+            ids = [message.id]
+        elif operation == "share":
+            store.configure_queues({"a": QueueConfig(order=arguments[0], share="time")})
+            ids = []
         elif operation == "claim":
             claimed = store.reserve(Reserve(queues=arguments, limit=3, worker="worker", lease=10**10)).deliveries
             deliveries += claimed

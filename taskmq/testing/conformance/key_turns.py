@@ -225,9 +225,9 @@ def partition_saves_no_turns_while_its_handler_has_no_worker(kit: Kit) -> None:
 def _park_two_partitions(kit: Kit, *, has_new_head: bool) -> None:
     """Park three tasks of partition ``a`` and then of ``b``, and free the key's slot."""
     occupy(kit, ONE_SLOT)
-    if has_new_head:
-        kit.publish("head", handler="new", partition="a")
     kit.publish(*names("a", 3), partition="a", limit=ONE_SLOT)
+    if has_new_head:
+        kit.publish("head", handler="new", partition="a", priority=1)
     kit.publish(*names("b", 3), partition="b", limit=ONE_SLOT)
     kit.ack("running")
 
