@@ -34,7 +34,7 @@ class Traits:
     max_page_size: int | None = None
     """The number of tasks that one listing returns at most, if that is below ``MAX_PAGE_SIZE``."""
 
-    # ── single methods, which are None in a store that lacks them ──
+    # ── single methods, with None for a store that lacks one ──
 
     message_bytes: Callable[[Message], int] | None = None
     """Returns the size with which a message counts towards ``max_batch_bytes``."""

@@ -232,7 +232,7 @@ def test_children_win_in_the_order_in_which_they_finish(app):
         return hours
 
     @app.task
-    def parcel() -> list:
+    def compare() -> list:
         task, offers = current(), []
         children = [task.spawn(f"quote-{hours}", quote.message(hours)) for hours in (3, 9, 1, 2)]
         for number in range(4):
@@ -247,7 +247,7 @@ def test_children_win_in_the_order_in_which_they_finish(app):
         return offers
 
     with Sandbox(app) as tasks:
-        handle = parcel.enqueue()
+        handle = compare.enqueue()
         tasks.run("4h", raise_errors=False)
         assert sorted(handle.status().waiting_for) == ["quote-9", "stop"]
         handle.send("stop", True)

@@ -21,7 +21,7 @@ def _run_tasks(kit: Kit, count: int) -> list[str]:
     return started
 
 
-def _shares_beside_urgent_tasks(kit: Kit, max_running: int | None) -> Counter[str]:
+def _shares_with_urgent_tasks(kit: Kit, max_running: int | None) -> Counter[str]:
     """Run four backlogs for ten rounds, while partition ``a`` gets an urgent task more often than a turn."""
     for code in "abcd":
         kit.publish(*names(code, 12), partition=code, most=max_running)
@@ -35,13 +35,13 @@ def _shares_beside_urgent_tasks(kit: Kit, max_running: int | None) -> Counter[st
 @needs("shares")
 def urgent_tasks_cost_their_partition_no_turn(kit: Kit) -> None:
     """A partition keeps its place at each priority (§6)."""
-    assert _shares_beside_urgent_tasks(kit, None) == {"u": 20, "a": 10, "b": 10, "c": 10, "d": 10}
+    assert _shares_with_urgent_tasks(kit, None) == {"u": 20, "a": 10, "b": 10, "c": 10, "d": 10}
 
 
 @needs("shares")
 def urgent_tasks_that_fill_their_partition_cost_it_no_turn(kit: Kit) -> None:
     """A partition keeps its places while it is at its ``max_running`` (§6)."""
-    assert _shares_beside_urgent_tasks(kit, 1) == {"u": 20, "a": 10, "b": 10, "c": 10, "d": 10}
+    assert _shares_with_urgent_tasks(kit, 1) == {"u": 20, "a": 10, "b": 10, "c": 10, "d": 10}
 
 
 def _check_backlog_stops_no_key(kit: Kit, partition: str | None, *, backlog_delay: float | None) -> None:
