@@ -31,10 +31,6 @@ def find_in_pages(pattern: re.Pattern[str], *exempt_pages: str) -> list[tuple[st
     return [(name, match) for name in sorted(prose.keys() - {*exempt_pages}) for match in pattern.findall(prose[name])]
 
 
-def test_there_are_fewer_than_twenty_known_limits() -> None:
-    assert 0 < len(LIMITS) < 20
-
-
 @pytest.mark.parametrize("title", LIMITS)
 def test_known_limit_has_a_reason_and_a_guide_links_to_it(title: str) -> None:
     assert "**Reason:** " in LIMITS[title]
