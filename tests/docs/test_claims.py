@@ -83,7 +83,7 @@ def test_quoted_statements_are_in_the_manual() -> None:
 # ── retries ──
 
 
-@says("retries.md", "By default a task gets three attempts.")
+@says("retries.md", "Without that setting, a task gets three attempts.")
 @says("retries.md", "`Retry()` gives up within a few seconds.")
 @says("safe-handlers.md", "The task's id is the same in every attempt.")
 def test_default_retry_policy(app, sandbox, calls) -> None:
