@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import hashlib
+import threading
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import msgspec
 from msgspec.structs import replace
 
 from taskmq._handlers.ciphertext import Location
 from taskmq._long_tasks.entries import CURSOR, Entry, renewal_in
-from taskmq._long_tasks.runtime import enclosing_steps
-from taskmq._long_tasks.streams import mark_of
+from taskmq._long_tasks.runtime import Runtime, enclosing_steps
+from taskmq._long_tasks.streams import StreamWriter, mark_of
 from taskmq._long_tasks.transactions import ConnectionTransaction
-
-if TYPE_CHECKING:
-    from taskmq._long_tasks.journal import Journal
+from taskmq.message import Delivery
 
 MAX_CURSOR_REPLAYS = 1000
 """How often a test replays one task after it has moved a cursor."""
@@ -27,10 +26,31 @@ _last_ended_call: ContextVar[tuple[int, str, msgspec.Raw | None]] = ContextVar("
 """The id of a ``Positions``, the key of its last call that has ended in this context, and a cursor's position."""
 
 
+class _Journal(Protocol):
+    """The part of ``Journal`` that ``Positions`` uses."""
+
+    runtime: Runtime
+    delivery: Delivery
+    stream: StreamWriter
+    lock: threading.RLock
+    running: set[object]
+    has_progressed: bool
+    last_failure_id: str
+
+    @property
+    def last_position(self) -> int: ...
+    def load(self) -> dict[str, str]: ...
+    def get(self, key: str) -> Entry | None: ...
+    def entries(self, prefix: str) -> dict[str, Entry]: ...
+    def defer(self, key: str, entry: Entry) -> None: ...
+    def note_progress(self, initial_cursors: str | None) -> None: ...
+    def flush_in_background(self) -> None: ...
+
+
 class Positions:
     """The cursors of one attempt, and the marks (streams.py) by which later runs recognize its events."""
 
-    def __init__(self, journal: Journal) -> None:
+    def __init__(self, journal: _Journal) -> None:
         self._journal = journal
         self._uncommitted_cursors: dict[str, list[tuple[Entry, Callable[[], bool]]]] = {}
         """For each cursor, the values set in transactions, each with a function that says whether that is open."""

@@ -38,7 +38,7 @@ def command(target: Target, as_json: bool) -> int:
     require_store(target)
     findings = [
         replace(finding, text=with_program_name(finding.text), fix=with_program_name(finding.fix))
-        for finding in _examine(target)
+        for finding in _examine(target, shows_hint=not as_json)
     ]
     if as_json:
         for finding in findings:
@@ -50,7 +50,7 @@ def command(target: Target, as_json: bool) -> int:
     return FAILED if any(finding.level == "error" for finding in findings) else OK
 
 
-def _examine(target: Target) -> list[Finding]:
+def _examine(target: Target, *, shows_hint: bool) -> list[Finding]:
     try:
         app = open_app(target)
     except ConfigError as error:  # report an invalid URL or a failed import as a finding
@@ -58,6 +58,6 @@ def _examine(target: Target) -> list[Finding]:
 
         return [unusable(error)]
     with closing(app):
-        if app.handlers and app.config._defaults is STANDARD:
+        if shows_hint and app.handlers and app.config._defaults is STANDARD:
             echo(_DEFAULTS_HINT, err=True)
         return app.doctor()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from click.testing import CliRunner
 
@@ -18,6 +20,7 @@ REJECTED = [
     f"queue configure default --aging-step {HUGE}",
     f"schedule next s --count {HUGE}",
 ]
+AGE = re.compile(r"\t[\d.]+m?s\t")
 
 
 @pytest.fixture
@@ -31,7 +34,7 @@ def run(tmp_path):
 @pytest.mark.parametrize("command", LISTINGS)
 def test_huge_limit_lists_everything(run, command):
     result = run(f"{command} --limit {HUGE}")
-    assert (result.exit_code, result.output) == (0, run(command).output)
+    assert (result.exit_code, AGE.sub("", result.output)) == (0, AGE.sub("", run(command).output))
 
 
 @pytest.mark.parametrize("command", REJECTED)

@@ -32,6 +32,7 @@ def test_every_check_is_on_the_page() -> None:
     assert {name for name, _ in documented} == {fault.check for fault in FAULTS} | {
         "bookmarks",
         "queue-lock",
+        "fairness",
         "journal",
         "max-running",
         "orders",

@@ -65,7 +65,7 @@ def hidden_head_of_a_parallel_partition_is_passed_over(patch: pytest.MonkeyPatch
         view: claim.Queue = original(store, queue, gate, now)
         flows = iter(
             [
-                store._partition_view(partition, gate.runs)
+                store._partition_view(partition, gate, gate.runs, now)
                 for partition in queue.partitions.values()
                 if partition.eligible()
             ]

@@ -88,7 +88,7 @@ def _as_worker(session: SessionRecord) -> WorkerInfo:
     return WorkerInfo(
         id=session.worker_id, host="", pid=0, queues=["*"], pool="server", concurrency=session.info["capacity"],
         version="", started_at=session.connected_at, handlers=[name for name, _ in pairs],
-        handler_versions=list(versions),
+        handler_versions=tuple(versions),
     )  # fmt: skip
 
 

@@ -489,7 +489,7 @@ class Hub:
             started_at=self._started_at,
             handlers=sorted(handlers | {ROOT}) if handlers else [],  # the server advances its workers' workflows
             excluded=None if handlers else (),  # push delivery claims every task
-            handler_versions=sorted(set[tuple[str, str]]().union(*(session.capabilities for session in sessions))),
+            handler_versions=tuple(sorted({version for session in sessions for version in session.capabilities})),
             running=sum(claimed_task.started for session in sessions for claimed_task in session.held.values()),
             held=sum(len(session.held) for session in sessions),
             clock=time.time_ns() // 1000,

@@ -131,7 +131,7 @@ PATHS = {
     "fast": (("if reply then\n", "if reply then\n    redis.call('HINCRBY', 'taken', name, '1')\n"),),
     "general": (
         ("fast_path[name] and fast_path[name](ARGV)", "nil"),
-        ("(kind == 'A' or kind == 'a') and ack_as_text(", "false and ack_as_text("),
+        ("outcome.action == 'ack' and ack_as_text(", "false and ack_as_text("),
     ),
 }
 """How the library is changed: to count the calls that take the fast path, or to have none."""
