@@ -2,7 +2,7 @@
 
 python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rounds N]
 
-The parts are customers, backlog, overload, idle and peers. MILLISECONDS is the measured time of each run. With
+The parts are customers, backlog, overload, idle, peers and share. MILLISECONDS is the measured time of each run. With
 ``--against``, that git revision runs too. The ratio in a row that names a revision or a library is the working tree's
 figure divided by that row's.
 """
@@ -28,6 +28,8 @@ from bench.stores import STORES, new_url, read_words, redis_of, server_of
 FOLDER = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")
 PARTS = ("customers", "backlog", "overload", "idle", "peers")
+EXTRA_PARTS = ("share",)
+"""The parts that run only if they are named."""
 MEASURES: dict[str, tuple[str, Format]] = {
     "throughput": ("throughput", rate),
     "enqueue_time": ("enqueue", duration),
@@ -87,7 +89,7 @@ class Benchmark:
 
     def run(self, program: Program, fleet: Fleet) -> Figures:
         """Run one fleet on an empty store."""
-        url = new_url(self.store) if program in self.programs else peer_url(self.store)
+        url = new_url(self.store) if program.command == self.programs[0].command else peer_url(self.store)
         return run_fleet(program, url, fleet, self.seconds)
 
     def alternate(self, sides: Sequence[tuple[Program, Fleet]]) -> list[Runs]:
@@ -119,6 +121,13 @@ class Benchmark:
             self.report("customers, relative to plain tasks: {}", field, own_runs, (own_runs, plain_runs))
             for program, runs in zip(self.programs[1:], other_runs, strict=True):
                 self.report(f"customers: {{}}, {program.name}", field, runs, (own_runs, runs))
+
+    def measure_share(self) -> None:
+        """Compare the customers of a queue that shares time with those of one that does not."""
+        program = self.programs[0]
+        environment = {**program.environment, "TASKMQ_QUEUE": '{"default": {"share": "time"}}'}
+        runs, sharing_runs = self.alternate([(program, Fleet()), (program._replace(environment=environment), Fleet())])
+        self.report('share="time", relative to without: {}', "throughput", sharing_runs, (sharing_runs, runs))
 
     def measure_backlog(self) -> None:
         """Measure few and many workers on a backlog, across a slower network."""
@@ -171,8 +180,8 @@ def main() -> None:
     parser.add_argument("--against", metavar="REV", help="a commit to compare this tree with")
     parser.add_argument("--rounds", type=int, default=1)
     arguments = parser.parse_args()
-    parts = [word for word in arguments.words if word in PARTS] or PARTS
-    stores, milliseconds = read_words([word for word in arguments.words if word not in PARTS], 5000, STORES)
+    parts = [word for word in arguments.words if word in PARTS + EXTRA_PARTS] or PARTS
+    stores, milliseconds = read_words([word for word in arguments.words if word not in parts], 5000, STORES)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the running fleet is stopped too
     with ExitStack() as stack:
         programs = [taskmq_program("taskmq", FOLDER.parent.parent)]
