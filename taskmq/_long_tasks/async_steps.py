@@ -224,6 +224,7 @@ class AsyncStep:
     async def _await_in_time(self, awaitable: Any, scope: Scope, task: asyncio.Task[Any]) -> Any:
         """Cancel the function at its timeout. An ``asyncio.timeout`` here would be an unsafe form for its own calls."""
         loop, is_expired = self._coordinator.loop, False
+        timer: asyncio.TimerHandle
 
         def expire(had_plain_steps: bool) -> None:
             nonlocal is_expired, timer
