@@ -539,12 +539,12 @@ def _awaited_checkpoint(checkpoints: Sequence[Checkpoint]) -> Checkpoint | None:
 
 def _other_waits(checkpoints: Sequence[Checkpoint], first: Checkpoint) -> str:
     """Return a clause that names the other messages and children that would wake a task which waits for a message."""
-    others = [item for item in checkpoints if item.waiting and item is not first]
-    if not any(item.kind == "receive" for item in (first, *others)):
+    other_waits = [item for item in checkpoints if item.waiting and item is not first]
+    if not any(item.kind == "receive" for item in (first, *other_waits)):
         return ""
     names = [
         f"topic {item.topic!r}" if item.topic else f"{'message' if item.kind == 'receive' else item.kind} {item.name!r}"
-        for item in others
+        for item in other_waits
     ]
     listed_names = [*names[:MAX_NAMED], "…"] if len(names) > MAX_NAMED else names
     return f"; it also waits for {', '.join(listed_names)}" if names else ""

@@ -131,7 +131,7 @@ class FirstWait(Wait):
         if first is not None and (remaining or first.time <= (entry.until or 0)):
             self._winner = first.name
         elif remaining:
-            return self._pending(list(keys), remaining)
+            return self._suspension(list(keys), remaining)
         return None
 
     def _arrived_messages(self, names_by_key: dict[str, str]) -> Iterator[_Arrival]:
@@ -151,7 +151,7 @@ class FirstWait(Wait):
             outcomes = enumerate(self._children.outcomes.values())
             return [_Arrival(item.finished_at, rank, item.id) for rank, item in outcomes if item.id in child_ids]
 
-    def _pending(self, message_keys: list[str], remaining: int) -> Pending:
+    def _suspension(self, message_keys: list[str], remaining: int) -> Pending:
         if not self._handles:
             return Pending((self.key, *message_keys), remaining)
         delay = remaining if records_endings(self.journal.open_store()) else min(remaining, MAX_RECHECK)
