@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from taskmq.transport.sql.transport import SqlTransport
 
 ADD_WORKER = "INSERT INTO taskmq_workers(id, namespace, info, expires_at) VALUES ('unlisted', :namespace, '{}', :until)"
+KEEP_WORKER_ON_MYSQL = "ON DUPLICATE KEY UPDATE id=id"
 REMOVE_WORKER = "DELETE FROM taskmq_workers WHERE id='unlisted' AND namespace=:namespace"
 
 
@@ -14,8 +15,9 @@ def add_live_worker(store):
     """Record a worker that never expires, and that ``workers()`` omits. Return the store."""
 
     def write(session):
-        session.execute(REMOVE_WORKER)
-        session.execute(ADD_WORKER, until=1 << 61)
+        # The child processes of a scenario call this at the same time.
+        on_conflict = "ON CONFLICT DO NOTHING" if session.dialect.supports_on_conflict else KEEP_WORKER_ON_MYSQL
+        session.execute(f"{ADD_WORKER} {on_conflict}", until=1 << 61)
 
     store._engine.write(write)
     return store
