@@ -1,4 +1,4 @@
-# PostgreSQL, a worker of examples/reports, the dashboard and a server. docs/deploy.md says how to use it.
+# PostgreSQL, a worker of examples/reports, the dashboard and a server. docs/operation/deploy.md says how to use it.
 x-taskmq: &taskmq
   build: {context: ., dockerfile: Containerfile}
   image: taskmq

@@ -1,4 +1,4 @@
-"""Benchmarks. ``make bench`` runs those in ``sections.py`` and writes ``docs/benchmarks.md``, which lists the others.
+"""Benchmarks. ``make bench`` runs those in ``sections.py`` and writes ``benchmarks.md``, which lists the others.
 
 Each script also runs by itself: ``python -m bench.worker redis 20000``. These are for work on taskmq itself:
 

@@ -1,6 +1,6 @@
 """Measure what one task with 100 bytes of arguments costs: bytes in the store, and CPU time in each process.
 
-``docs/capacity.md`` explains how to plan with these figures.
+``docs/operation/capacity.md`` explains how to plan with these figures.
 
 python -m bench.costs [STORE…] [TASKS]
 """

@@ -1,4 +1,4 @@
-"""Run the benchmarks of ``bench/sections.py``, and write ``docs/benchmarks.md`` and its chart.
+"""Run the benchmarks of ``bench/sections.py``, and write ``docs/reference/benchmarks.md`` and its chart.
 
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
 Omissions and failed commands are listed below the table. A run takes 25 to 60 minutes on two cores.
@@ -43,7 +43,7 @@ from tests.support.servers import binary
 from tests.support.sql_servers import programs
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGE, CHART = ROOT / "docs/benchmarks.md", ROOT / "docs/images/benchmarks.svg"
+PAGE, CHART = ROOT / "docs/reference/benchmarks.md", ROOT / "docs/images/benchmarks.svg"
 COMMAND_TIMEOUT = 900
 TRIAL_SIZE = 1000
 NEXT_HEADING = "\n## "
@@ -201,7 +201,7 @@ def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
     parts = [
         "# Benchmarks",
         summary(outputs[COMPARISON.title], outputs[REALISTIC.title]),
-        f"![Tasks per second of each library, for one worker and for single enqueues](images/{CHART.name})",
+        f"![Tasks per second of each library, for one worker and for single enqueues](../images/{CHART.name})",
         "## Method",
         METHOD.format(minutes=minutes, machine=machine(), versions=versions()),
         *(section_text(section, outputs[section.title]) for section in SECTIONS),

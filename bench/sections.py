@@ -1,4 +1,4 @@
-"""The text of ``docs/benchmarks.md``, and the commands that fill its tables."""
+"""The text of ``docs/reference/benchmarks.md``, and the commands that fill its tables."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ SECTIONS = (
     Section(
         "Ordered partitions",
         "A task in an ordered partition starts only after the previous task's outcome is stored. A "
-        "[batch handler](batches.md) takes up to 100 consecutive tasks per call.",
+        "[batch handler](../guides/batches.md) takes up to 100 consecutive tasks per call.",
         [*_each_store("ordered", 10_000, 3_000), *_each_store("batches", 5_000, 2_000)],
     ),
     Section(
@@ -96,8 +96,8 @@ SECTIONS = (
     ),
     Section(
         "Cost per task",
-        "[Capacity planning](capacity.md) uses these figures. SQLite runs in the calling process, whose CPU time "
-        "includes it.",
+        "[Capacity planning](../operation/capacity.md) uses these figures. SQLite runs in the calling process, "
+        "whose CPU time includes it.",
         _each_store("costs", 30_000, 10_000),
     ),
     Section(
@@ -130,7 +130,7 @@ run at {single[pgqueuer, PostgreSQL]} times pgqueuer's rate. They run at {single
 Redis, and on SQLite at {single[huey, SQLite]} times its rate, or {flushed[huey, SQLite]} times if both flush each \
 commit to disk. With such flushes, they run at {flushed[taskmq-py, SQLite]} times the rate of taskmq-py.
 
-To estimate what your own store sustains, see [Capacity planning](capacity.md)."""
+To estimate what your own store sustains, see [Capacity planning](../operation/capacity.md)."""
 """The page's introduction. Each placeholder is taskmq's figure divided by that of a library on a store."""
 
 METHOD = """\
@@ -155,7 +155,7 @@ LIMITS = """\
   ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
 * PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
 * PostgreSQL: a partition that always has a backlog, and a limit key with a rate or with waiting tasks, get slower
-  while [a transaction stays open](capacity.md#open-transactions).
+  while [a transaction stays open](../operation/capacity.md#open-transactions).
 * MariaDB plans every statement again and has no notifications, so an idle worker polls every 40 ms.
 * Redis: when hundreds of thousands of tasks become due together, single scripts block the server for up to 10 ms.
 * Redis with `?lua=off`: concurrent claims from one queue conflict, so several processes are no faster than one.

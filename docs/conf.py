@@ -30,7 +30,7 @@ autodoc_typehints = "description"
 autodoc_typehints_description_target = "documented"
 autodoc_member_order = "bysource"
 # These members were released without an underscore, so they keep working, but only taskmq itself needs them.
-_INTERNAL_MEMBERS = (Path(__file__).parent / "api/internal-members.txt").read_text().split()
+_INTERNAL_MEMBERS = (Path(__file__).parent / "reference/api/internal-members.txt").read_text().split()
 autodoc_default_options = {"exclude-members": ",".join(_INTERNAL_MEMBERS)}
 
 
@@ -45,9 +45,9 @@ def setup(app: Sphinx) -> None:
 
 def fill_in(app: Sphinx, page: str, source: list[str]) -> None:
     """Replace the placeholder comments of a page with generated text."""
-    if page == "commands":
+    if page == "reference/commands":
         source[0] = source[0].replace("<!-- commands -->", reference())
-    if page == "store":
+    if page == "development/store":
         for name, table in tables().items():
             source[0] = source[0].replace(f"<!-- {name} -->", table)
 

@@ -46,7 +46,7 @@ MODULES = [
     "taskmq.transport.registry",
     "taskmq.web",
 ]
-"""The modules whose ``__all__`` is public. docs/api.md has the same list."""
+"""The modules whose ``__all__`` is public. docs/reference/api.md has the same list."""
 
 
 def describe() -> list[str]:

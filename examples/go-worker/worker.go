@@ -1,4 +1,4 @@
-// A worker of a taskmq server, after docs/protocol.md.
+// A worker of a taskmq server, after docs/reference/protocol.md.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// A worker of a taskmq server, after docs/protocol.md. JSON.parse rounds integers beyond 2^53.
+// A worker of a taskmq server, after docs/reference/protocol.md. JSON.parse rounds integers beyond 2^53.
 import { setTimeout as sleep } from "node:timers/promises";
 import WebSocket from "ws";
 

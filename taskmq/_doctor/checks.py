@@ -90,7 +90,7 @@ def without_workers(facts: Facts) -> Iterator[Finding]:
             continue
         fix = f"start one: taskmq worker module:app --queues {queue.name}"
         if _SERVER_NAMESPACE.fullmatch(facts.config.namespace):
-            fix = "connect one to the server (docs/protocol.md): a worker on the database cannot run these tasks"
+            fix = "connect one to the server (protocol.md): a worker on the database cannot run these tasks"
         if queue.ready or queue.retrying:
             problem = f"{counted(queue.ready + queue.retrying, 'task waits', 'tasks wait')} in queue {queue.name}"
             yield _error("workers", f"{problem}, and no live worker subscribes to it", fix)
@@ -142,7 +142,7 @@ def misfits(facts: Facts) -> Iterator[Finding]:
                 f"worker {worker.id} on {worker.host} cannot call {name} with the arguments of some tasks, which "
                 f"wait for a worker that can: {error}",
                 "this is normal during a deployment; otherwise start a worker of the version that enqueued them, or "
-                "give the handler's new parameters defaults (docs/changing-handlers.md)",
+                "give the handler's new parameters defaults (docs/operation/changing-handlers.md)",
             )
 
 

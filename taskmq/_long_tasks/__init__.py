@@ -1,1 +1,1 @@
-"""Long tasks: checkpoints, cursors, waits, children and streams. docs/long-tasks.md states their replay rule."""
+"""Long tasks: checkpoints, cursors, waits, children and streams. docs/guides/long-tasks.md states their replay rule."""

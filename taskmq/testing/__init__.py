@@ -1,6 +1,6 @@
 """Testing utilities.
 
-To test a program that uses taskmq (docs/testing.md)::
+To test a program that uses taskmq (docs/guides/testing.md)::
 
     from taskmq.testing import Sandbox, running
 

@@ -19,15 +19,12 @@ DIFFERENCES = {
     "ids": {"id_version": (4, 7)},
     "unknown tasks": {"unknown_task": ("FAILURE", "PENDING")},
     # The comparison cannot observe the following. The tests of taskmq's behaviour are in the other files.
-    "crashes": {},
     "shutdown": {},
     "child processes": {},
     "`retry()`": {},
     "`rate_limit`": {},
     "outages": {},
     "transactions": {},
-    "schedules": {},
-    "django-celery-beat": {},
     "`revoke`": {},
     "`inspect`": {},
     "signals": {},
@@ -86,5 +83,5 @@ def test_observations_are_equal_or_listed(observations, name):
 
 
 def test_manual_has_a_row_for_each_difference():
-    section = (ROOT / "docs/celery.md").read_text().partition("## What differs")[2].partition("\n## ")[0]
+    section = (ROOT / "docs/guides/celery.md").read_text().partition("## What differs")[2].partition("\n## ")[0]
     assert sorted(re.findall(r"^\| (.+?) \|", section, re.MULTILINE)[1:]) == sorted(DIFFERENCES)

@@ -1,17 +1,15 @@
-"""Check the examples and tables in docs/operators.md and docs/troubleshooting.md."""
+"""Check the examples and tables in docs/operation/operators.md and docs/operation/troubleshooting.md."""
 
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 from taskmq._doctor import checks
 from taskmq.cli import errors, main
 from tests.cli.test_doctor import FAULTS
+from tests.docs.pages import PAGES
 
-PAGE = "".join(
-    (Path(__file__).parents[2] / "docs" / name).read_text() for name in ("operators.md", "troubleshooting.md")
-)
+PAGE = "".join(PAGES[name].read_text() for name in ("operators.md", "troubleshooting.md"))
 
 
 def section(title: str) -> str:

@@ -130,8 +130,8 @@ def test_every_scenario_family_is_collected() -> None:
 
 
 def test_conformance_page_names_existing_scenarios() -> None:
-    """Every rule in docs/conformance.md has scenarios, and each of them exists."""
-    page = (Path(__file__).parents[2] / "docs" / "conformance.md").read_text()
+    """Every rule in docs/development/conformance.md has scenarios, and each of them exists."""
+    page = (Path(__file__).parents[2] / "docs/development/conformance.md").read_text()
     rows = re.findall(
         r"^\| (?!---|rule)(.*) \| (.*) \|$", page.split("## Rules that are tested elsewhere")[0], re.MULTILINE
     )

@@ -13,6 +13,7 @@ from bench.page import PAGE, Cell, chart_text, ratios, run, section_text, summar
 from bench.realistic import VARIANTS
 from bench.sections import OTHER_BENCHMARKS, SECTIONS, Section
 from bench.stores import NAMES
+from tests.docs.pages import PAGES
 
 COMPARISON = [
     Cell("taskmq, Redis", "one worker", "20,000/s (19,000 to 21,000/s)"),
@@ -86,10 +87,10 @@ def test_capacity_page_follows_from_the_published_costs(store: str) -> None:
         1 / (costs[f"{producer} CPU, {call}"] + costs[f"{worker} CPU, running a backlog"])
         for call in ("`enqueue_many()` of 100", "`enqueue()`")
     ]
-    lines = PAGE.with_name("capacity.md").read_text().splitlines()
+    lines = PAGES["capacity.md"].read_text().splitlines()
     row = next(line for line in lines if line.startswith("| ") and store in line.split("|")[1])
     assert re.findall(r"([\d,]+)/s", row) == [f"{float(f'{rate:.2g}'):,.0f}" for rate in rates], (
-        "update the rates and the example in docs/capacity.md"
+        "update the rates and the example in docs/operation/capacity.md"
     )
 
 

@@ -1,4 +1,4 @@
-"""docs/celery.md."""
+"""docs/guides/celery.md."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from taskmq.testing import Sandbox
 
-PAGE = Path(__file__).parents[2] / "docs" / "celery.md"
+PAGE = Path(__file__).parents[2] / "docs/guides/celery.md"
 
 
 def test_documented_handler_runs(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""Check docs/changing-handlers.md by running its two app versions side by side and killing their processes."""
+"""Check changing-handlers.md by running its two app versions side by side and killing their processes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import pytest
 from taskmq import App, TaskState
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "changing-handlers.md").read_text()
+PAGE = (ROOT / "docs/operation/changing-handlers.md").read_text()
 ROUNDS = 150
 
 

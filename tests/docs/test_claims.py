@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
 
@@ -29,8 +28,8 @@ from taskmq import (
     failed,
 )
 from taskmq.testing import Sandbox
+from tests.docs.pages import PAGES
 
-DOCS = Path(__file__).parents[2] / "docs"
 QUOTES: list[tuple[str, str]] = []
 QUEUES = {"aging": QueueConfig(order="aging"), "held": QueueConfig(on_dead="hold"), "api": QueueConfig(rate="100/s")}
 
@@ -76,7 +75,7 @@ def seconds(app: App) -> float:
 
 
 def test_quoted_statements_are_in_the_manual() -> None:
-    missing = [(page, quote) for page, quote in QUOTES if quote not in " ".join((DOCS / page).read_text().split())]
+    missing = [(page, quote) for page, quote in QUOTES if quote not in " ".join(PAGES[page].read_text().split())]
     assert missing == []
 
 

@@ -26,15 +26,16 @@ from taskmq._config.sources import SETTINGS
 from taskmq.cli.main import cli
 from taskmq.transport.redis.keys import ALONE, NAMED_STRUCTURES
 from taskmq.transport.sql.schema.tables import metadata
+from tests.docs.pages import PAGES
 from tests.sizes import extended
 from tests.support.servers import free_port
 
 ROOT = Path(__file__).parents[2]
-INTERNAL_MEMBERS = (ROOT / "docs/api/internal-members.txt").read_text().split()
+INTERNAL_MEMBERS = (ROOT / "docs/reference/api/internal-members.txt").read_text().split()
 
 
 def page_text(name: str) -> str:
-    return (ROOT / "docs" / f"{name}.md").read_text()
+    return PAGES[f"{name}.md"].read_text()
 
 
 def blocks(name: str, language: str) -> list[str]:
@@ -65,10 +66,10 @@ def test_manual_is_self_contained(site: Path) -> None:
 @pytest.mark.xdist_group("site")
 @extended
 def test_the_reference_has_every_name(site: Path) -> None:
-    pages = "".join(page.read_text() for page in (site / "api").glob("*.html"))
+    pages = "".join(page.read_text() for page in (site / "reference/api").glob("*.html"))
     documented = set(re.findall(r'id="(taskmq\.[\w.]+)"', pages))
     assert [name for name in taskmq.__all__ if f"taskmq.{name}" not in documented] == ["__version__"]
-    sources = "".join(page.read_text() for page in (ROOT / "docs" / "api").glob("*.md"))
+    sources = "".join(page.read_text() for page in (ROOT / "docs/reference/api").glob("*.md"))
     entries = re.findall(r"^\.\. auto\w+:: (?:taskmq\.)?(.+)", sources, re.MULTILINE)
     objects = [pkgutil.resolve_name(f"taskmq.{name}") for name in entries]
     names = ("celery", "client", "django", "logs", "metrics", "schedules", "sentry", "testing", "trace", "web")
@@ -87,14 +88,14 @@ def test_the_reference_has_every_name(site: Path) -> None:
 @pytest.mark.xdist_group("site")
 @extended
 def test_the_reference_omits_internal_members(site: Path) -> None:
-    pages = "".join(page.read_text() for page in (site / "api").glob("*.html"))
+    pages = "".join(page.read_text() for page in (site / "reference/api").glob("*.html"))
     assert [name for name in INTERNAL_MEMBERS if f'.{name}"' in pages] == []
 
 
 @pytest.mark.xdist_group("site")
 @extended
 def test_the_reference_has_every_command_and_setting(site: Path) -> None:
-    commands = (site / "commands.html").read_text()
+    commands = (site / "reference/commands.html").read_text()
     surface = (ROOT / "tests" / "public_surface.txt").read_text()
     paths = set(re.findall(r"^command (taskmq(?: [a-z-]+)*?)(?::| -|$)", surface, re.MULTILINE))
     assert "taskmq task run" in paths
@@ -107,14 +108,14 @@ def test_the_reference_has_every_command_and_setting(site: Path) -> None:
 @pytest.mark.xdist_group("site")
 @extended
 def test_the_page_of_stores_has_every_key_and_table(site: Path) -> None:
-    page = (site / "store.html").read_text()
+    page = (site / "development/store.html").read_text()
     keys = {key.partition(":")[0] for key in re.findall(r"<td><p><code[^>]*><span class=\"pre\">([^<&]+)", page)}
     assert {*ALONE, *NAMED_STRUCTURES} - keys == set()
     assert [name for name in metadata.tables if f"<h3>{name}<" not in page] == []
 
 
 PRINTS = re.compile(r"^ *print\(.*\)  # (.+)$", re.MULTILINE)
-PAGES_WITH_OUTPUT = sorted(page.stem for page in (ROOT / "docs").glob("*.md") if PRINTS.search(page.read_text()))
+PAGES_WITH_OUTPUT = sorted(page.stem for page in PAGES.values() if PRINTS.search(page.read_text()))
 
 
 @pytest.mark.parametrize("name", PAGES_WITH_OUTPUT)

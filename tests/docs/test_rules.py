@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs import pages
 from tests.torture.faults import FAULTS
 from tests.torture.incidents import INCIDENTS
 from tests.torture.workloads import WORKLOADS
 
 ROOT = Path(__file__).parents[2]
-PAGES = {path.name: path for path in (ROOT / "README.md", *(ROOT / "docs").glob("*.md"))}
+PAGES = {"README.md": ROOT / "README.md", **pages.PAGES}
 MARKDOWN = {name: path.read_text() for name, path in PAGES.items()}
 LIMITS = dict(re.findall(r"^### (.+?)\n(.*?)(?=^##|\Z)", MARKDOWN["known-limits.md"], re.MULTILINE | re.DOTALL))
 OLD_VERSION = re.compile(

@@ -102,7 +102,7 @@ def services(image: Path, tmp_path: Path) -> Iterator[dict[str, str]]:
             *(re.sub("^/home/taskmq", str(tmp_path), word) for word in command_arguments),
         ]
 
-    page = (ROOT / "docs/deploy.md").read_text()
+    page = (ROOT / "docs/operation/deploy.md").read_text()
     (adds,) = re.findall(r"^    podman compose run --rm web (web .+)$", page, re.MULTILINE)
     subprocess.run(command("web", *shlex.split(adds)), env=env, input="a secret\na secret\n", text=True, check=True)
     subprocess.run(command("migrate"), env=env, check=True)

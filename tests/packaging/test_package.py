@@ -123,4 +123,4 @@ def test_no_file_recommends_unrelated_distribution() -> None:
         if wrong.search((ROOT / name).read_text())
     ]
     assert offending_names == []
-    assert f"called **{NAME}**" in (ROOT / "docs/install.md").read_text()
+    assert f"called **{NAME}**" in (ROOT / "docs/guides/install.md").read_text()

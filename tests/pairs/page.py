@@ -1,4 +1,4 @@
-"""Generate the tables of docs/store-features.md. Run ``python -m tests.pairs.page`` to update the page."""
+"""Generate the tables of docs/reference/store-features.md. Run ``python -m tests.pairs.page`` to update the page."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from tests.docs.pages import PAGES
 from tests.pairs import rejections
 from tests.pairs.features import FEATURES
 from tests.pairs.scenario import Feature
 
-PAGE = Path(__file__).parents[2] / "docs" / "store-features.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/store-features.md"
 COLUMNS = {
     "SQL": ("sqlite", "postgresql", "mariadb"),
     "Redis, Valkey": ("redis",),
@@ -38,7 +39,7 @@ def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 def _stores_table() -> str:
     rows = (
-        [f"[{feature.__doc__}]({feature.page})", *(_cell(feature, stores) for stores in COLUMNS.values())]
+        [f"[{feature.__doc__}]({_link(feature.page)})", *(_cell(feature, stores) for stores in COLUMNS.values())]
         for feature in FEATURES
     )
     return _table(["Feature", *COLUMNS], rows)
@@ -51,6 +52,11 @@ def _pairs_table() -> str:
         if conflicts:
             rows.append([feature.__doc__, "; ".join(other.__doc__ for other in conflicts)])
     return _table(["Feature", "Cannot be combined with"], rows)
+
+
+def _link(page: str) -> str:
+    name = page.partition("#")[0]
+    return f"../{PAGES[name].parent.name}/{page}"
 
 
 def with_current_tables(page: str) -> str:

@@ -1,4 +1,4 @@
-"""Two servers behind nginx, as docs/server-operation.md configures it."""
+"""Two servers behind nginx, as docs/operation/server-operation.md configures it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ def nginx(path: Path, *servers: str) -> Iterator[str]:
     if program is None:
         missing("nginx", "apt-get install nginx")
     port = free_port()
-    (documented,) = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/server-operation.md").read_text(), re.DOTALL)
+    (documented,) = re.findall(
+        r"```nginx\n(.*?)```", (ROOT / "docs/operation/server-operation.md").read_text(), re.DOTALL
+    )
     lines = [line for line in documented.splitlines() if "ssl_" not in line]
     text = "\n".join(lines).replace("listen 8443 ssl", f"listen 127.0.0.1:{port}")
     for create_database, address in zip(("10.0.0.1:8080", "10.0.0.2:8080"), servers, strict=True):

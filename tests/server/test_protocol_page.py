@@ -1,4 +1,4 @@
-"""Check docs/protocol.md against the server."""
+"""Check docs/reference/protocol.md against the server."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from taskmq._protocol.codes import CLOSES, CODES
 from tests.server.documents import WORKER
 from tests.server.kit import Running, Socket
 
-PAGE = (Path(__file__).parents[2] / "docs/protocol.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/reference/protocol.md").read_text()
 TASK = "0193…"
 """How the page writes a task's id."""
 OF_HTTP = {

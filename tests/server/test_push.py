@@ -422,7 +422,7 @@ def test_other_node_takes_over_delivery(kind: str, tmp_path: Path) -> None:
 
 def test_the_receiver_of_the_manual_verifies_requests(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """While a secret is replaced it takes requests by the old one and the new one, and afterwards by the new one."""
-    (documented,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/protocol.md").read_text(), re.DOTALL)
+    (documented,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/reference/protocol.md").read_text(), re.DOTALL)
     exec(documented, manual := {})  # type: ignore[var-annotated]
     verified = manual["verified"]
 

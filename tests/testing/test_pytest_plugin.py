@@ -1,4 +1,4 @@
-"""The pytest plugin in separate pytest runs, and the examples in docs/testing.md."""
+"""The pytest plugin in separate pytest runs, and the examples in docs/guides/testing.md."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import taskmq.testing.every_test  # noqa: F401  # runs in this process use its m
 pytest_plugins = ["pytester"]
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "testing.md").read_text()
+PAGE = (ROOT / "docs/guides/testing.md").read_text()
 SHOP = """
     from taskmq import App
     app = App("sqlite:///own.db")

@@ -290,8 +290,8 @@ IMPOSSIBLE: dict[str, tuple[str, ...]] = {
     "rabbitmq": ("failover",),
     "rabbitmq-cluster": ("restart", "failover", "answers", "silence", "clock"),
 }
-"""What a store cannot suffer: a file has no server, and its clock is the machine's (docs/known-limits.md). Behind a
-server several others may stand; which of them is asked is not the store's doing (docs/server-operation.md)."""
+"""The faults that do not apply to a store. A file has no server, and its clock is the machine's (known-limits.md).
+A taskmq server has its own database, and a load balancer chooses between servers (server-operation.md)."""
 _DIRECT_STORES = ("sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")
 ONLY = {
     "stall": ("server", "websocket", "rabbitmq"),

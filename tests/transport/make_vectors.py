@@ -1,7 +1,7 @@
 """Write vectors.json: ``python -m tests.transport.make_vectors``.
 
-The expected results come from ``Reference``, which follows docs/claim-rule.md, imports nothing from taskmq, and scans
-where a store uses an index. test_vectors.py compares the stores with them.
+The expected results come from ``Reference``, which follows docs/development/claim-rule.md, imports nothing from taskmq,
+and scans where a store uses an index. test_vectors.py compares the stores with them.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from taskmq.transport.markers import MARKERS
 
 
 def test_every_optional_protocol_is_exported_and_documented():
-    manual = (Path(__file__).parents[2] / "docs/api.md").read_text(encoding="utf-8")
+    manual = (Path(__file__).parents[2] / "docs/reference/api.md").read_text(encoding="utf-8")
     for protocol, marker in MARKERS.items():
         assert protocol.__name__ in features.__all__
         assert hasattr(protocol, marker)

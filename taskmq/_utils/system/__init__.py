@@ -1,7 +1,8 @@
 """The differences between Linux, macOS and Windows. No module outside this package tests ``sys.platform``.
 
 Guards are written as ``sys.platform == …`` so that ``mypy --platform`` checks each branch. Modules that only workers
-need are imported where they are used, to keep startup fast. docs/platforms.md lists the differences that users see.
+need are imported where they are used, to keep startup fast. docs/reference/platforms.md lists the differences that
+users see.
 """
 
 from taskmq._utils.system.children import (

@@ -23,7 +23,7 @@ HOUR = 3_600_000_000
 
 def documented_rules() -> list[str]:
     """What the page on Redis lets a user do who is for taskmq alone."""
-    page = (Path(__file__).parents[3] / "docs" / "redis.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/operation/redis.md").read_text()
     (rules,) = (line.split()[5:] for line in page.splitlines() if line.strip().startswith("ACL SETUSER app"))
     return rules
 
