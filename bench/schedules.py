@@ -26,8 +26,8 @@ from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Cron, Decision, Definition
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Store
+from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
 from taskmq.transport.registry import open_store
-from taskmq.transport.scheduling import WriteSchedule, scheduling
 
 NOON = 1_800_014_400_000_000
 ROUNDS = 3

@@ -54,9 +54,10 @@ from taskmq.options import Fields, PublishOptions, check_options
 from taskmq.policy.workflow import Edge, When, arrange, as_waiting
 from taskmq.queue import Partition
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
-from taskmq.transport import aborted, customers, idempotency
 from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo
-from taskmq.transport.reconnect import RESTART_TIMEOUT, retry_while_unreachable
+from taskmq.transport.common import customers, idempotency
+from taskmq.transport.connections.reconnect import RESTART_TIMEOUT, retry_while_unreachable
+from taskmq.transport.protocols import aborted
 
 T = TypeVar("T")
 

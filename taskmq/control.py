@@ -35,9 +35,10 @@ from taskmq.policy.partition_settings import NO_MAXIMUM
 from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Find, LimitInfo, PartitionInfo, QueueStats, Store
-from taskmq.transport.customers import require_partition_rates
-from taskmq.transport.limit_control import SUPPORTED_STORES, ControlsLimits, ResetsPartitions
+from taskmq.transport.common.capabilities import SUPPORTED_STORES
+from taskmq.transport.common.customers import require_partition_rates
 from taskmq.transport.markers import require, supports
+from taskmq.transport.protocols.limit_control import ControlsLimits, ResetsPartitions
 
 log = logging.getLogger("taskmq.app")
 

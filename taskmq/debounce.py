@@ -2,7 +2,7 @@
 
 A debounced task is a delayed task with a key that is held until the task is claimed. It is in an ordered partition,
 which makes the next task of its key wait while it runs or retries. Stores only add the replacement of the key's
-unclaimed task (transport/debouncing.py).
+unclaimed task (transport/common/debouncing.py).
 """
 
 from __future__ import annotations

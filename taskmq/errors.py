@@ -83,7 +83,7 @@ class IdempotencyConflict(TaskMQError):
         self.differs: tuple[str, ...] = ()
         self.holders: Mapping[str, str] = holders or {}
         self.stored: Sequence[str] = ()
-        self.tasks: Mapping[str, Any] = {}  # for transport/idempotency.py: holders that the caller can see
+        self.tasks: Mapping[str, Any] = {}  # for transport/common/idempotency.py: holders that the caller can see
 
 
 class QueueFull(TaskMQError):

@@ -47,9 +47,9 @@ from taskmq.errors import (
 )
 from taskmq.state import Checkpoint, Event, LogLine, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.base import AsyncWatch, Store
-from taskmq.transport.checkpoints import checkpoints_of
+from taskmq.transport.connections.reconnect import RESTART_TIMEOUT
 from taskmq.transport.markers import supports
-from taskmq.transport.reconnect import RESTART_TIMEOUT
+from taskmq.transport.protocols.checkpoints import checkpoints_of
 from taskmq.transport.traits import traits_of
 
 R = TypeVar("R")

@@ -106,12 +106,12 @@ class Message(msgspec.Struct, Generic[R_co], frozen=True, kw_only=True, omit_def
     bare_content: str | None = None
     """The same without labels, if ``content`` includes any."""
     same: tuple[str, ...] = ()
-    """Further digests that count as the same content. See transport/idempotency.py."""
+    """Further digests that count as the same content. See transport/common/idempotency.py."""
     origin: Origin | None = None
     debounce: Debouncing | None = None
     """The app derives the key, delay and partition from this before a store sees the message (debounce.py)."""
     customer: Partition | None = None
-    """The parallel partition toward whose share a task of an ordered ``partition`` counts (transport/customers.py)."""
+    """The parallel partition toward whose share a task of an ordered ``partition`` counts (common/customers.py)."""
 
     def digests(self) -> tuple[str, ...]:
         """Return the digest to store with the key, followed by other digests that count as the same content.

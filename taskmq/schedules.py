@@ -39,7 +39,7 @@ from taskmq.policy.schedule import Cron, Decision, Definition, Interval, Misfire
 from taskmq.state import Record, TaskInfo
 from taskmq.task import Publisher, Task
 from taskmq.transport.base import Store, WorkerInfo
-from taskmq.transport.customers import keep_partition_settings
+from taskmq.transport.common.customers import keep_partition_settings
 
 _YEAR, _HOUR, _DAY = 365 * 86400.0, 3600.0, 86400.0
 _SCALARS = (str, int, float, bool, type(None))

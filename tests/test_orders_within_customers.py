@@ -9,8 +9,8 @@ import pytest
 from taskmq import App, Dead, InvalidArgument, Partition, QueueConfig, TaskState, current
 from taskmq.message import Message
 from taskmq.testing import Sandbox
-from taskmq.transport import customers
 from taskmq.transport.base import WorkerInfo
+from taskmq.transport.common import customers
 
 OLD_WORKER = WorkerInfo(id="old", host="h", pid=1, queues=[], pool="solo", concurrency=1, version="1.1.0", started_at=0)
 

@@ -21,7 +21,7 @@ from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
-from taskmq.transport.scheduling import WriteSchedule, scheduling
+from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
 from tests.stores import STORES
 from tests.support.deployments import YEAR, deploy
 from tests.support.waiting import until

@@ -21,7 +21,7 @@ from taskmq.policy.schedule import Cron, Definition, define
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import PUBLISH_BATCH
 from taskmq.transport.memory import MemoryTransport
-from taskmq.transport.scheduling import WriteSchedule, scheduling
+from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
 
 TIMEOUT = 30.0
 NOON = datetime(2027, 3, 15, 12, tzinfo=UTC)

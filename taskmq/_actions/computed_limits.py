@@ -22,9 +22,9 @@ from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.state import TaskState
 from taskmq.transport.base import Line, Store
-from taskmq.transport.limit_control import ControlsLimits
-from taskmq.transport.limit_rules import DefinesLimits, label_of
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_control import ControlsLimits
+from taskmq.transport.protocols.limit_rules import DefinesLimits, label_of
 
 MAX_KEYS = 100
 """How many busy keys are sampled."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from taskmq._actions.endings import react_to_all_pending
-from taskmq.transport import queue_config
 from taskmq.transport.base import Inspect, Store
-from taskmq.transport.transfer import MovingStore
+from taskmq.transport.protocols import queue_config
+from taskmq.transport.protocols.transfer import MovingStore
 
 
 def delete_tasks(store: Inspect, task_ids: Sequence[str]) -> int:

@@ -10,9 +10,9 @@ from taskmq._utils.paging import pages_of
 from taskmq.policy.checkpoints import awaited_keys
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Line, Store
-from taskmq.transport.checkpoints import stored_values
-from taskmq.transport.delays import can_end_delays, end_delays
 from taskmq.transport.inspection import MAX_PAGE_SIZE
+from taskmq.transport.protocols.checkpoints import stored_values
+from taskmq.transport.protocols.delays import can_end_delays, end_delays
 from taskmq.transport.traits import traits_of
 
 

@@ -1,8 +1,8 @@
 """Cancel tasks, and react to the end of any task: tell its parent, and cancel its children and steps.
 
 ``react`` decides by stored records alone, and may be repeated. The process that has ended a task calls it immediately.
-The store also keeps a pending ending (``transport/endings.py``), which ``react_to_pending`` finds if that process
-has died, or if the store has ended the task by itself.
+The store also keeps a pending ending (``transport/protocols/endings.py``), which ``react_to_pending`` finds if that
+process has died, or if the store has ended the task by itself.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from taskmq.outcome import Ack, Dead, Defer, Outcome, Yield
 from taskmq.policy.workflow import Stage
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Settlement, Workflows
-from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, is_remote
-from taskmq.transport.delays import can_end_delays, end_delays
-from taskmq.transport.endings import Endings, PendingEnding, Post, has_links, records_endings
 from taskmq.transport.markers import supports
-from taskmq.transport.server_store import ServingStore
-from taskmq.transport.transfer import is_moved
+from taskmq.transport.protocols.checkpoints import checkpoints_of, has_checkpoints, is_remote
+from taskmq.transport.protocols.delays import can_end_delays, end_delays
+from taskmq.transport.protocols.endings import Endings, PendingEnding, Post, has_links, records_endings
+from taskmq.transport.protocols.server_store import ServingStore
+from taskmq.transport.protocols.transfer import is_moved
 
 ENDINGS_PER_BATCH = 200
 """The number of endings that one reaction reads and finishes."""

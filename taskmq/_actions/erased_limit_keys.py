@@ -11,9 +11,9 @@ from itertools import islice
 from taskmq._actions.limit_definitions import list_settings
 from taskmq.state import TaskInfo
 from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, Store
-from taskmq.transport.idempotency import original_limit
-from taskmq.transport.limit_rules import DefinesLimits
+from taskmq.transport.common.idempotency import original_limit
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_rules import DefinesLimits
 
 
 def remaining_limit_keys(store: Store, keys: Collection[str], other_tasks: Iterable[TaskInfo]) -> list[str]:

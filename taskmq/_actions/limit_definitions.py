@@ -1,6 +1,6 @@
 """Keep the rules of limit keys in line with the code of workers and the settings of operators (model.md §8).
 
-The rules (transport/limit_rules.py) are derived from three sources, in increasing order of precedence:
+The rules (transport/protocols/limit_rules.py) are derived from three sources, in increasing order of precedence:
 
 1. A handler's constant ``Limit`` replaces the *copies* that it has declared before. Workers and producers record those.
    The results of a handler's function replace the copies that it has returned before (computed_limits.py).
@@ -28,9 +28,11 @@ from taskmq.policy import key_rate
 from taskmq.queue import Limit
 from taskmq.state import TaskState
 from taskmq.transport.base import MAX_SCANNED, Find, LimitInfo, Store
-from taskmq.transport.customers import earlier_workers
-from taskmq.transport.limit_control import SUPPORTED_STORES, ControlsLimits
-from taskmq.transport.limit_rules import (
+from taskmq.transport.common.capabilities import SUPPORTED_STORES
+from taskmq.transport.common.customers import earlier_workers
+from taskmq.transport.markers import require, supports
+from taskmq.transport.protocols.limit_control import ControlsLimits
+from taskmq.transport.protocols.limit_rules import (
     DefinesLimits,
     StoredDefinitions,
     encode_rules,
@@ -39,7 +41,6 @@ from taskmq.transport.limit_rules import (
     overlay,
     rules_in,
 )
-from taskmq.transport.markers import require, supports
 
 log = logging.getLogger("taskmq.app")
 

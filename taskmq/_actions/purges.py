@@ -11,10 +11,10 @@ from taskmq._utils.ids import is_step
 from taskmq._utils.paging import pages_of
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, PartitionInfo
-from taskmq.transport.checkpoints import has_checkpoints
-from taskmq.transport.endings import records_endings
 from taskmq.transport.markers import supports
-from taskmq.transport.purge import SupportsPurge
+from taskmq.transport.protocols.checkpoints import has_checkpoints
+from taskmq.transport.protocols.endings import records_endings
+from taskmq.transport.protocols.purge import SupportsPurge
 
 WAITING = (TaskState.WAITING, TaskState.SCHEDULED, TaskState.QUEUED, TaskState.RETRYING)
 BATCH_SIZE = 100

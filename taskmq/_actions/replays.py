@@ -23,8 +23,8 @@ from taskmq.errors import InvalidArgument, TaskNotFound
 from taskmq.policy.checkpoints import MAX_NAME_BYTES
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store, Workflows
-from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, is_remote, stored_values
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.checkpoints import checkpoints_of, has_checkpoints, is_remote, stored_values
 
 _Values = dict[str, dict[str, str]]
 """The stored values of tasks, by task id."""

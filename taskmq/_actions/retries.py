@@ -20,9 +20,9 @@ from taskmq.message import Delivery
 from taskmq.outcome import Defer
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Workflows
-from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, is_remote, stored_values
 from taskmq.transport.markers import supports
-from taskmq.transport.server_store import Revival, ServingStore
+from taskmq.transport.protocols.checkpoints import checkpoints_of, has_checkpoints, is_remote, stored_values
+from taskmq.transport.protocols.server_store import Revival, ServingStore
 
 REOPENED = "task:reopened"
 """The key under which a root stores the number of the replay that reopened it for a single step."""

@@ -1,4 +1,4 @@
-"""Show, list and configure partitions, including the customers whose orders are all stopped (transport/customers.py).
+"""Show, list and configure partitions, including the customers whose orders are all stopped (common/customers.py).
 
 No task is lent to such a customer, so the store has no partition for it. It is found through its orders.
 """
@@ -14,9 +14,9 @@ from taskmq._utils.paging import pages_of
 from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Partition
 from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED, Find, PartitionInfo, Store
-from taskmq.transport.limit_control import ResetsPartitions
-from taskmq.transport.limit_rules import DefinesLimits
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_control import ResetsPartitions
+from taskmq.transport.protocols.limit_rules import DefinesLimits
 
 
 def partition_info(store: Store, queue: str, code: str) -> PartitionInfo | None:

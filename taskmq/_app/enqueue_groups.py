@@ -22,10 +22,10 @@ from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.handle import Handle
 from taskmq.message import Message
-from taskmq.transport import batching
 from taskmq.transport.base import PUBLISH_BATCH, Store, Transactional
+from taskmq.transport.common import batching
+from taskmq.transport.connections.reconnect import LockTimeout, serves_several_callers
 from taskmq.transport.markers import supports
-from taskmq.transport.reconnect import LockTimeout, serves_several_callers
 
 THREADS = 8
 """The maximum number of an app's threads for ``aenqueue``."""

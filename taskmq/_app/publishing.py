@@ -16,10 +16,11 @@ from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.handle import Handle
 from taskmq.message import Message
 from taskmq.state import TaskInfo
-from taskmq.transport import aborted, batching, customers, debouncing, external_ids, idempotency
 from taskmq.transport.base import Publish, Receipt, Store, Transactional
-from taskmq.transport.limit_control import require_budgets
+from taskmq.transport.common import batching, customers, debouncing, external_ids, idempotency
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols import aborted
+from taskmq.transport.protocols.limit_control import require_budgets
 
 
 class PublishingApp(Protocol):

@@ -17,8 +17,8 @@ from taskmq.message import Message
 from taskmq.policy.schedule import Cron, Definition, Interval, Once
 from taskmq.schedules import Declaration, DeclareOptions, check_declare_options, make_definition, put, take_trigger
 from taskmq.task import Task, TaskOptions
-from taskmq.transport import aborted
 from taskmq.transport.base import Store
+from taskmq.transport.protocols import aborted
 
 
 class SchedulingApp(Protocol):

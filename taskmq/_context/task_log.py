@@ -26,7 +26,7 @@ from taskmq._utils.escaping import sanitize
 from taskmq._utils.huge_text import cut_if_huge
 from taskmq.errors import TaskMQError
 from taskmq.message import BatchDelivery, Delivery
-from taskmq.transport.checkpoints import checkpoints_of, stored_values
+from taskmq.transport.protocols.checkpoints import checkpoints_of, stored_values
 
 MAX_RUNS = 10
 MAX_LINES = 100

@@ -1,4 +1,4 @@
-"""Complete the statistics of queues and partitions with their backlogs (transport/backlogs.py)."""
+"""Complete the statistics of queues and partitions with their backlogs (transport/protocols/backlogs.py)."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from dataclasses import replace
 from taskmq._utils.paging import pages_of
 from taskmq.policy import key_rate
 from taskmq.queue import Limit
-from taskmq.transport.backlogs import QueueBacklog, ReadsBacklogs
 from taskmq.transport.base import MAX_PAGE_SIZE, LimitInfo, PartitionInfo, QueueStats, Store
-from taskmq.transport.limit_control import has_room
-from taskmq.transport.limit_rules import stored_rules
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.backlogs import QueueBacklog, ReadsBacklogs
+from taskmq.transport.protocols.limit_control import has_room
+from taskmq.transport.protocols.limit_rules import stored_rules
 
 MAX_QUEUES = 100
 """The number of queues whose partitions are read. Those with the most ready tasks come first."""

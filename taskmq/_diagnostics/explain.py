@@ -29,7 +29,7 @@ from taskmq.policy.quota import Allowance
 from taskmq.queue import Limit, Rate
 from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Line, PartitionInfo, QueueStats, Store, WorkerInfo
-from taskmq.transport.limit_rules import stored_rules
+from taskmq.transport.protocols.limit_rules import stored_rules
 from taskmq.transport.traits import traits_of
 
 MAX_NAMED = 3

@@ -11,9 +11,9 @@ from taskmq._long_tasks.listing import AWAITS_MESSAGE, activities
 from taskmq.errors import ConfigError
 from taskmq.state import TaskState
 from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, LimitInfo, Line, PartitionInfo, QueueStats, Store
-from taskmq.transport.checkpoints import has_checkpoints
-from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.checkpoints import has_checkpoints
+from taskmq.transport.protocols.limit_control import ControlsLimits
 
 MAX_KEYS, MAX_TASKS, MAX_QUEUES = 200, 1000, 20
 """The numbers of limit keys, of RETRYING tasks in each queue, and of such queues that are read."""

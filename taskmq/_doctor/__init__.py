@@ -16,8 +16,8 @@ from taskmq._doctor.encryption import examine_keys
 from taskmq._doctor.facts import ExaminedApp, read, read_facts, read_queue_facts, unusable
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding, QuickCheckup, Store
+from taskmq.transport.connections.reconnect import check_writable
 from taskmq.transport.markers import supports
-from taskmq.transport.reconnect import check_writable
 
 
 def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[Finding]:

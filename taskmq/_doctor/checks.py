@@ -14,8 +14,8 @@ from taskmq._workflows.runtime import ROOT
 from taskmq.policy import key_rate
 from taskmq.state import UNKNOWN, TaskInfo
 from taskmq.transport.base import Finding, PartitionInfo
-from taskmq.transport.customers import earlier_workers
-from taskmq.transport.queue_config import config_drift
+from taskmq.transport.common.customers import earlier_workers
+from taskmq.transport.protocols.queue_config import config_drift
 
 SECOND = 1_000_000
 _RESUME_FIX = "to resume it"

@@ -14,7 +14,7 @@ from taskmq._utils.paging import pages_of
 from taskmq._utils.text import counted
 from taskmq.schedules import ScheduleInfo
 from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, Find, Finding, Store
-from taskmq.transport.checkpoints import stored_values
+from taskmq.transport.protocols.checkpoints import stored_values
 
 VALUES_PAGE_SIZE = 50
 """The number of tasks whose checkpoints and messages are read together. Each task may have several megabytes."""

@@ -32,9 +32,9 @@ from taskmq.transport.base import (
     Store,
     WorkerInfo,
 )
-from taskmq.transport.limit_control import ControlsLimits
-from taskmq.transport.limit_rules import DefinesLimits, Rules, stored_rules
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_control import ControlsLimits
+from taskmq.transport.protocols.limit_rules import DefinesLimits, Rules, stored_rules
 
 SAMPLE = 100
 LONG_BLOCK = 600_000_000

@@ -18,8 +18,8 @@ from taskmq.errors import PayloadTooLarge
 from taskmq.message import Delivery, Message
 from taskmq.options import MAX_TAGS, Fields, check_labels
 from taskmq.queue import Partition
-from taskmq.transport import aborted
 from taskmq.transport.base import Store
+from taskmq.transport.protocols import aborted
 
 _OWN_HEADERS = frozenset({HTTP_HEADER, "traceparent", "tracestate", "baggage", "sentry-trace"})
 """The headers that describe one enqueue: the server's fields of a submit, and the trace context."""

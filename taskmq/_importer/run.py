@@ -18,7 +18,7 @@ from taskmq._importer.spool import Item, Spool
 from taskmq._utils.text import counted
 from taskmq.errors import IdempotencyConflict, InvalidArgument, TaskMQError
 from taskmq.transport.base import PUBLISH_BATCH
-from taskmq.transport.batching import batches
+from taskmq.transport.common.batching import batches
 
 if TYPE_CHECKING:
     from taskmq.app import App

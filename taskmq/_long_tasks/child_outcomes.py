@@ -25,8 +25,8 @@ from taskmq.policy.checkpoints import (
 )
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect
-from taskmq.transport.checkpoints import stored_values
-from taskmq.transport.endings import Post
+from taskmq.transport.protocols.checkpoints import stored_values
+from taskmq.transport.protocols.endings import Post
 
 
 class Child(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -54,8 +54,8 @@ from taskmq.policy.checkpoints import (
 )
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
-from taskmq.transport.endings import records_endings
-from taskmq.transport.queue_config import queues_with_rates
+from taskmq.transport.protocols.endings import records_endings
+from taskmq.transport.protocols.queue_config import queues_with_rates
 
 MIN_RECHECK, MAX_RECHECK = 5 * SECOND, 600 * SECOND
 """The range of the delay after which the children's records are checked: a quarter of the time waited so far."""

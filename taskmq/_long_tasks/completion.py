@@ -7,7 +7,7 @@ from typing import Any
 from taskmq._long_tasks.journal import Journal
 from taskmq.errors import InvalidArgument, LeaseLost
 from taskmq.policy.checkpoints import COMPLETED
-from taskmq.transport.checkpoints import joining_of
+from taskmq.transport.protocols.checkpoints import joining_of
 
 
 def complete(journal: Journal, value: Any, connection: Any) -> None:

@@ -21,7 +21,7 @@ from taskmq._utils.durations import TEN_YEARS, Duration, microseconds
 from taskmq._utils.validation import check_text, short
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.policy.checkpoints import MAX_MESSAGES, MAX_NAME_BYTES, MESSAGE, OUTCOMES, topic_key
-from taskmq.transport.endings import records_endings
+from taskmq.transport.protocols.endings import records_endings
 from taskmq.transport.traits import traits_of
 
 

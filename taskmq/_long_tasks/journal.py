@@ -49,7 +49,7 @@ from taskmq._utils.clock import SystemClock
 from taskmq.errors import EncryptionError, InvalidArgument, LeaseLost, TaskMQError, TransportError
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import MAX_CHECKPOINTS, MAX_TOTAL_BYTES, MAX_VALUE_BYTES, RENEWED, SUSPENDED
-from taskmq.transport.checkpoints import CANCEL_REQUESTED, joining_of
+from taskmq.transport.protocols.checkpoints import CANCEL_REQUESTED, joining_of
 from taskmq.transport.traits import traits_of
 
 log = logging.getLogger("taskmq.worker")

@@ -38,7 +38,7 @@ from taskmq._long_tasks.failures import parse_failures
 from taskmq._utils.envelope import decode_value
 from taskmq.policy.checkpoints import MESSAGE, OUTCOMES, SEPARATOR, SUSPENDED, awaited_keys, suspended_on, topic_of
 from taskmq.state import Checkpoint, Progress, TaskInfo, TaskState, TaskStatus
-from taskmq.transport.checkpoints import stored_values
+from taskmq.transport.protocols.checkpoints import stored_values
 
 AWAITS_LIMIT = "waiting for a limit"
 AWAITS_MESSAGE = "waiting for a message"

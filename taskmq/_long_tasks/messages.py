@@ -33,7 +33,7 @@ from taskmq.policy.checkpoints import (
 )
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect
-from taskmq.transport.checkpoints import Sent, checkpoints_of, is_remote, joining_of, stored_values
+from taskmq.transport.protocols.checkpoints import Sent, checkpoints_of, is_remote, joining_of, stored_values
 from taskmq.transport.traits import traits_of
 
 _send_numbers = count()

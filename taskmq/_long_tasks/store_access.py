@@ -13,7 +13,7 @@ from taskmq._utils.clock import SECOND
 from taskmq.errors import ConfigError, TransportError
 from taskmq.message import Delivery
 from taskmq.transport.base import Store
-from taskmq.transport.checkpoints import Checkpoints, checkpoints_of
+from taskmq.transport.protocols.checkpoints import Checkpoints, checkpoints_of
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ import msgspec
 
 from taskmq._long_tasks.entries import LOG, parse_entry
 from taskmq.state import LogLine
-from taskmq.transport.checkpoints import stored_values
+from taskmq.transport.protocols.checkpoints import stored_values
 
 
 class AttemptLog(msgspec.Struct, frozen=True):

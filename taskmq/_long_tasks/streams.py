@@ -26,7 +26,7 @@ from taskmq._utils.envelope import decode_value
 from taskmq.errors import InvalidArgument
 from taskmq.policy.checkpoints import MAX_TOTAL_BYTES
 from taskmq.state import Event
-from taskmq.transport.checkpoints import Checkpoints
+from taskmq.transport.protocols.checkpoints import Checkpoints
 
 MAX_EVENTS = 100_000
 MAX_EVENT_BYTES = 64 * 1024

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from taskmq.message import Message
 from taskmq.policy.checkpoints import MESSAGE, POST, SUSPENDED, suspended_on, topic_of
-from taskmq.transport.checkpoints import checkpoints_of, stored_values
+from taskmq.transport.protocols.checkpoints import checkpoints_of, stored_values
 
 Values = Mapping[str, Mapping[str, str]]
 """The stored values of tasks, by task id."""

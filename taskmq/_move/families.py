@@ -15,7 +15,7 @@ from taskmq._utils.ids import is_step
 from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect
-from taskmq.transport.checkpoints import has_checkpoints
+from taskmq.transport.protocols.checkpoints import has_checkpoints
 
 log = logging.getLogger("taskmq.move")
 

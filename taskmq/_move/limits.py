@@ -7,8 +7,8 @@ from typing import cast
 from taskmq._actions.limit_definitions import copy_sources
 from taskmq.message import DAY
 from taskmq.transport.base import Store
-from taskmq.transport.limit_control import ControlsLimits
-from taskmq.transport.transfer import MovingStore
+from taskmq.transport.protocols.limit_control import ControlsLimits
+from taskmq.transport.protocols.transfer import MovingStore
 
 _PAGE = 200
 _LONGEST_PAUSE = 3653 * DAY

@@ -52,12 +52,12 @@ from taskmq.errors import ConfigError, IdempotencyConflict, QueueFull, TaskMQErr
 from taskmq.message import DAY, Message
 from taskmq.queue import QueueConfig
 from taskmq.state import DEBOUNCE_MARK, TaskInfo, TaskState
-from taskmq.transport import idempotency
 from taskmq.transport.base import Line, Publish, QueueStats, Receipt
-from taskmq.transport.batching import batches
-from taskmq.transport.checkpoints import has_checkpoints
-from taskmq.transport.reordering import check_reorder
-from taskmq.transport.transfer import BATCH, MovingStore, is_moved
+from taskmq.transport.common import idempotency
+from taskmq.transport.common.batching import batches
+from taskmq.transport.common.reordering import check_reorder
+from taskmq.transport.protocols.checkpoints import has_checkpoints
+from taskmq.transport.protocols.transfer import BATCH, MovingStore, is_moved
 
 _MOVE_LOCK = "move"
 """The named lease that allows only one move into a store at a time."""

@@ -17,7 +17,7 @@ from taskmq._utils.paging import pages_of
 from taskmq.errors import InvalidArgument
 from taskmq.policy.schedule import Moved, Schedule, same_times
 from taskmq.transport.base import Store
-from taskmq.transport.scheduling import WriteSchedule, scheduling
+from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
 
 _PAGE = 1000
 

@@ -29,12 +29,12 @@ from taskmq.message import Message
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Decision, Definition, State, Version
 from taskmq.state import TaskInfo
-from taskmq.transport import batching
 from taskmq.transport.base import Store, WorkerInfo
-from taskmq.transport.customers import keep_partition_settings, require_customers
+from taskmq.transport.common import batching
+from taskmq.transport.common.customers import keep_partition_settings, require_customers
 from taskmq.transport.markers import supports
-from taskmq.transport.named_leases import record_deletion
-from taskmq.transport.scheduling import (
+from taskmq.transport.protocols.named_leases import record_deletion
+from taskmq.transport.protocols.scheduling import (
     LookForDue,
     ScheduleRow,
     ScheduleTable,

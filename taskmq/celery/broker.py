@@ -42,8 +42,8 @@ from taskmq.errors import (
 )
 from taskmq.message import Message
 from taskmq.state import TaskInfo
-from taskmq.transport import external_ids
 from taskmq.transport.base import Publish, Receipt
+from taskmq.transport.common import external_ids
 
 log = logging.getLogger("taskmq")
 

@@ -55,7 +55,7 @@ from taskmq.policy.lease import DIED, MAX_BLAMED
 from taskmq.policy.retry import MAX_ATTEMPTS, Retry
 from taskmq.queue import Limit
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.external_ids import slot_id
+from taskmq.transport.common.external_ids import slot_id
 from taskmq.worker.core.failure import Interrupted
 from taskmq.worker.execution.abandoned_threads import Abandoned
 from taskmq.worker.pools.processes.child_state import ProcessDied

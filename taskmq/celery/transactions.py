@@ -17,7 +17,7 @@ from taskmq.app import App
 from taskmq.errors import ConfigError
 from taskmq.message import DEFAULT_RETENTION_BAD, Message
 from taskmq.transport.base import Publish
-from taskmq.transport.external_ids import slot_id
+from taskmq.transport.common.external_ids import slot_id
 
 PROPERTY = "taskmq_in_transaction"
 """The message property of a task that was sent in a transaction."""

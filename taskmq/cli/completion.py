@@ -56,7 +56,7 @@ def complete_schedules(ctx: click.Context, param: click.Parameter, incomplete: s
     """Complete the names of the store's schedules."""
 
     def read(app: App) -> list[str]:
-        from taskmq.transport.scheduling import scheduling
+        from taskmq.transport.protocols.scheduling import scheduling
 
         return scheduling(app.store).schedule_names()
 

@@ -19,8 +19,8 @@ from taskmq.cli.output import echo_json, echo_table, json_option, progress
 from taskmq.cli.terminal import echo
 from taskmq.errors import ConfigError, TaskMQError
 from taskmq.transport.base import QueueStats
+from taskmq.transport.protocols.transfer import MovingStore, moving
 from taskmq.transport.registry import open_store
-from taskmq.transport.transfer import MovingStore, moving
 
 _LEFT_BEHIND = {
     "running": "that are running: they finish there; repeat this afterwards to move any that are retried",

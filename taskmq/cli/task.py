@@ -42,8 +42,8 @@ from taskmq.cli.terminal import echo
 from taskmq.control import PAGE, TaskQuery
 from taskmq.handle import find_task
 from taskmq.state import TaskState
-from taskmq.transport.idempotency import original_limit
-from taskmq.transport.queue_config import queue_names
+from taskmq.transport.common.idempotency import original_limit
+from taskmq.transport.protocols.queue_config import queue_names
 
 
 @click.group("task")

@@ -10,7 +10,7 @@ from taskmq._utils.paging import pages_of
 from taskmq.client.errors import FailedPrecondition, NotFound
 from taskmq.errors import ConfigError
 from taskmq.message import Delivery
-from taskmq.transport.checkpoints import Saved, Sent
+from taskmq.transport.protocols.checkpoints import Saved, Sent
 
 
 class ServerCheckpoints:

@@ -10,8 +10,8 @@ from taskmq._utils.paging import pages_of
 from taskmq.client.checkpoints import ServerCheckpoints
 from taskmq.client.errors import NotFound
 from taskmq.errors import ConfigError
-from taskmq.transport.checkpoints import Sent
-from taskmq.transport.endings import DEATH, ClaimedDeath, PendingEnding, Post
+from taskmq.transport.protocols.checkpoints import Sent
+from taskmq.transport.protocols.endings import DEATH, ClaimedDeath, PendingEnding, Post
 
 
 class ServerEndings(ServerCheckpoints):

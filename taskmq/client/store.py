@@ -80,12 +80,12 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.customers import require_customers
-from taskmq.transport.debouncing import held_until_started
-from taskmq.transport.limit_control import require_budgets
-from taskmq.transport.queue_config import config_drift
-from taskmq.transport.reconnect import RESTART_TIMEOUT, ServerUnreachable, until_stored
-from taskmq.transport.reordering import ORDER_SETTINGS
+from taskmq.transport.common.customers import require_customers
+from taskmq.transport.common.debouncing import held_until_started
+from taskmq.transport.common.reordering import ORDER_SETTINGS
+from taskmq.transport.connections.reconnect import RESTART_TIMEOUT, ServerUnreachable, until_stored
+from taskmq.transport.protocols.limit_control import require_budgets
+from taskmq.transport.protocols.queue_config import config_drift
 
 T = TypeVar("T")
 

@@ -59,7 +59,7 @@ from taskmq.state import TaskInfo
 from taskmq.task import Task as Handler
 from taskmq.task import default_name
 from taskmq.transport.base import Store
-from taskmq.transport.debouncing import held_until_started
+from taskmq.transport.common.debouncing import held_until_started
 from taskmq.transport.sql.transport import SqlTransport
 from taskmq.transport.traits import traits_of
 

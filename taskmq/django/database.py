@@ -13,7 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from taskmq._utils.extras import how_to_install
-from taskmq.transport.passwords import DriverArguments
+from taskmq.transport.connections.passwords import DriverArguments
 
 IN_MEMORY = "memory://"
 """The store for an in-memory database, such as a test database."""

@@ -14,8 +14,8 @@ from taskmq._utils.ids import new_id
 from taskmq.errors import IdempotencyConflict
 from taskmq.message import Message
 from taskmq.transport.base import Publish, Store
-from taskmq.transport.idempotency import refusal
-from taskmq.transport.queue_config import check_room
+from taskmq.transport.common.idempotency import refusal
+from taskmq.transport.protocols.queue_config import check_room
 
 
 def find_duplicates(

@@ -19,7 +19,7 @@ from taskmq.django.task_changes import TaskChanges
 from taskmq.errors import TaskNotFound, TransportError
 from taskmq.handle import Handle
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.checkpoints import joining_of
+from taskmq.transport.protocols.checkpoints import joining_of
 
 R = TypeVar("R")
 

@@ -15,7 +15,7 @@ from django.db import transaction
 
 from taskmq._utils.urls import scheme_of
 from taskmq.errors import ConfigError, InvalidArgument, TaskMQError
-from taskmq.transport.reconnect import MissingPrivilege
+from taskmq.transport.connections.reconnect import MissingPrivilege
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.sqlite.connection import Settings
 from taskmq.transport.sql.transport import SqlTransport

@@ -1,7 +1,8 @@
 """Cancel, retry and delete tasks after the commit of Django's transaction, with results that are true by then.
 
 A call decides which tasks it changes, and the commit changes only those tasks. No worker starts a task in between if
-the call has cancelled it (transport/cancel_intents.py). Each call sees the effects of the transaction's earlier calls.
+the call has cancelled it (transport/protocols/cancel_intents.py). Each call sees the effects of the transaction's
+earlier calls.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from taskmq.django.deferred import Deferred, Freed, after_commit, pending_callba
 from taskmq.errors import TaskNotFound
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
-from taskmq.transport.cancel_intents import Action, CancelIntents
+from taskmq.transport.protocols.cancel_intents import Action, CancelIntents
 
 WORKER_TIMEOUT = 10.0
 """The seconds for which a commit waits for a worker that has claimed a cancelled task."""

@@ -27,9 +27,9 @@ from taskmq.server.errors import ApiError, permission_denied
 from taskmq.server.permissions import Identity
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Workflows
-from taskmq.transport.checkpoints import has_checkpoints
 from taskmq.transport.markers import supports
-from taskmq.transport.server_store import ServingStore
+from taskmq.transport.protocols.checkpoints import has_checkpoints
+from taskmq.transport.protocols.server_store import ServingStore
 
 Scopes = tuple[str, ...]
 """Alternatives: any one of these scopes permits the operation."""

@@ -20,8 +20,8 @@ from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import Conflict
 from taskmq.server.stores import Stores, apply
-from taskmq.transport.scheduling import scheduling
-from taskmq.transport.server_store import ServingStore
+from taskmq.transport.protocols.scheduling import scheduling
+from taskmq.transport.protocols.server_store import ServingStore
 
 
 class NotEmpty(Conflict):

@@ -12,7 +12,7 @@ from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Store
-from taskmq.transport.scheduling import scheduling
+from taskmq.transport.protocols.scheduling import scheduling
 from taskmq.worker.services.maintenance import MaintenanceLease
 from taskmq.worker.services.scheduler import MIGRATION_POLL_INTERVAL, POLL_INTERVAL, SchedulePoller
 

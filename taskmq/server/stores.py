@@ -12,8 +12,8 @@ from taskmq.queue import QueueConfig
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
+from taskmq.transport.protocols.server_store import ServingStore
 from taskmq.transport.registry import open_store
-from taskmq.transport.server_store import ServingStore
 from taskmq.worker.services.outage_grace import OutageGrace
 
 DEFAULT_LEASE = 30.0

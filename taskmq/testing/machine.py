@@ -40,12 +40,12 @@ from taskmq.transport.base import (
     Store,
     WorkerInfo,
 )
-from taskmq.transport.checkpoints import checkpoints_of, has_checkpoints, stored_values
-from taskmq.transport.delays import can_end_delays, end_delays
-from taskmq.transport.limit_control import ControlsLimits, ResetsPartitions
-from taskmq.transport.limit_rules import DefinesLimits, StoredDefinitions, encode_rules, label_of
 from taskmq.transport.markers import supports
 from taskmq.transport.memory import MemoryTransport
+from taskmq.transport.protocols.checkpoints import checkpoints_of, has_checkpoints, stored_values
+from taskmq.transport.protocols.delays import can_end_delays, end_delays
+from taskmq.transport.protocols.limit_control import ControlsLimits, ResetsPartitions
+from taskmq.transport.protocols.limit_rules import DefinesLimits, StoredDefinitions, encode_rules, label_of
 
 SECOND = 1_000_000
 QUEUES = ("a", "b", "c")

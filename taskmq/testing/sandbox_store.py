@@ -21,7 +21,7 @@ from taskmq.state import UNKNOWN
 from taskmq.testing.rollbacks import on_rollback
 from taskmq.transport.base import Publish, Receipt, Start, WorkerInfo
 from taskmq.transport.memory.transport import MemoryTransport
-from taskmq.transport.scheduling import ScheduleRow, ScheduleTable, WriteSchedule
+from taskmq.transport.protocols.scheduling import ScheduleRow, ScheduleTable, WriteSchedule
 
 INLINE = "sandbox"
 """The name of the worker that runs tasks in the test's own thread."""

@@ -5,18 +5,18 @@
 
 from __future__ import annotations
 
-from taskmq.transport.aborted import ReportsAborted
-from taskmq.transport.backlogs import ReadsBacklogs
 from taskmq.transport.base import AsyncWatch, QuickCheckup, Transactional, Unblocking, Workflows
-from taskmq.transport.checkpoints import Checkpoints, Joining, Sent
-from taskmq.transport.delays import Delays
-from taskmq.transport.endings import ClaimedDeath, Endings, PendingEnding, Post
-from taskmq.transport.limit_control import ControlsLimits, ResetsPartitions
-from taskmq.transport.limit_rules import DefinesLimits, StoredDefinitions
 from taskmq.transport.markers import require, supports
-from taskmq.transport.purge import SupportsPurge
-from taskmq.transport.queue_config import Difference, FollowsApps, NamesQueues
-from taskmq.transport.scheduling import (
+from taskmq.transport.protocols.aborted import ReportsAborted
+from taskmq.transport.protocols.backlogs import ReadsBacklogs
+from taskmq.transport.protocols.checkpoints import Checkpoints, Joining, Sent
+from taskmq.transport.protocols.delays import Delays
+from taskmq.transport.protocols.endings import ClaimedDeath, Endings, PendingEnding, Post
+from taskmq.transport.protocols.limit_control import ControlsLimits, ResetsPartitions
+from taskmq.transport.protocols.limit_rules import DefinesLimits, StoredDefinitions
+from taskmq.transport.protocols.purge import SupportsPurge
+from taskmq.transport.protocols.queue_config import Difference, FollowsApps, NamesQueues
+from taskmq.transport.protocols.scheduling import (
     DueSchedules,
     LookForDue,
     ScheduleRow,
@@ -25,7 +25,7 @@ from taskmq.transport.scheduling import (
     TransactionalSchedules,
     WriteSchedule,
 )
-from taskmq.transport.transfer import SupportsTransfer
+from taskmq.transport.protocols.transfer import SupportsTransfer
 
 __all__ = [
     "AsyncWatch",

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.backlogs import ReadsBacklogs
 from taskmq.transport.base import MAX_PAGE_SIZE, Find, Line, Store
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.backlogs import ReadsBacklogs
 from taskmq.web.failures import is_failed_root
 from taskmq.web.formatting import HOUR
 

@@ -20,8 +20,8 @@ from taskmq._utils.redaction import HIDE
 from taskmq.control import MAX_LIMIT_KEYS
 from taskmq.errors import InvalidArgument, ScheduleNotFound, TaskMQError, TaskNotFound, TransportError
 from taskmq.transport.base import LimitInfo, Store
-from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_control import ControlsLimits
 from taskmq.web import adapters
 from taskmq.web.access import Access, Rule, check_origin
 from taskmq.web.actions import act

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from taskmq.outcome import Retry, Suspend
-from taskmq.transport.checkpoints import Sent
 from taskmq.transport.memory import MemoryTransport, checkpoints, settle
+from taskmq.transport.protocols.checkpoints import Sent
 from tests.conformance.mutants import mutant, wrap
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from taskmq import debounce
 from taskmq.message import Message
 from taskmq.policy import claim
-from taskmq.transport.debouncing import Collapsed, Holder
+from taskmq.transport.common.debouncing import Collapsed, Holder
 from taskmq.transport.memory import MemoryTransport, transport
 from taskmq.transport.memory.records import TaskRecord
 from tests.conformance.mutants import mutant, wrap

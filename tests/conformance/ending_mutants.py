@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq.transport import aborted, endings
 from taskmq.transport.memory import MemoryTransport, core
+from taskmq.transport.protocols import aborted, endings
 from tests.conformance.mutants import mutant, wrap
 
 

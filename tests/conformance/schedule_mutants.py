@@ -18,7 +18,7 @@ from taskmq.policy.schedule import Definition, Interval, Schedule, Version
 from taskmq.testing.conformance import schedules as scenarios
 from taskmq.transport.base import Publish
 from taskmq.transport.memory import MemoryTransport
-from taskmq.transport.scheduling import DueSchedules, LookForDue, WriteSchedule
+from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, WriteSchedule
 from tests.conformance.mutants import mutant, wrap
 
 Writes = Sequence[WriteSchedule]

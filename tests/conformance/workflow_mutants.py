@@ -25,7 +25,7 @@ from taskmq.transport.base import Publish, Receipt, Start
 from taskmq.transport.memory import MemoryTransport, records
 from taskmq.transport.memory import workflows as memory
 from taskmq.transport.memory.records import QueueRecord
-from taskmq.transport.queue_config import check_room
+from taskmq.transport.protocols.queue_config import check_room
 from taskmq.worker.execution import workflows as worker
 from tests.conformance.mutants import mutant, wrap
 

@@ -12,8 +12,8 @@ from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq.metrics import of_store
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.testing.clock import FakeClock
-from taskmq.transport.backlogs import MAX_STARTABLE
 from taskmq.transport.base import Reserve, Settle, Settlement
+from taskmq.transport.protocols.backlogs import MAX_STARTABLE
 from taskmq.web.activity import read_activity
 from tests.sizes import extended
 from tests.stores import STORES

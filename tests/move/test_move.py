@@ -22,9 +22,9 @@ from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack, Retry
 from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.testing.clock import FakeClock
-from taskmq.transport import idempotency
 from taskmq.transport.base import Publish, Receipt, Reserve, Settle, Settlement, Store
-from taskmq.transport.transfer import MovingStore, moving
+from taskmq.transport.common import idempotency
+from taskmq.transport.protocols.transfer import MovingStore, moving
 from tests.sizes import extended
 from tests.stores import STORES
 from tests.support.deployments import deploy

@@ -17,7 +17,7 @@ from taskmq._workflows.runtime import ROOT
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.testing.inline import InlineWorker
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, WorkerInfo
-from taskmq.transport.scheduling import keeps_schedules
+from taskmq.transport.protocols.scheduling import keeps_schedules
 from taskmq.worker.services.aborted import AbortedReporter, require_support
 
 SLOTS = 20

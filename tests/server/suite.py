@@ -22,8 +22,8 @@ from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from taskmq.server.settings import Settings
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Maintain, Maintained
+from taskmq.transport.protocols.server_store import ServingStore
 from taskmq.transport.registry import open_store
-from taskmq.transport.server_store import ServingStore
 from tests.server.kit import LOOPBACK, Running
 
 UNBOUND = 10**9

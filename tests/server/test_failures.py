@@ -16,7 +16,7 @@ from taskmq.errors import ConfigError
 from taskmq.server.errors import as_api_error
 from taskmq.testing.faulty import Faulty
 from taskmq.transport.base import Store
-from taskmq.transport.server_store import ServingStore
+from taskmq.transport.protocols.server_store import ServingStore
 from taskmq.transport.sql.sqlite.connection import Settings as Url
 from tests.server.kit import Running, Socket, running, token
 from tests.server.test_command_line import environment, server

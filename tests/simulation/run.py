@@ -20,7 +20,7 @@ from typing import Any
 
 from taskmq import App, TaskInfo, TaskNotFound, TaskState, TransportError
 from taskmq._utils.clock import SystemClock
-from taskmq.transport.endings import DEATH_LEASE
+from taskmq.transport.protocols.endings import DEATH_LEASE
 from taskmq.transport.registry import open_store
 from tests.simulation import backlogs
 from tests.simulation.application import QUEUES, UNSERVED_QUEUE, create_app

@@ -13,7 +13,7 @@ from itertools import count
 import pytest
 
 from taskmq.errors import TaskMQError
-from taskmq.transport.group_commit import Group, GroupCall
+from taskmq.transport.common.group_commit import Group, GroupCall
 
 WAIT = 10
 
@@ -126,7 +126,7 @@ def test_interrupted_waiter_leaves_queue() -> None:
             pass
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("taskmq.transport.group_commit._held_lock", Impatient)
+        patch.setattr("taskmq.transport.common.group_commit._held_lock", Impatient)
         with pytest.raises(Interrupted):
             desk.group.call("gone")
     second = desk.start("second", answers)

@@ -12,7 +12,7 @@ from taskmq import Limit
 from taskmq.policy.key_line import KeyLine
 from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.base import Reserve
-from taskmq.transport.reconnect import RecoverableConfigError
+from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
 from tests.sizes import extended
 from tests.stores import STORES

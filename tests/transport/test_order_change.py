@@ -12,7 +12,7 @@ from taskmq.policy import claim
 from taskmq.policy.order import sort_key
 from taskmq.queue import Limit, QueueConfig
 from taskmq.testing.conformance.kit import Kit
-from taskmq.transport.queue_config import set_queues
+from taskmq.transport.protocols.queue_config import set_queues
 from tests.stores import STORES
 
 both_ways = pytest.mark.parametrize(("old", "new"), [("strict", "aging"), ("aging", "strict")])

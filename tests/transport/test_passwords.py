@@ -15,7 +15,7 @@ import pytest
 import redis
 
 from taskmq import App, ConfigError
-from taskmq.transport.passwords import password_source
+from taskmq.transport.connections.passwords import password_source
 from taskmq.transport.registry import open_schema, open_store
 from tests.support.mariadb_server import mariadb_server
 from tests.support.servers import RedisServer

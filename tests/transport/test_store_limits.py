@@ -13,9 +13,9 @@ from taskmq import App, InvalidArgument, QueueConfig, TaskState
 from taskmq._scheduling.scheduler import decide_due
 from taskmq.outcome import Dead
 from taskmq.testing.clock import FakeClock
-from taskmq.transport import reordering
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
-from taskmq.transport.queue_config import set_queues
+from taskmq.transport.common import reordering
+from taskmq.transport.protocols.queue_config import set_queues
 from tests.stores import STORES
 
 ALL = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"]

@@ -14,8 +14,8 @@ from taskmq import App, ConfigError, InvalidArgument, Retry, RetryLater, TaskFai
 from taskmq.outcome import Dead, Defer
 from taskmq.state import TaskInfo
 from taskmq.testing.clock import FakeClock
-from taskmq.transport import external_ids
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
+from taskmq.transport.common import external_ids
 from taskmq.worker.core.failure import after_shutdown
 from taskmq.worker.services.aborted import AbortedReporter
 from tests.stores import STORES, rabbitmq_with_state

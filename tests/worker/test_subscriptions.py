@@ -11,7 +11,7 @@ import pytest
 
 from taskmq import App, QueueConfig, TaskState, current
 from taskmq._utils.validation import check_queues, covers
-from taskmq.transport.queue_config import queue_names
+from taskmq.transport.protocols.queue_config import queue_names
 from taskmq.worker.claiming import subscription
 from tests.stores import STORES
 

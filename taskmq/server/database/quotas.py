@@ -17,7 +17,7 @@ from taskmq.errors import ConfigError
 from taskmq.server.database import connections as worker_connections
 from taskmq.server.database.engine import Database
 from taskmq.server.database.tables import connections, environments, namespaces, quotas
-from taskmq.transport.server_store import ServingStore
+from taskmq.transport.protocols.server_store import ServingStore
 
 
 class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

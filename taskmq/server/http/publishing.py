@@ -27,9 +27,9 @@ from taskmq.server.http.submissions import Prepared, prepare, stored_info
 from taskmq.server.node import Node
 from taskmq.server.resources import Lookup
 from taskmq.state import TaskInfo
-from taskmq.transport import idempotency
 from taskmq.transport.base import Publish
-from taskmq.transport.server_store import Keyed, ServingStore
+from taskmq.transport.common import idempotency
+from taskmq.transport.protocols.server_store import Keyed, ServingStore
 
 QueueKey = tuple[str, str]
 """A queue's id and an idempotency key."""

@@ -16,7 +16,7 @@ from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.store_api.consume import held_delivery
 from taskmq.server.store_api.responses import answer_with_items, data_reply
-from taskmq.transport.checkpoints import Checkpoints, Sent, checkpoints_of
+from taskmq.transport.protocols.checkpoints import Checkpoints, Sent, checkpoints_of
 
 T = TypeVar("T")
 

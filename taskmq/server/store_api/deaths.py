@@ -1,4 +1,4 @@
-"""Lease and finish pending deaths (transport/endings.py) for library workers that have a ``dead`` hook."""
+"""Lease and finish pending deaths (transport/protocols/endings.py) for library workers that have a ``dead`` hook."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.store_api.inspect import encode_with_names
 from taskmq.server.store_api.names import queues_of
 from taskmq.server.store_api.responses import answer_with_items
-from taskmq.transport.endings import DEATH, Endings, PendingEnding
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.endings import DEATH, Endings, PendingEnding
 
 
 async def deaths(call: Call) -> Reply:

@@ -17,9 +17,9 @@ from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.publishing import notify_claims
 from taskmq.server.store_api.names import queue_of
 from taskmq.server.store_api.responses import data_reply
-from taskmq.transport import external_ids, idempotency
 from taskmq.transport.base import Publish, Receipt
-from taskmq.transport.server_store import QuotaReached, ServingStore
+from taskmq.transport.common import external_ids, idempotency
+from taskmq.transport.protocols.server_store import QuotaReached, ServingStore
 
 
 async def publish(call: Call) -> Reply:

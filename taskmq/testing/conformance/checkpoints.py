@@ -22,8 +22,8 @@ from taskmq.queue import Limit
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs, us
 from taskmq.transport.base import Maintain, Wait
-from taskmq.transport.checkpoints import Checkpoints, Sent, checkpoints_of
-from taskmq.transport.delays import end_delays
+from taskmq.transport.protocols.checkpoints import Checkpoints, Sent, checkpoints_of
+from taskmq.transport.protocols.delays import end_delays
 
 STEP, OTHER_STEP, SLEEP = "step:charge", "step:ship", "sleep:pause"
 MESSAGE, OTHER_MESSAGE = "message:approval", "message:other"

@@ -11,9 +11,9 @@ from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import Kit, names, needs
 from taskmq.transport.base import Find
-from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import supports
-from taskmq.transport.purge import SupportsPurge
+from taskmq.transport.protocols.limit_control import ControlsLimits
+from taskmq.transport.protocols.purge import SupportsPurge
 
 SHOP = Partition("shop")
 

@@ -13,12 +13,12 @@ from taskmq.outcome import Dead, Outcome, Suspend
 from taskmq.policy.checkpoints import HAS_CHILDREN, OUTCOMES, POST, SEPARATOR, topic_key
 from taskmq.state import TaskState
 from taskmq.testing.conformance.kit import Kit, us
-from taskmq.transport.aborted import TAG, ReportsAborted
 from taskmq.transport.base import Settle, Settlement
-from taskmq.transport.checkpoints import checkpoints_of
-from taskmq.transport.endings import DEATH_LEASE, Endings, PendingEnding, Post
 from taskmq.transport.markers import require, supports
-from taskmq.transport.purge import SupportsPurge
+from taskmq.transport.protocols.aborted import TAG, ReportsAborted
+from taskmq.transport.protocols.checkpoints import checkpoints_of
+from taskmq.transport.protocols.endings import DEATH_LEASE, Endings, PendingEnding, Post
+from taskmq.transport.protocols.purge import SupportsPurge
 
 MONTH = 30 * 86_400
 FAILURE = Dead("failed", "E: gone")

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from taskmq.queue import QueueConfig, Rate
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
-from taskmq.transport.queue_config import FollowsApps
+from taskmq.transport.protocols.queue_config import FollowsApps
 
 
 def pause_stops_claims(kit: Kit) -> None:

@@ -23,7 +23,6 @@ from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.testing.conformance.places import LEASE, MANY_ROUNDS, SECOND, Factory, Places, us
-from taskmq.transport import idempotency
 from taskmq.transport.base import (
     Extend,
     Find,
@@ -39,6 +38,7 @@ from taskmq.transport.base import (
     Settlement,
     Store,
 )
+from taskmq.transport.common import idempotency
 
 
 class Kit(Places):

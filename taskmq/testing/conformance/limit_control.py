@@ -5,8 +5,8 @@ from __future__ import annotations
 from taskmq.queue import Limit
 from taskmq.testing.conformance.kit import SECOND, Kit, names, needs, occupy
 from taskmq.transport.base import Backlog, Maintain
-from taskmq.transport.limit_control import ControlsLimits, ResetsPartitions
 from taskmq.transport.markers import require
+from taskmq.transport.protocols.limit_control import ControlsLimits, ResetsPartitions
 
 
 def _controls(kit: Kit) -> ControlsLimits:

@@ -8,9 +8,9 @@ from taskmq._utils.envelope import Envelope, encode
 from taskmq.outcome import WithLimit
 from taskmq.queue import Limit, Partition
 from taskmq.testing.conformance.kit import Kit, names, needs
-from taskmq.transport.limit_control import ControlsLimits
-from taskmq.transport.limit_rules import DefinesLimits, StoredDefinitions, encode_rules, label_of
 from taskmq.transport.markers import require
+from taskmq.transport.protocols.limit_control import ControlsLimits
+from taskmq.transport.protocols.limit_rules import DefinesLimits, StoredDefinitions, encode_rules, label_of
 
 
 def _limit_store(kit: Kit) -> DefinesLimits:

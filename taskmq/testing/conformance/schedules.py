@@ -26,7 +26,7 @@ from taskmq.state import TaskState
 from taskmq.testing.conformance.claimers import children, run_claimers
 from taskmq.testing.conformance.kit import SECOND, Kit, needs
 from taskmq.transport.base import Find, Reserve, Store, WorkerInfo
-from taskmq.transport.scheduling import LookForDue, ScheduleRow, WriteSchedule, scheduling
+from taskmq.transport.protocols.scheduling import LookForDue, ScheduleRow, WriteSchedule, scheduling
 
 EACH_MINUTE, HOURLY = Cron("* * * * *"), Cron("0 * * * *")
 HORIZON = 3660 * SECOND

@@ -14,9 +14,9 @@ import pytest
 from taskmq._utils import system
 from taskmq.testing.conformance.kit import Factory, Kit
 from taskmq.transport import markers
-from taskmq.transport.backlogs import ReadsBacklogs
-from taskmq.transport.checkpoints import has_checkpoints
-from taskmq.transport.endings import Endings
+from taskmq.transport.protocols.backlogs import ReadsBacklogs
+from taskmq.transport.protocols.checkpoints import has_checkpoints
+from taskmq.transport.protocols.endings import Endings
 
 Scenario = Callable[[Kit], None]
 

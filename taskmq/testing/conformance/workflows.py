@@ -21,8 +21,8 @@ from taskmq.testing.conformance.claimers import TIMEOUT, answer, children, claim
 from taskmq.testing.conformance.kit import LEASE, Kit, names, needs
 from taskmq.testing.graphs import GraphModel, next_change, random_edges
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, Store, Workflows
-from taskmq.transport.delays import can_end_delays, end_delays
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.delays import can_end_delays, end_delays
 
 UNKNOWN_TIME = Moment(UNKNOWN, relative=False)
 Graph = Mapping[str, Sequence[tuple[When, str]]]

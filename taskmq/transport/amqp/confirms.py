@@ -23,7 +23,7 @@ from pika.exceptions import ChannelClosedByBroker
 
 from taskmq.errors import OutcomeUnknown, TaskMQError
 from taskmq.transport.amqp.frames import QuickConnection
-from taskmq.transport.reconnect import ServerUnreachable
+from taskmq.transport.connections.reconnect import ServerUnreachable
 
 REPLACEMENT_DELAY = 0.5
 """Seconds between a rejection and the opening of a new channel. This limits replacements while a queue is full."""

@@ -14,7 +14,7 @@ from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK, Delivery
 from taskmq.state import Attempt, TaskInfo, TaskState
 from taskmq.transport.amqp.confirms import OutgoingMessage
 from taskmq.transport.amqp.connection import message
-from taskmq.transport.task_info import envelope_fields
+from taskmq.transport.common.task_info import envelope_fields
 
 MILLISECOND = 1000
 EVICTED = "evicted"

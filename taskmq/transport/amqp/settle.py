@@ -17,8 +17,8 @@ from taskmq.policy.lease import forced_state
 from taskmq.state import Attempt, TaskState
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.records import StoredTask
-from taskmq.transport.attempts import append_attempt
 from taskmq.transport.base import Settlement
+from taskmq.transport.common.attempts import append_attempt
 
 
 @dataclass(slots=True)

@@ -32,10 +32,10 @@ from taskmq.transport.amqp.records import StoredTask, decode, encode, info
 from taskmq.transport.amqp.state_clock import StateClock
 from taskmq.transport.amqp.tables import metadata, schedules, tasks
 from taskmq.transport.base import Find, Found
-from taskmq.transport.idempotency import refusal
+from taskmq.transport.common.idempotency import refusal
+from taskmq.transport.common.task_info import decode_result
+from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 from taskmq.transport.registry import open_database
-from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
-from taskmq.transport.task_info import decode_result
 
 T = TypeVar("T")
 

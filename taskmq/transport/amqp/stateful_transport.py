@@ -42,7 +42,7 @@ from taskmq.transport.base import (
     Receipt,
     Renewed,
 )
-from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
+from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 
 log = logging.getLogger("taskmq.amqp")
 

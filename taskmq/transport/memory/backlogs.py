@@ -1,4 +1,4 @@
-"""The memory store's reads for transport/backlogs.py."""
+"""The memory store's reads for transport/protocols/backlogs.py."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from heapq import nlargest
 from itertools import islice
 
 from taskmq.policy.order import SEQ, Key
-from taskmq.transport import backlogs
-from taskmq.transport.backlogs import ActivePartition, PartitionBacklog, QueueBacklog, ReadyTask
 from taskmq.transport.memory.core import MemoryCore
 from taskmq.transport.memory.records import QueueRecord, TaskRecord
+from taskmq.transport.protocols import backlogs
+from taskmq.transport.protocols.backlogs import ActivePartition, PartitionBacklog, QueueBacklog, ReadyTask
 
 
 class MemoryBacklogs(MemoryCore):

@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import RENEWED, accept_message, earlier_message, is_write_once, wakes
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.transport.checkpoints import CANCEL_REQUESTED, Saved, Sent
 from taskmq.transport.memory.records import TaskRecord
 from taskmq.transport.memory.settle import MemorySettle
+from taskmq.transport.protocols.checkpoints import CANCEL_REQUESTED, Saved, Sent
 
 
 class MemoryCheckpoints(MemorySettle):

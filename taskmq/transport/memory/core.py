@@ -19,13 +19,13 @@ from taskmq.errors import TransportError
 from taskmq.policy.checkpoints import HAS_CHILDREN
 from taskmq.policy.workflow import Ledger
 from taskmq.state import TaskState
-from taskmq.transport import aborted
 from taskmq.transport.base import WorkerInfo
-from taskmq.transport.endings import DEATH, DEATH_LEASE, LINKS, PendingEnding, has_links
 from taskmq.transport.memory.limits import Limits
 from taskmq.transport.memory.records import BATCH, QueueRecord, TaskRecord
-from taskmq.transport.scheduling import ScheduleRow
-from taskmq.transport.transfer import is_moved
+from taskmq.transport.protocols import aborted
+from taskmq.transport.protocols.endings import DEATH, DEATH_LEASE, LINKS, PendingEnding, has_links
+from taskmq.transport.protocols.scheduling import ScheduleRow
+from taskmq.transport.protocols.transfer import is_moved
 
 
 class MemoryCore:

@@ -1,14 +1,14 @@
-"""Pending endings in the memory store (transport/endings.py). ``MemoryCore._finish`` records them."""
+"""Pending endings in the memory store (transport/protocols/endings.py). ``MemoryCore._finish`` records them."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
 
-from taskmq.transport.aborted import KEPT_FOR_ENDING
-from taskmq.transport.checkpoints import Sent
-from taskmq.transport.endings import DEATH, DEATH_LEASE, LINKS, ClaimedDeath, PendingEnding, Post
 from taskmq.transport.memory.checkpoints import MemoryCheckpoints
+from taskmq.transport.protocols.aborted import KEPT_FOR_ENDING
+from taskmq.transport.protocols.checkpoints import Sent
+from taskmq.transport.protocols.endings import DEATH, DEATH_LEASE, LINKS, ClaimedDeath, PendingEnding, Post
 
 
 class MemoryEndings(MemoryCheckpoints):

@@ -21,8 +21,6 @@ from taskmq.policy import partition_settings
 from taskmq.policy.order import SEQ, Key
 from taskmq.queue import QueueConfig
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
-from taskmq.transport import reordering
-from taskmq.transport.aborted import SKIPPED, UNREPORTED, visible_deletion
 from taskmq.transport.base import (
     Find,
     Finding,
@@ -34,7 +32,8 @@ from taskmq.transport.base import (
     QueueStats,
     WorkerInfo,
 )
-from taskmq.transport.listing import (
+from taskmq.transport.common import reordering
+from taskmq.transport.common.listing import (
     Moment,
     Place,
     Turn,
@@ -47,10 +46,11 @@ from taskmq.transport.listing import (
     in_turn,
     page,
 )
+from taskmq.transport.common.task_info import decode_result, envelope_fields
 from taskmq.transport.memory.records import PartitionRecord, QueueRecord, TaskRecord
 from taskmq.transport.memory.workflows import MemoryWorkflows
-from taskmq.transport.queue_config import change
-from taskmq.transport.task_info import decode_result, envelope_fields
+from taskmq.transport.protocols.aborted import SKIPPED, UNREPORTED, visible_deletion
+from taskmq.transport.protocols.queue_config import change
 
 
 class MemoryInspect(MemoryWorkflows):

@@ -1,4 +1,4 @@
-"""The memory store's operations of ``transport/limit_control.py``."""
+"""The memory store's operations of ``transport/protocols/limit_control.py``."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from taskmq.policy.limits import UNTIL_RESUMED
 from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Partition
 from taskmq.transport.inspection import Backlog, LimitInfo
-from taskmq.transport.limit_control import BACKLOG_SAMPLE, has_room, in_order
-from taskmq.transport.limit_rules import StoredDefinitions
 from taskmq.transport.memory.inspect import MemoryInspect
 from taskmq.transport.memory.records import PartitionRecord
+from taskmq.transport.protocols.limit_control import BACKLOG_SAMPLE, has_room, in_order
+from taskmq.transport.protocols.limit_rules import StoredDefinitions
 
 
 class MemoryLimitControl(MemoryInspect):

@@ -1,6 +1,6 @@
 """Moving tasks from the memory store to another store.
 
-These are the operations of the source store. ``transport/transfer.py`` describes the protocol.
+These are the operations of the source store. ``transport/protocols/transfer.py`` describes the protocol.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from taskmq._utils.durations import Moment
 from taskmq.message import Message, Origin
 from taskmq.transport.memory.inspect import MemoryInspect
 from taskmq.transport.memory.records import TaskRecord
-from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR, key_fields
+from taskmq.transport.protocols.transfer import BATCH, MOVED, MOVED_ERROR, key_fields
 
 
 class MemoryTransfer(MemoryInspect):

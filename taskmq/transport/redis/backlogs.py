@@ -1,4 +1,4 @@
-"""The Redis store's reads for transport/backlogs.py. listing.py defines members, specs and lines."""
+"""The Redis store's reads for transport/protocols/backlogs.py. listing.py defines members, specs and lines."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from heapq import nlargest
 from itertools import islice
 
 from taskmq._utils.validation import MAX_PRIORITY
-from taskmq.transport import backlogs
-from taskmq.transport.backlogs import (
+from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED
+from taskmq.transport.protocols import backlogs
+from taskmq.transport.protocols.backlogs import (
     AGE_SAMPLE,
     MAX_PARTITIONS,
     ActivePartition,
@@ -16,7 +17,6 @@ from taskmq.transport.backlogs import (
     QueueBacklog,
     ReadyTask,
 )
-from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import parked_lines
 from taskmq.transport.redis.listing import HEADER_BYTES, PRIORITY, SEQ, PartitionState, RedisListings, rate_in_details

@@ -11,8 +11,8 @@ from itertools import chain
 
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import MESSAGE, POST, SEPARATOR, companion_of, quota_of, topic_of
-from taskmq.transport.checkpoints import CANCEL_REQUESTED, Saved, Sent
-from taskmq.transport.endings import Post
+from taskmq.transport.protocols.checkpoints import CANCEL_REQUESTED, Saved, Sent
+from taskmq.transport.protocols.endings import Post
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import RedisInspect
 

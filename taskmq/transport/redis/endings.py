@@ -1,12 +1,12 @@
-"""Pending endings on Redis (transport/endings.py). ``finish`` in ``lua/include/ending.lua`` adds them."""
+"""Pending endings on Redis (transport/protocols/endings.py). ``finish`` in ``lua/include/ending.lua`` adds them."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import compress
 
-from taskmq.transport.checkpoints import Sent
-from taskmq.transport.endings import DEATH, LINKS, ClaimedDeath, Kind, PendingEnding, Post
+from taskmq.transport.protocols.checkpoints import Sent
+from taskmq.transport.protocols.endings import DEATH, LINKS, ClaimedDeath, Kind, PendingEnding, Post
 from taskmq.transport.redis.checkpoints import RedisCheckpoints
 from taskmq.transport.redis.client.scripts import script
 

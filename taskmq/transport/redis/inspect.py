@@ -23,10 +23,10 @@ from taskmq.policy.budget import Charge, Reservation, Spending
 from taskmq.policy.window import Window
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport import reordering
-from taskmq.transport.aborted import UNREPORTED
 from taskmq.transport.base import Finding, LimitInfo, QueueStats, WorkerInfo
-from taskmq.transport.queue_config import Difference, StoredConfig, change, follow
+from taskmq.transport.common import reordering
+from taskmq.transport.protocols.aborted import UNREPORTED
+from taskmq.transport.protocols.queue_config import Difference, StoredConfig, change, follow
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.runner import Runner

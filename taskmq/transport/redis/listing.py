@@ -30,8 +30,8 @@ from taskmq.policy.partition_fairness import IDLE_BLOCK
 from taskmq.queue import Rate
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Find, Found, Line, Order, PartitionInfo
-from taskmq.transport.limit_encoding import rate_in
-from taskmq.transport.listing import (
+from taskmq.transport.common.limit_encoding import rate_in
+from taskmq.transport.common.listing import (
     Moment,
     Place,
     Turn,

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from taskmq.errors import QueueFull, TaskMQError
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
-from taskmq.transport.idempotency import refusal
-from taskmq.transport.queue_config import check_room
+from taskmq.transport.common.idempotency import refusal
+from taskmq.transport.protocols.queue_config import check_room
 
 
 def receipts(messages: Sequence[Message], reply: Sequence[bytes]) -> list[Receipt]:

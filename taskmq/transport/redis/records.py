@@ -26,14 +26,14 @@ from taskmq.outcome import Ack, Await, Dead, Defer, DeferLimit, Leave, Rerun, Re
 from taskmq.policy.partition_fairness import ALL_ZERO, Clocks
 from taskmq.queue import Limit, QueueConfig, Rate
 from taskmq.state import Attempt, Progress, TaskInfo, TaskState, state_in_wait
-from taskmq.transport.backlogs import ReadyTask
 from taskmq.transport.base import Settlement
-from taskmq.transport.customers import stored_partitions
-from taskmq.transport.limit_encoding import rate_terms, with_terms
-from taskmq.transport.limit_encoding import terms as terms_of
-from taskmq.transport.queue_config import StoredConfig
-from taskmq.transport.task_info import decode_result, envelope_fields
-from taskmq.transport.transfer import key_fields, tags_of
+from taskmq.transport.common.customers import stored_partitions
+from taskmq.transport.common.limit_encoding import rate_terms, with_terms
+from taskmq.transport.common.limit_encoding import terms as terms_of
+from taskmq.transport.common.task_info import decode_result, envelope_fields
+from taskmq.transport.protocols.backlogs import ReadyTask
+from taskmq.transport.protocols.queue_config import StoredConfig
+from taskmq.transport.protocols.transfer import key_fields, tags_of
 
 _COLD = re.compile(rb"([a-z])(\d+)")
 _WITHOUT_FAILURES = re.compile(rb"S[^,]*,1,|[^,]*,0,")

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any
 
+from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, ScheduleRow
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import RedisInspect
-from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow
 
 LocatedSchedule = tuple[str, ScheduleRow]
 """A schedule, and the key group in which it was found."""

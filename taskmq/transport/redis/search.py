@@ -16,7 +16,7 @@ import msgspec
 
 from taskmq.state import TaskState
 from taskmq.transport.base import Find, Found
-from taskmq.transport.listing import decode_cursor
+from taskmq.transport.common.listing import decode_cursor
 from taskmq.transport.redis.inspect import PAGE_SIZE
 from taskmq.transport.redis.listing import CLAIM, HEADER_BYTES, ID
 from taskmq.transport.redis.records import Record

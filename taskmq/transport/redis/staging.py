@@ -16,7 +16,7 @@ from redis.exceptions import ResponseError
 
 from taskmq.errors import OutcomeUnknown, StoreFull, TaskMQError, TransportUnavailable
 from taskmq.message import Message
-from taskmq.transport.reconnect import ServerUnreachable
+from taskmq.transport.connections.reconnect import ServerUnreachable
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.runner import Runner
 from taskmq.transport.redis.keys import Keys

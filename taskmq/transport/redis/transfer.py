@@ -1,6 +1,6 @@
 """Moving tasks from Redis to another store.
 
-These are the operations of the source store. ``transport/transfer.py`` describes the protocol.
+These are the operations of the source store. ``transport/protocols/transfer.py`` describes the protocol.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ import msgspec
 
 from taskmq.message import Message
 from taskmq.transport.base import Find
+from taskmq.transport.protocols.transfer import BATCH, MOVED, MOVED_ERROR
 from taskmq.transport.redis import records
 from taskmq.transport.redis.inspect import CANCEL
 from taskmq.transport.redis.scan import WAITING
 from taskmq.transport.redis.search import RedisSearch
-from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR
 
 _MOVED_OUTCOME = msgspec.json.encode({"reason": MOVED, "error": MOVED_ERROR})[1:-1]
 """The outcome line of a moved task's record, which is a JSON object without its braces."""

@@ -41,7 +41,6 @@ from taskmq._utils.clock import Clock
 from taskmq.errors import TaskMQError
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
-from taskmq.transport import reordering
 from taskmq.transport.base import (
     PUBLISH_BATCH,
     Extend,
@@ -58,10 +57,12 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.capabilities import current_capabilities
-from taskmq.transport.group_commit import Group, GroupCall
-from taskmq.transport.queue_config import config_drift
-from taskmq.transport.reconnect import RESTART_TIMEOUT, until_stored
+from taskmq.transport.common import reordering
+from taskmq.transport.common.capabilities import current_capabilities
+from taskmq.transport.common.group_commit import Group, GroupCall
+from taskmq.transport.connections.reconnect import RESTART_TIMEOUT, until_stored
+from taskmq.transport.protocols.queue_config import config_drift
+from taskmq.transport.protocols.scheduling import WriteSchedule
 from taskmq.transport.redis import records, staging
 from taskmq.transport.redis.backlogs import RedisBacklogs
 from taskmq.transport.redis.client.runner import OnServer, Runner
@@ -76,7 +77,6 @@ from taskmq.transport.redis.schedules import RedisSchedules, schedule_args
 from taskmq.transport.redis.transfer import RedisTransfer
 from taskmq.transport.redis.wakeup import Wakeup
 from taskmq.transport.redis.workflows import RedisWorkflows
-from taskmq.transport.scheduling import WriteSchedule
 
 BATCH = 200
 """Maximum number of items of each kind that one maintenance script handles. The script has its own limit too."""

@@ -17,7 +17,7 @@ from taskmq.errors import InvalidArgument
 from taskmq.outcome import Await
 from taskmq.policy.workflow import Edge, Stage, When, next_review
 from taskmq.transport.base import Receipt, Settlement, Start
-from taskmq.transport.reconnect import until_stored
+from taskmq.transport.connections.reconnect import until_stored
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import RedisInspect

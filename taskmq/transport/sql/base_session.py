@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 from taskmq.message import Message
 from taskmq.policy.order import SEQ
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import join
+from taskmq.transport.common.limit_encoding import join
 from taskmq.transport.sql.constants import PARKED
 from taskmq.transport.sql.rows import (
     DueList,

@@ -11,9 +11,6 @@ from taskmq._utils import envelope
 from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Partition, QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState, state_in_wait
-from taskmq.transport import reordering
-from taskmq.transport.aborted import visible_deletion
-from taskmq.transport.attempts import decode_log
 from taskmq.transport.base import (
     Find,
     Finding,
@@ -23,7 +20,11 @@ from taskmq.transport.base import (
     PartitionInfo,
     QueueStats,
 )
-from taskmq.transport.listing import check_page
+from taskmq.transport.common import reordering
+from taskmq.transport.common.attempts import decode_log
+from taskmq.transport.common.listing import check_page
+from taskmq.transport.common.task_info import envelope_fields
+from taskmq.transport.protocols.aborted import visible_deletion
 from taskmq.transport.sql.constants import ENDED, PARKED, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations import control, queue_admin
@@ -39,7 +40,6 @@ from taskmq.transport.sql.operations.stats import read_stats
 from taskmq.transport.sql.operations.transfer import SqlTransfer
 from taskmq.transport.sql.operations.workers import SqlWorkers
 from taskmq.transport.sql.rows import stored_limit
-from taskmq.transport.task_info import envelope_fields
 
 T = TypeVar("T")
 _decode_tags = msgspec.json.Decoder(list[str]).decode

@@ -1,6 +1,7 @@
 """Queue settings in the queue's row: all of them as JSON, plus columns for those that statements use.
 
-The JSON also lists the *marked* settings: the names of those that an operator has set (transport/queue_config.py).
+The JSON also lists the *marked* settings: the names of those that an operator has set
+(transport/protocols/queue_config.py).
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import msgspec
 
 from taskmq.errors import InvalidArgument
 from taskmq.queue import QueueConfig, Rate, Share
-from taskmq.transport.queue_config import StoredConfig
+from taskmq.transport.protocols.queue_config import StoredConfig
 
 _MARKED = "marked"
 _SETTINGS = {field.name for field in fields(QueueConfig)}

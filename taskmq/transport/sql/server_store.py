@@ -1,6 +1,6 @@
 """``Serving`` for the SQL stores. Each step is checked against the session and epoch that hold the task.
 
-``Serving`` (transport/server_store.py) is the interface that the server uses for remote workers. A claim only
+``Serving`` (transport/protocols/server_store.py) is the interface that the server uses for remote workers. A claim only
 *reserves* a task for a worker's session, which is its *owner*. A *step* then starts, finishes, hands back or forfeits
 the task, and ``keep`` renews leases. The class ``Session`` is unrelated: it is a database transaction.
 
@@ -31,9 +31,9 @@ from taskmq.policy.quota import Allowance
 from taskmq.queue import QueueConfig
 from taskmq.state import Progress, TaskInfo, TaskState
 from taskmq.transport.base import Found, Reserve, Reserved
-from taskmq.transport.limit_encoding import part
-from taskmq.transport.queue_config import StoredConfig
-from taskmq.transport.server_store import (
+from taskmq.transport.common.limit_encoding import part
+from taskmq.transport.protocols.queue_config import StoredConfig
+from taskmq.transport.protocols.server_store import (
     Exchanged,
     FinishResult,
     FinishTask,

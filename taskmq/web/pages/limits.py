@@ -17,9 +17,9 @@ from taskmq.policy.limits import UNTIL_RESUMED
 from taskmq.queue import Limit
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_PAGE_SIZE, Find, LimitInfo
-from taskmq.transport.limit_control import ControlsLimits, has_room
-from taskmq.transport.limit_rules import Rules, stored_rules
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_control import ControlsLimits, has_room
+from taskmq.transport.protocols.limit_rules import Rules, stored_rules
 from taskmq.web.blockages import limited_backlogs
 from taskmq.web.context import Page, PageContext
 from taskmq.web.formatting import SECOND, clock, count

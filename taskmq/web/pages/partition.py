@@ -11,8 +11,8 @@ from taskmq._diagnostics.explain import reasons
 from taskmq.errors import ConfigError
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import MAX_PAGE_SIZE, Line, PartitionInfo, QueueStats
-from taskmq.transport.limit_control import ControlsLimits
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_control import ControlsLimits
 from taskmq.web.activity import Activity, read_activity, read_durations
 from taskmq.web.context import Page, PageContext, queue_path
 from taskmq.web.failures import is_failed_root

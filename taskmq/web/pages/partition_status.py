@@ -24,8 +24,8 @@ from taskmq.transport.base import (
     Store,
     WorkerInfo,
 )
-from taskmq.transport.limit_rules import DefinesLimits, StoredDefinitions
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_rules import DefinesLimits, StoredDefinitions
 from taskmq.web.context import PageContext
 from taskmq.web.formatting import clock, span
 

@@ -8,7 +8,7 @@ from taskmq._actions.stopped_customers import find_partition
 from taskmq._diagnostics.search import id_part
 from taskmq._utils.validation import MAX_CODE_BYTES
 from taskmq.errors import ConfigError
-from taskmq.transport import external_ids
+from taskmq.transport.common import external_ids
 from taskmq.web.context import PageContext, queue_path
 from taskmq.web.http import Response, redirect
 

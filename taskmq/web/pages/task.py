@@ -19,9 +19,9 @@ from taskmq._utils.urls import mask_secrets
 from taskmq._utils.validation import check_id
 from taskmq._workflows.runtime import with_retention
 from taskmq.state import Checkpoint, Event, LogLine, TaskInfo, TaskState
-from taskmq.transport.checkpoints import stored_values
-from taskmq.transport.delays import can_end_delays
-from taskmq.transport.limit_rules import stored_rules
+from taskmq.transport.protocols.checkpoints import stored_values
+from taskmq.transport.protocols.delays import can_end_delays
+from taskmq.transport.protocols.limit_rules import stored_rules
 from taskmq.web.context import Page, PageContext
 from taskmq.web.failures import STEP_FAILED, Group, is_failed_root, kind_of
 from taskmq.web.formatting import clock, count, sentence, without_commands

@@ -13,7 +13,7 @@ from math import inf
 from taskmq._utils.clock import monotonic
 from taskmq._utils.validation import covers
 from taskmq.transport.base import Store
-from taskmq.transport.queue_config import queue_names
+from taskmq.transport.protocols.queue_config import queue_names
 
 log = logging.getLogger("taskmq.worker")
 

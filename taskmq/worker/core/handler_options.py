@@ -26,9 +26,9 @@ from taskmq.message import Delivery
 from taskmq.outcome import Dead, Rerun, Retry, WithLimit
 from taskmq.task import Task
 from taskmq.transport.base import Store
-from taskmq.transport.limit_control import require_budgets
-from taskmq.transport.limit_rules import DefinesLimits
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_control import require_budgets
+from taskmq.transport.protocols.limit_rules import DefinesLimits
 from taskmq.transport.traits import traits_of
 from taskmq.worker.core.jobs import YIELD, Job
 

@@ -10,8 +10,8 @@ from taskmq._utils.clock import SECOND
 from taskmq.errors import TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Defer
-from taskmq.transport.aborted import SKIPPED
-from taskmq.transport.cancel_intents import CancelIntents
+from taskmq.transport.protocols.aborted import SKIPPED
+from taskmq.transport.protocols.cancel_intents import CancelIntents
 
 log = logging.getLogger("taskmq.worker")
 

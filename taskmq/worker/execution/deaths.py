@@ -1,7 +1,8 @@
 """Prepare the calls of the ``dead`` hooks, which follow the settle of the attempt that has made a task FAILED.
 
 The store decides whether an attempt has done so: it may reject the outcome, or cancel or expire the task instead. A
-store with ``Endings`` records a *pending death* (``transport/endings.py``), so another worker repeats a lost call.
+store with ``Endings`` records a *pending death* (``transport/protocols/endings.py``), so another worker repeats a lost
+call.
 """
 
 from __future__ import annotations
@@ -22,10 +23,10 @@ from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Dead
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.aborted import is_aborted
 from taskmq.transport.base import Settle, Settlement, Store
-from taskmq.transport.endings import Endings, PendingEnding, records_endings
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.aborted import is_aborted
+from taskmq.transport.protocols.endings import Endings, PendingEnding, records_endings
 
 if TYPE_CHECKING:
     from taskmq._handlers.hooks import Hook, Hooks, RemainingHooks

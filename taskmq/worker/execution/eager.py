@@ -32,9 +32,9 @@ from taskmq.outcome import Outcome
 from taskmq.state import Progress
 from taskmq.task import AsyncCaller
 from taskmq.transport.base import Extend, Maintain, Publish, Receipt, Renewal, Reserve, Settlement, Start
-from taskmq.transport.checkpoints import Sent
 from taskmq.transport.memory.transport import MemoryTransport
-from taskmq.transport.scheduling import ScheduleTable
+from taskmq.transport.protocols.checkpoints import Sent
+from taskmq.transport.protocols.scheduling import ScheduleTable
 from taskmq.worker.execution.blocking_guard import BlockingGuard
 from taskmq.worker.execution.deaths import settle_and_react
 from taskmq.worker.execution.executor import Executor, RunnableApp

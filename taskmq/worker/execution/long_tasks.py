@@ -44,7 +44,7 @@ from taskmq.policy.lease import MAX_FREE_CLAIMS
 from taskmq.state import TaskInfo
 from taskmq.task import Task
 from taskmq.transport.base import Store
-from taskmq.transport.checkpoints import checkpoints_of, stored_values
+from taskmq.transport.protocols.checkpoints import checkpoints_of, stored_values
 from taskmq.worker.core.attempt import Execution, Pause, Steps
 from taskmq.worker.core.failure import after_shutdown
 

@@ -12,7 +12,7 @@ from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Outcome, Rerun, Retry
 from taskmq.policy.retry import MAX_ATTEMPTS
-from taskmq.transport.external_ids import original_call_digest
+from taskmq.transport.common.external_ids import original_call_digest
 from taskmq.worker.core.attempt import Execution
 from taskmq.worker.core.failure import describe, trace
 

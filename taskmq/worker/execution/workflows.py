@@ -48,10 +48,10 @@ from taskmq.outcome import Ack, Await, Dead, Defer
 from taskmq.policy.workflow import recheck_delay, skipped_with
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Store, Unblocking
-from taskmq.transport.checkpoints import stored_values
-from taskmq.transport.customers import steps_for_live_workers
-from taskmq.transport.limit_encoding import join
+from taskmq.transport.common.customers import steps_for_live_workers
+from taskmq.transport.common.limit_encoding import join
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.checkpoints import stored_values
 from taskmq.worker.core.backoff import Outage
 
 T = TypeVar("T")

@@ -12,8 +12,8 @@ from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig
 from taskmq.task import Task
 from taskmq.transport.base import Store
-from taskmq.transport.queue_config import set_queues
-from taskmq.transport.reordering import ORDER_KEPT, ORDER_SETTINGS
+from taskmq.transport.common.reordering import ORDER_KEPT, ORDER_SETTINGS
+from taskmq.transport.protocols.queue_config import set_queues
 from taskmq.worker.core.options import Options, unenforced_timeouts
 from taskmq.worker.execution import soft_timeout
 

@@ -14,7 +14,7 @@ from threading import Event, Thread
 from typing import TypeVar
 
 from taskmq.errors import TransportError
-from taskmq.transport.reconnect import RecoverableConfigError
+from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.worker.core.backoff import SharedFailures, pause
 from taskmq.worker.lifecycle.os_signals import SignalWaiter
 

@@ -12,11 +12,11 @@ from functools import partial
 
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo
-from taskmq.transport.aborted import ReportsAborted
 from taskmq.transport.base import Store
-from taskmq.transport.endings import DEATH_LEASE
 from taskmq.transport.markers import supports
-from taskmq.transport.named_leases import lease_name
+from taskmq.transport.protocols.aborted import ReportsAborted
+from taskmq.transport.protocols.endings import DEATH_LEASE
+from taskmq.transport.protocols.named_leases import lease_name
 from taskmq.worker.services.hook_threads import HookCall, HookThreads
 
 BATCH_SIZE = 200

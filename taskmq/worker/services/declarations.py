@@ -20,9 +20,9 @@ from taskmq.schedules import put
 from taskmq.task import Task
 from taskmq.transport.base import Store
 from taskmq.transport.markers import supports
-from taskmq.transport.named_leases import Kind, forget_deletion, was_deleted
-from taskmq.transport.queue_config import FollowsApps, queue_names
-from taskmq.transport.scheduling import ScheduleRow, scheduling
+from taskmq.transport.protocols.named_leases import Kind, forget_deletion, was_deleted
+from taskmq.transport.protocols.queue_config import FollowsApps, queue_names
+from taskmq.transport.protocols.scheduling import ScheduleRow, scheduling
 from taskmq.worker.core.handler_options import HandlerOptions
 
 if TYPE_CHECKING:

@@ -15,10 +15,10 @@ from threading import Event, Thread
 from taskmq._handlers.hooks import Hooks, RemainingHooks
 from taskmq._utils.clock import monotonic
 from taskmq.outcome import Dead
-from taskmq.transport.aborted import ReportsAborted
 from taskmq.transport.base import Store
-from taskmq.transport.endings import Endings, PendingEnding
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.aborted import ReportsAborted
+from taskmq.transport.protocols.endings import Endings, PendingEnding
 from taskmq.worker.core.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.core.idle import IdleTimer
 from taskmq.worker.core.jobs import NEVER, Job

@@ -12,7 +12,7 @@ import secrets
 from contextlib import suppress
 
 from taskmq.transport.base import Transport
-from taskmq.transport.named_leases import lease_name
+from taskmq.transport.protocols.named_leases import lease_name
 from taskmq.worker.core.backoff import FAILURES
 
 log = logging.getLogger("taskmq.worker")

@@ -27,7 +27,7 @@ from taskmq.queue import Partition
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Find, Maintain, Publish, Reserve, Settle, Settlement, Store, Wait
-from taskmq.transport.group_commit import GroupCall
+from taskmq.transport.common.group_commit import GroupCall
 from taskmq.transport.redis.client.cluster import Cluster, Step, slot_of
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.client.settings import Settings

@@ -139,10 +139,10 @@ def test_a_publish_waits_for_a_server_that_takes_no_writes(
             admin(server, "CONFIG", "SET", "min-replicas-to-write", "1")
         else:
             admin(server, "REPLICAOF", "127.0.0.1", str(free_port()))
-        monkeypatch.setattr("taskmq.transport.reconnect._Backoff.take", lambda _: False)
+        monkeypatch.setattr("taskmq.transport.connections.reconnect._Backoff.take", lambda _: False)
         with pytest.raises(TransportUnavailable, match=fault):
             publish(store)
-        monkeypatch.setattr("taskmq.transport.reconnect._Backoff.take", repair)
+        monkeypatch.setattr("taskmq.transport.connections.reconnect._Backoff.take", repair)
         publish(store)
         assert [queue.ready for queue in store.stats()] == [1]
         store.close()

@@ -14,7 +14,7 @@ from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Message
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Publish, Reserve
-from taskmq.transport.group_commit import GroupCall
+from taskmq.transport.common.group_commit import GroupCall
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client import local_lua
 from taskmq.transport.redis.client.pipeline import packed_ahead

@@ -8,7 +8,6 @@ from taskmq.transport.sql.transport import SqlTransport
 
 ADD_WORKER = "INSERT INTO taskmq_workers(id, namespace, info, expires_at) VALUES ('unlisted', :namespace, '{}', :until)"
 KEEP_WORKER_ON_MYSQL = "ON DUPLICATE KEY UPDATE id=id"
-REMOVE_WORKER = "DELETE FROM taskmq_workers WHERE id='unlisted' AND namespace=:namespace"
 
 
 def add_live_worker(store):

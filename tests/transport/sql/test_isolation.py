@@ -23,7 +23,7 @@ from taskmq.handle import Handle
 from taskmq.outcome import Retry
 from taskmq.task import Ref
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.transport.server_store import RenewLease, ServingStore, StartTask
+from taskmq.transport.protocols.server_store import RenewLease, ServingStore, StartTask
 from tests.sizes import size
 from tests.support.mariadb_server import mariadb_server
 from tests.support.sql_servers import postgres_server

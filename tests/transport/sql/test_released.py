@@ -17,7 +17,7 @@ from taskmq.server.database import migrations
 from taskmq.server.database.engine import Database
 from taskmq.state import TaskState
 from taskmq.transport.base import Maintain
-from taskmq.transport.reconnect import RecoverableConfigError
+from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.constants import ADDED_COLUMNS
 from taskmq.transport.sql.schema.contents import Contents

@@ -10,7 +10,7 @@ from taskmq.errors import OutcomeUnknown, RequestRejected
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
-from taskmq.transport.reconnect import LockTimeout
+from taskmq.transport.connections.reconnect import LockTimeout
 from taskmq.transport.sql.operations import shared_calls
 from tests.sizes import extended
 from tests.transport.sql.fleet_kit import lead, post_call, query

@@ -34,7 +34,7 @@ from taskmq.server.http.schedules import (
 from taskmq.server.http.submissions import check_fields, check_header_key
 from taskmq.server.schedules import schedule_id
 from taskmq.transport.base import Publish
-from taskmq.transport.scheduling import ScheduleRow, scheduling
+from taskmq.transport.protocols.scheduling import ScheduleRow, scheduling
 
 TASK_DATA = ("payload", "args", "kwargs", "partition", "ordered_by", "resource_key", "traceparent")
 """The fields of a schedule's task that require ``tasks:read``."""

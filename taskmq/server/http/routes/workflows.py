@@ -17,7 +17,7 @@ from taskmq.server.http.workflows import read_workflow
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Workflows
 from taskmq.transport.markers import supports
-from taskmq.transport.server_store import ServingStore
+from taskmq.transport.protocols.server_store import ServingStore
 
 RETENTION = TaskFields(handler="h").retention_ms / 1000
 """Retention of a workflow in seconds, the same as the default for tasks."""

@@ -36,7 +36,7 @@ from redis.retry import Retry
 
 from taskmq._utils.clock import monotonic
 from taskmq.errors import ConfigError, OutcomeUnknown, StoreFull, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
+from taskmq.transport.connections.reconnect import RecoverableConfigError, ServerUnreachable
 from taskmq.transport.redis.client.direct import direct
 from taskmq.transport.redis.client.errors import error_for
 from taskmq.transport.redis.client.permission import rehearsal

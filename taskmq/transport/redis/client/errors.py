@@ -7,7 +7,7 @@ from redis.exceptions import ConnectionError as ConnectionLost
 from redis.exceptions import TimeoutError as TimedOut
 
 from taskmq.errors import ConfigError, RequestRejected, StoreFull, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
+from taskmq.transport.connections.reconnect import RecoverableConfigError, ServerUnreachable
 
 _REPLICA = "is a read-only replica; if no failover is under way, give the URL of its primary"
 _NO_MASTER = (

@@ -17,7 +17,7 @@ from redis.exceptions import AuthenticationError, NoPermissionError, RedisError
 from redis.retry import Retry
 
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import RecoverableConfigError, ServerUnreachable
+from taskmq.transport.connections.reconnect import RecoverableConfigError, ServerUnreachable
 from taskmq.transport.redis.client.errors import error_for
 from taskmq.transport.redis.client.pipeline import exchange
 from taskmq.transport.redis.client.settings import Address, Settings

@@ -12,10 +12,10 @@ from redis.connection import parse_url
 from taskmq._utils import system
 from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
-from taskmq.transport.passwords import PASSWORD_OPTIONS, password_source
-from taskmq.transport.reconnect import keep_alive
+from taskmq.transport.connections.passwords import PASSWORD_OPTIONS, password_source
+from taskmq.transport.connections.reconnect import keep_alive
+from taskmq.transport.connections.server_probe import REDIS, TLS, reject_wrong_server
 from taskmq.transport.redis.keys import DEFAULT_PREFIX
-from taskmq.transport.server_probe import REDIS, TLS, reject_wrong_server
 
 CONNECT_TIMEOUT = 3.0
 """Seconds allowed for connecting and for the first replies. A frozen server may accept connections after a failover."""

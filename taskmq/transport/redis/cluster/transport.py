@@ -61,7 +61,6 @@ from taskmq._utils.envelope import may_have_external_id
 from taskmq.errors import ConfigError, IdempotencyConflict, OutcomeUnknown, TaskMQError, TransportUnavailable
 from taskmq.message import Message
 from taskmq.state import TaskState
-from taskmq.transport import external_ids
 from taskmq.transport.base import (
     Extend,
     Publish,
@@ -72,8 +71,11 @@ from taskmq.transport.base import (
     Settle,
     Wait,
 )
-from taskmq.transport.group_commit import GroupCall
-from taskmq.transport.reconnect import until_stored
+from taskmq.transport.common import external_ids
+from taskmq.transport.common.group_commit import GroupCall
+from taskmq.transport.connections.reconnect import until_stored
+from taskmq.transport.protocols.scheduling import ScheduleRow, WriteSchedule
+from taskmq.transport.protocols.transfer import BATCH
 from taskmq.transport.redis import records, staging
 from taskmq.transport.redis.client.cluster import Cluster, Request, all_or_error
 from taskmq.transport.redis.client.scripts import ScriptCall, script
@@ -98,8 +100,6 @@ from taskmq.transport.redis.transport import (
     left_out,
     renewal,
 )
-from taskmq.transport.scheduling import ScheduleRow, WriteSchedule
-from taskmq.transport.transfer import BATCH
 
 T = TypeVar("T")
 

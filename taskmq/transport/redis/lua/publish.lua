@@ -71,7 +71,7 @@ local function holder_of(key, queue, id, digests_and_life, in_batch)
   in_batch[name] = {id, digests}
 end
 
--- Record that message i is the latest call for its debounce key. Port of Collapsed in transport/debouncing.py. Returns
+-- Record that message i is the latest call for its debounce key. Port of Collapsed in transport/common/debouncing.py. Returns
 -- the state of the key in this batch, which `calls` keeps by name:
 --   id        the task that receives the arguments
 --   holder    the task that holds the key, if any

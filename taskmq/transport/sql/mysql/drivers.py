@@ -22,7 +22,7 @@ from taskmq._utils import system
 from taskmq._utils.extras import how_to_install
 from taskmq._utils.library_names import require_names
 from taskmq.errors import ConfigError
-from taskmq.transport.reconnect import keep_alive
+from taskmq.transport.connections.reconnect import keep_alive
 from taskmq.transport.sql.mysql.tls import Tls
 from taskmq.transport.sql.networked.timeouts import PROBE_INTERVAL, FailoverDetector
 from taskmq.transport.sql.networked.user_connection import Awaited

@@ -9,7 +9,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from taskmq.errors import RequestRejected, StoreFull, TaskMQError, TransportError, TransportUnavailable
-from taskmq.transport.reconnect import LockTimeout, MissingPrivilege, RecoverableConfigError, ServerUnreachable
+from taskmq.transport.connections.reconnect import (
+    LockTimeout,
+    MissingPrivilege,
+    RecoverableConfigError,
+    ServerUnreachable,
+)
 from taskmq.transport.sql.networked.user_connection import repeated_message
 
 CONFLICTS = frozenset({1213, 1205, 1020})

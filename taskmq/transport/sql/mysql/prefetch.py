@@ -17,7 +17,7 @@ from itertools import islice
 from typing import Any
 
 from taskmq.policy.order import SEQ
-from taskmq.transport.limit_encoding import plain_key
+from taskmq.transport.common.limit_encoding import plain_key
 from taskmq.transport.sql.constants import KEYS_PER_READ
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import numbers

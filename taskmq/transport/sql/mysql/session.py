@@ -23,7 +23,7 @@ from msgspec.structs import astuple
 from taskmq._utils.randomness import system_random
 from taskmq.message import Message
 from taskmq.policy.due_keys import max_keys
-from taskmq.transport.reconnect import KeyInUse
+from taskmq.transport.connections.reconnect import KeyInUse
 from taskmq.transport.sql.base_session import LOAD_RATES
 from taskmq.transport.sql.constants import DUE, IMMEDIATELY, RATED
 from taskmq.transport.sql.fast_session import CallStatements, FastStatements, Promise, UnlockedStatements

@@ -8,8 +8,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from taskmq._utils import system
 from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
-from taskmq.transport.passwords import PASSWORD_OPTIONS, password_source
-from taskmq.transport.server_probe import MYSQL, ServerProbe
+from taskmq.transport.connections.passwords import PASSWORD_OPTIONS, password_source
+from taskmq.transport.connections.server_probe import MYSQL, ServerProbe
 from taskmq.transport.sql.mysql import tls
 from taskmq.transport.sql.mysql.drivers import driver_of
 from taskmq.transport.sql.networked.timeouts import CONNECT_TIMEOUT, OPTIONS, READ_TIMEOUT

@@ -23,8 +23,13 @@ from taskmq._utils.clock import Clock
 from taskmq._utils.randomness import system_random
 from taskmq.errors import OutcomeUnknown, TaskMQError, TransportError
 from taskmq.transport.base import Finding, Reserve, Reserved, Wait
-from taskmq.transport.capabilities import current_capabilities
-from taskmq.transport.reconnect import RESTART_TIMEOUT, KeyInUse, RecoverableConfigError, retry_while_unreachable
+from taskmq.transport.common.capabilities import current_capabilities
+from taskmq.transport.connections.reconnect import (
+    RESTART_TIMEOUT,
+    KeyInUse,
+    RecoverableConfigError,
+    retry_while_unreachable,
+)
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.clock import ClockReading, ServerClock

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Protocol
 
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import part
+from taskmq.transport.common.limit_encoding import part
 from taskmq.transport.sql.base_session import LIMIT_RULES, BaseSession
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Promise

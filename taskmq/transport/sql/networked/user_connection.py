@@ -20,7 +20,7 @@ from taskmq._utils.connections import driver_of as _driver_of
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq._utils.library_names import require_names
 from taskmq.errors import InvalidArgument
-from taskmq.transport.external_ids import RepeatedId
+from taskmq.transport.common.external_ids import RepeatedId
 from taskmq.transport.sql.session import OwnTransactions, Session
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 
 from taskmq.message import Message, available_at
 from taskmq.transport.base import Receipt
-from taskmq.transport.debouncing import UNTIL_STARTED, held_until_started
+from taskmq.transport.common.debouncing import UNTIL_STARTED, held_until_started
 from taskmq.transport.sql.constants import SHARED_BATCH
 from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.operations.idempotency import check_batch, expired_keys, holders_of, wanted_keys

@@ -1,4 +1,4 @@
-"""The SQL stores' reads for transport/backlogs.py.
+"""The SQL stores' reads for transport/protocols/backlogs.py.
 
 A *lane* is the id of a ready list, and schema/tables.py explains the short column names. No statement has an index hint
 for ``ix_taskmq_tasks_customer``, because a database may lack that index until ``taskmq migrate up`` has run.
@@ -12,10 +12,16 @@ from itertools import islice
 from typing import Any
 
 from taskmq._utils.paging import pages_of
-from taskmq.transport import backlogs
-from taskmq.transport.backlogs import MAX_PARTITIONS, ActivePartition, PartitionBacklog, QueueBacklog, ReadyTask
 from taskmq.transport.base import MAX_PAGE_SIZE, MAX_SCANNED
-from taskmq.transport.limit_encoding import rate_in
+from taskmq.transport.common.limit_encoding import rate_in
+from taskmq.transport.protocols import backlogs
+from taskmq.transport.protocols.backlogs import (
+    MAX_PARTITIONS,
+    ActivePartition,
+    PartitionBacklog,
+    QueueBacklog,
+    ReadyTask,
+)
 from taskmq.transport.sql.constants import DUE, PARKED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.rows import stored_limit

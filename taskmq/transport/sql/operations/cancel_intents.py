@@ -1,4 +1,4 @@
-"""Keep waiting tasks from starting until the transaction that cancels them has ended (transport/cancel_intents.py).
+"""Keep waiting tasks from starting until the transaction that cancels them has ended (protocols/cancel_intents.py).
 
 That transaction must lock neither a task nor its queue, because claims would wait for it. It only inserts a value of
 the task. A separate short transaction then marks the task's envelope under the queue's lock. So either a claim has come
@@ -19,7 +19,7 @@ from taskmq._utils import envelope
 from taskmq._utils.paging import pages_of
 from taskmq.errors import InvalidArgument
 from taskmq.state import TaskInfo
-from taskmq.transport.cancel_intents import Action, IntentState
+from taskmq.transport.protocols.cancel_intents import Action, IntentState
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.checkpoint_values import DELETE_VALUE, add_value, read_values

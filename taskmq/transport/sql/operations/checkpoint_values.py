@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import is_write_once
-from taskmq.transport.checkpoints import CANCEL_REQUESTED, Saved
+from taskmq.transport.protocols.checkpoints import CANCEL_REQUESTED, Saved
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.session import Session
 

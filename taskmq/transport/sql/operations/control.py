@@ -16,8 +16,8 @@ from taskmq.policy.order import SEQ, sort_key
 from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Partition
 from taskmq.state import TaskState
-from taskmq.transport.aborted import SKIPPED
-from taskmq.transport.limit_encoding import part
+from taskmq.transport.common.limit_encoding import part
+from taskmq.transport.protocols.aborted import SKIPPED
 from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING, SUCCEEDED
 from taskmq.transport.sql.operations.idempotency import expired_keys, holders_of
 from taskmq.transport.sql.operations.leases import drop

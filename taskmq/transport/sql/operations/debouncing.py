@@ -1,4 +1,4 @@
-"""Read and replace the tasks that hold keys until they start. transport/debouncing.py has the rules.
+"""Read and replace the tasks that hold keys until they start. transport/common/debouncing.py has the rules.
 
 Such a task is the *holder* of its idempotency key. A debounced message with the same key is *collapsed* into a holder
 that is still waiting. ``epoch`` counts a task's claims, so it is 0 for a holder that has never been claimed.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from taskmq.message import Message
-from taskmq.transport.debouncing import UNTIL_STARTED, Collapsed, Holder
+from taskmq.transport.common.debouncing import UNTIL_STARTED, Collapsed, Holder
 from taskmq.transport.sql.constants import CANCELLED, KEY_UNTIL_END
 from taskmq.transport.sql.operations.idempotency import At
 from taskmq.transport.sql.operations.lookup import locate_unfinished

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
-from taskmq.transport.debouncing import claim_releases, key_expiry
-from taskmq.transport.idempotency import refusal
+from taskmq.transport.common.debouncing import claim_releases, key_expiry
+from taskmq.transport.common.idempotency import refusal
 from taskmq.transport.sql.rows import KeyRow
 
 At = tuple[int, str]

@@ -21,7 +21,7 @@ from taskmq.policy.key_usage import NEVER, KeyUsage
 from taskmq.policy.limits import list_limit
 from taskmq.policy.parked_lists import LineState, ListId, ParkedList
 from taskmq.queue import Limit, Rate
-from taskmq.transport.limit_encoding import part, short_terms, terms, with_terms
+from taskmq.transport.common.limit_encoding import part, short_terms, terms, with_terms
 from taskmq.transport.sql.rows import LimitRow, ParkedRow, RateRow
 
 TIMER_TERMS = terms(Limit("timer", rate=Rate(count=1, per=0.001, burst=1)))

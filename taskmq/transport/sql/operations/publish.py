@@ -28,8 +28,8 @@ from taskmq.policy.claim import UNPARTITIONED
 from taskmq.policy.order import sort_key
 from taskmq.policy.partition_settings import Declared
 from taskmq.transport.base import Receipt
-from taskmq.transport.debouncing import held_until_started
-from taskmq.transport.limit_encoding import join, rate_terms
+from taskmq.transport.common.debouncing import held_until_started
+from taskmq.transport.common.limit_encoding import join, rate_terms
 from taskmq.transport.sql.constants import (
     COUNT_READY,
     COUNT_SCHEDULED,

@@ -22,8 +22,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from taskmq.message import Message
-from taskmq.transport import external_ids
 from taskmq.transport.base import Receipt
+from taskmq.transport.common import external_ids
 from taskmq.transport.sql.operations import budgets
 from taskmq.transport.sql.operations.idempotency import (
     At,

@@ -22,7 +22,7 @@ from taskmq._utils.text import counted
 from taskmq.policy import key_rate
 from taskmq.policy.quota import STARTS, SUBMITS, Allowance
 from taskmq.queue import Rate
-from taskmq.transport.server_store import QuotaReached
+from taskmq.transport.protocols.server_store import QuotaReached
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING
 from taskmq.transport.sql.rows import QuotaRow
 from taskmq.transport.sql.session import Session

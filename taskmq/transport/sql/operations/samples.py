@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from taskmq.transport.listing import check_samples
+from taskmq.transport.common.listing import check_samples
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.session import Session
 

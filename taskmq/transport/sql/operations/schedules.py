@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from taskmq.message import Message
-from taskmq.transport.scheduling import DueSchedules, LookForDue, ScheduleRow, ScheduleTable, WriteSchedule
+from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, ScheduleRow, ScheduleTable, WriteSchedule
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.publish import publish
 from taskmq.transport.sql.operations.quotas import of_submits

@@ -32,7 +32,7 @@ from taskmq._utils.randomness import system_random
 from taskmq.errors import OutcomeUnknown, TaskMQError
 from taskmq.outcome import Leave, WithLimit
 from taskmq.transport.base import Reserve, Reserved, Settlement
-from taskmq.transport.reconnect import LockTimeout, ServerUnreachable
+from taskmq.transport.connections.reconnect import LockTimeout, ServerUnreachable
 from taskmq.transport.sql.engine import Engine, Writer
 from taskmq.transport.sql.fast_session import CallStatements, Promise
 from taskmq.transport.sql.operations.ending_records import has_table

@@ -8,7 +8,8 @@ from typing import Any
 
 from taskmq._utils.durations import Moment
 from taskmq.message import Message, Origin
-from taskmq.transport.customers import stored_partitions
+from taskmq.transport.common.customers import stored_partitions
+from taskmq.transport.protocols.transfer import BATCH, MOVED, MOVED_ERROR, key_fields, tags_of
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.control import drop_waiting
@@ -17,7 +18,6 @@ from taskmq.transport.sql.operations.queue_state import locked_queues
 from taskmq.transport.sql.rows import Row, stored_limit
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import Queries
-from taskmq.transport.transfer import BATCH, MOVED, MOVED_ERROR, key_fields, tags_of
 
 COLUMNS = (
     *("seq", "id", "handler", "version", "body", "priority", "available_at", "code", "pweight", "pmax", "key_mode"),

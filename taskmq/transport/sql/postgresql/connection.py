@@ -17,8 +17,8 @@ from taskmq._utils.clock import Clock
 from taskmq._utils.connections import Bridge
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding, Wait
-from taskmq.transport.reconnect import DEAD_HOST_TIMEOUT
-from taskmq.transport.server_probe import is_silent
+from taskmq.transport.connections.reconnect import DEAD_HOST_TIMEOUT
+from taskmq.transport.connections.server_probe import is_silent
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.engine import ServerEngine
 from taskmq.transport.sql.networked.timeouts import PROBE_TIMEOUT, FailoverDetector, idle_transaction_timeout

@@ -18,7 +18,12 @@ from taskmq.errors import (
     TransportError,
     TransportUnavailable,
 )
-from taskmq.transport.reconnect import LockTimeout, MissingPrivilege, RecoverableConfigError, ServerUnreachable
+from taskmq.transport.connections.reconnect import (
+    LockTimeout,
+    MissingPrivilege,
+    RecoverableConfigError,
+    ServerUnreachable,
+)
 from taskmq.transport.sql.networked.user_connection import repeated_message
 
 CONFLICTS = frozenset({"40001", "40P01"})

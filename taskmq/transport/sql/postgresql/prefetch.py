@@ -24,7 +24,7 @@ from taskmq.policy.due_keys import max_keys
 from taskmq.policy.limits import MAX_PARKED, list_limit
 from taskmq.policy.order import HANDLER_ID, SEQ
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import join, part, with_terms
+from taskmq.transport.common.limit_encoding import join, part, with_terms
 from taskmq.transport.sql.constants import KEYS_PER_READ, RATED
 from taskmq.transport.sql.networked.read_ahead import ReadAhead, Row
 from taskmq.transport.sql.operations.limit_rows import TIMER_TERMS

@@ -10,7 +10,7 @@ import logging
 
 import psycopg
 
-from taskmq.transport.reconnect import RecoverableConfigError
+from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnection, Sent
 
 log = logging.getLogger("taskmq")

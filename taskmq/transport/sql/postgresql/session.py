@@ -36,7 +36,7 @@ import psycopg
 
 from taskmq._utils.randomness import system_random
 from taskmq.policy.limits import MAX_PARKED
-from taskmq.transport.reconnect import KeyInUse
+from taskmq.transport.connections.reconnect import KeyInUse
 from taskmq.transport.sql.constants import DUE
 from taskmq.transport.sql.fast_session import (
     CallStatements,

@@ -10,9 +10,9 @@ from psycopg.conninfo import conninfo_to_dict
 
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
-from taskmq.transport import reconnect
-from taskmq.transport.passwords import PASSWORD_OPTIONS, password_source
-from taskmq.transport.server_probe import POSTGRESQL, ServerProbe
+from taskmq.transport.connections import reconnect
+from taskmq.transport.connections.passwords import PASSWORD_OPTIONS, password_source
+from taskmq.transport.connections.server_probe import POSTGRESQL, ServerProbe
 from taskmq.transport.sql.networked.timeouts import (
     CONNECT_TIMEOUT,
     OPTIONS,

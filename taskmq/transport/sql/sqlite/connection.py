@@ -22,7 +22,7 @@ from taskmq._utils.paths import absolute_path
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError, TransportError
 from taskmq.transport.base import Finding, Reserve, Reserved, Wait
-from taskmq.transport.capabilities import current_capabilities
+from taskmq.transport.common.capabilities import current_capabilities
 from taskmq.transport.sql.constants import (
     ADDED_COLUMNS,
     ADDED_INDEXES,

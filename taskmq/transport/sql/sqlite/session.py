@@ -22,7 +22,7 @@ from taskmq._utils.clock import Clock
 from taskmq.message import Message
 from taskmq.policy.order import Key
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import part
+from taskmq.transport.common.limit_encoding import part
 from taskmq.transport.sql.base_session import BaseSession
 from taskmq.transport.sql.constants import BATCH
 from taskmq.transport.sql.fast_session import CallStatements, FastStatements, Promise, UnlockedStatements

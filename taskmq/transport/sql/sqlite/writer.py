@@ -1,8 +1,8 @@
 """SQLite's single writer: group commit within a process, and fair turns between processes.
 
 SQLite allows one writer at a time, and with ``synchronous=FULL`` each commit waits for the disk. Concurrent callers
-therefore share a transaction (``transport/group_commit.py``). Each caller's statements run in their own SAVEPOINT, so
-an error rolls back and is raised for that caller only. A failed COMMIT is raised for the whole group.
+therefore share a transaction (``transport/common/group_commit.py``). Each caller's statements run in their own
+SAVEPOINT, so an error rolls back and is raised for that caller only. A failed COMMIT is raised for the whole group.
 
 Long calls, such as writing a hundred tasks, commit alone so that short calls do not wait for them at every step. A call
 counts as long based on the CPU time of recent calls (``connection.py``). Under a flood of writes, this halves the
@@ -26,7 +26,7 @@ from typing import Any, TypeVar
 from taskmq._utils import system
 from taskmq._utils.randomness import system_random
 from taskmq.errors import TransportError, TransportUnavailable
-from taskmq.transport.group_commit import Group, GroupCall
+from taskmq.transport.common.group_commit import Group, GroupCall
 from taskmq.transport.sql.sqlite.errors import map_errors
 from taskmq.transport.sql.sqlite.forks import ForkGate
 from taskmq.transport.sql.sqlite.lock_owner import Holder, holder

@@ -5,8 +5,8 @@ read once the page is known.
 
 A *line* is a queue's tasks in one state, in the order in which they are listed. Queued tasks are listed in claim order,
 by merging the ready lists of unpartitioned tasks with the *heads* (first tasks) of the partitions. A *lane* is a ready
-list's id. transport/listing.py defines the cursors ``Place``, ``Moment`` and ``Turn``, and schema/tables.py explains
-the short column names.
+list's id. transport/common/listing.py defines the cursors ``Place``, ``Moment`` and ``Turn``, and schema/tables.py
+explains the short column names.
 """
 
 from __future__ import annotations
@@ -22,8 +22,18 @@ from taskmq.policy import claim
 from taskmq.policy.partition_fairness import IDLE_BLOCK
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import MAX_COUNTED, Line, Order, PartitionInfo
-from taskmq.transport.limit_encoding import rate_in
-from taskmq.transport.listing import Moment, Place, Turn, cursor, decode_cursor, head_of, in_turn, invalid_cursor, page
+from taskmq.transport.common.limit_encoding import rate_in
+from taskmq.transport.common.listing import (
+    Moment,
+    Place,
+    Turn,
+    cursor,
+    decode_cursor,
+    head_of,
+    in_turn,
+    invalid_cursor,
+    page,
+)
 from taskmq.transport.sql.constants import DUE, ELIGIBLE_IN_AGING, FAILED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.rows import stored_clocks
 from taskmq.transport.sql.statements.dialect import Dialect

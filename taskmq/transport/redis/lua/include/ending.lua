@@ -2,8 +2,8 @@
 -- core.py. policy/lease.py explains which expiries consume an attempt.
 --
 -- done:<q>             ZSET of the ids of finished tasks, by the end of their retention, or at HELD until they are
---                      reported (transport/aborted.py), or at KEPT while they have a pending ending
--- endings              ZSET of the pending endings of the kind "links" (transport/endings.py), by the time of the end.
+--                      reported (transport/protocols/aborted.py), or at KEPT while they have a pending ending
+-- endings              ZSET of the pending endings of the kind "links" (transport/protocols/endings.py), by the time of the end.
 --                      A member is "id:serial:queue"
 -- deaths:<q>           ZSET of the pending endings of the kind "death", by the end of their leases. Members as above
 -- dead:<q>             ZSET of the ids of dead letters, by the time of failure
@@ -16,7 +16,7 @@ local steps = {ended = {}} -- see steps.lua; `ended` has the workflow steps that
 resets[#resets + 1] = function()
   if steps.ended[1] then steps.ended = {} end
 end
-local task_key = {UNTIL_STARTED = 8e15} -- the expiry time of a key that a claim releases (transport/debouncing.py)
+local task_key = {UNTIL_STARTED = 8e15} -- the expiry time of a key that a claim releases (transport/common/debouncing.py)
 local endings = {KEPT = 8e15 - 1, DEATH_LEASE = 10000000, HOLD_RECHECK_DELAY = 60000000}
 local delete, finish
 local set_lease, release, hand_back, reap, expire, finish_operation

@@ -6,6 +6,9 @@ from dataclasses import replace
 
 from taskmq.transport.base import Capabilities
 
+SUPPORTED_STORES = "redis://, postgresql://, mysql:// and sqlite://"
+"""The stores to name when another store lacks a feature."""
+
 
 def with_all_features(*, durable: bool, shared: bool) -> Capabilities:
     """Return the capabilities of a store that implements every optional feature of version 1.1.

@@ -23,7 +23,7 @@ from typing import NamedTuple, Protocol, runtime_checkable
 
 from taskmq.message import Message
 from taskmq.queue import Limit
-from taskmq.transport.limit_encoding import terms, with_terms
+from taskmq.transport.common.limit_encoding import terms, with_terms
 from taskmq.transport.markers import marked_by, supports
 
 

@@ -29,8 +29,8 @@ from taskmq.errors import InvalidArgument
 from taskmq.message import Message
 from taskmq.queue import Partition
 from taskmq.transport.base import Start, Store, Transport, WorkerInfo
-from taskmq.transport.limit_control import SUPPORTED_STORES
-from taskmq.transport.limit_encoding import rate_in
+from taskmq.transport.common.capabilities import SUPPORTED_STORES
+from taskmq.transport.common.limit_encoding import rate_in
 
 log = logging.getLogger("taskmq")
 

@@ -15,7 +15,7 @@ from typing import Any
 from taskmq._utils.paths import absolute_path
 from taskmq._utils.urls import mask_secrets
 from taskmq.errors import ConfigError
-from taskmq.transport.reconnect import RecoverableConfigError
+from taskmq.transport.connections.reconnect import RecoverableConfigError
 
 PASSWORD_OPTIONS = ("password_file", "password_callback")
 MAX_PASSWORD_BYTES = 65_536

@@ -12,7 +12,7 @@ import hashlib
 from typing import Literal
 
 from taskmq.transport.base import Store
-from taskmq.transport.scheduling import keeps_schedules
+from taskmq.transport.protocols.scheduling import keeps_schedules
 
 Kind = Literal["schedule", "queue"]
 

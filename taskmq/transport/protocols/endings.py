@@ -16,8 +16,8 @@ from typing import Literal, NamedTuple, Protocol
 from taskmq._utils.clock import SECOND
 from taskmq.message import Delivery
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.checkpoints import Sent
 from taskmq.transport.markers import marked_by, supports
+from taskmq.transport.protocols.checkpoints import Sent
 
 Kind = Literal["links", "death"]
 LINKS: Kind = "links"

@@ -24,7 +24,7 @@ from taskmq.message import Labels, Message
 from taskmq.queue import Limit
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Inspect, Receipt
-from taskmq.transport.limit_encoding import part
+from taskmq.transport.common.limit_encoding import part
 
 _CONTENT = "different content"
 

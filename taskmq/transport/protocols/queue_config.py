@@ -15,9 +15,9 @@ from taskmq._utils.text import counted
 from taskmq.errors import QueueFull
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
+from taskmq.transport.common.reordering import ORDER_SETTINGS, sorting_settings, without_blocking_reorders
 from taskmq.transport.markers import marked_by, supports
-from taskmq.transport.named_leases import forget_deletion, record_deletion
-from taskmq.transport.reordering import ORDER_SETTINGS, sorting_settings, without_blocking_reorders
+from taskmq.transport.protocols.named_leases import forget_deletion, record_deletion
 from taskmq.transport.traits import traits_of
 
 

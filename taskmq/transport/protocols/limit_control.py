@@ -11,12 +11,12 @@ from taskmq.policy import key_rate
 from taskmq.policy.partition_settings import RateSetting
 from taskmq.queue import Limit, Partition
 from taskmq.transport.base import LimitInfo, Transport
+from taskmq.transport.common.capabilities import SUPPORTED_STORES
 from taskmq.transport.inspection import Backlog
 from taskmq.transport.markers import marked_by
 
 BACKLOG_SAMPLE = 20
 """How many of a parked list's next tasks are read to find its longest wait."""
-SUPPORTED_STORES = "redis://, postgresql://, mysql:// and sqlite://"
 
 
 @runtime_checkable

@@ -15,7 +15,7 @@ from time import monotonic
 from typing import TypeVar
 
 from taskmq.errors import ConfigError
-from taskmq.transport.reconnect import ServerUnreachable
+from taskmq.transport.connections.reconnect import ServerUnreachable
 
 T = TypeVar("T")
 Address = tuple[str, int]

@@ -1,0 +1,1 @@
+"""Rules and helpers that all stores share, and that need no optional protocol."""
