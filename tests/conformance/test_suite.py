@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import pkgutil
 import re
+import tomllib
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -129,15 +130,20 @@ def test_every_scenario_family_is_collected() -> None:
     assert all(scenarios([family]) for family in FAMILIES)
 
 
-def test_conformance_page_names_existing_scenarios() -> None:
-    """Every rule in docs/development/conformance.md has scenarios, and each of them exists."""
-    page = (Path(__file__).parents[2] / "docs/development/conformance.md").read_text()
-    rows = re.findall(
-        r"^\| (?!---|rule)(.*) \| (.*) \|$", page.split("## Rules that are tested elsewhere")[0], re.MULTILINE
-    )
-    scenarios_by_sentence = {sentence: re.findall(r"`(\w+)`", cell) for sentence, cell in rows}
-    assert [sentence for sentence, names in scenarios_by_sentence.items() if not names] == []
-    assert sorted({name for names in scenarios_by_sentence.values() for name in names} - set(scenarios())) == []
+RULES = tomllib.loads(Path(__file__).with_name("rules.toml").read_text(encoding="utf-8"))
+
+
+def test_every_rule_has_existing_scenarios() -> None:
+    scenarios_by_rule = {rule: names for rules in RULES.values() for rule, names in rules.items()}
+    assert [rule for rule, names in scenarios_by_rule.items() if not names] == []
+    assert sorted({name for names in scenarios_by_rule.values() for name in names} - set(scenarios())) == []
+
+
+def test_every_section_of_the_model_has_rules() -> None:
+    model = (Path(__file__).parents[2] / "docs/reference/model.md").read_text()
+    sections = {f"§{number} {title}" for number, title in re.findall(r"^## (\d+)\. (.+)$", model, re.MULTILINE)}
+    # The app validates priorities, and the test vectors cover the arithmetic.
+    assert sections - {title for title, rules in RULES.items() if rules} == {"§3 Priority", "§11 Exact arithmetic"}
 
 
 def test_every_scenario_states_its_promise() -> None:
