@@ -265,7 +265,7 @@ def test_failure_in_ordered_partition(sandbox, record, calls, queue, expected) -
 
 @says("limits.md", "never more than 100 in any minute")
 @says("limits.md", "at most 100 start in any second")
-@says("known-limits.md", "A backlog runs at 98% of a rate or more")
+@says("model.md", "A backlog runs at 98% of a rate or more")
 @pytest.mark.parametrize(("options", "period"), [({"limit": Limit("api", rate="100/m")}, 60), ({"queue": "api"}, 1)])
 def test_rate_holds_in_every_window(app, sandbox, calls, options, period) -> None:
     task = app.task(name="call")(lambda: calls.append(seconds(app))).using(**options)

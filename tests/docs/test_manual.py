@@ -174,18 +174,6 @@ AROUND = {
         assert route.func(request, **route.kwargs).status_code == 200
         """,
     ),
-    "model": (
-        """
-        from datetime import UTC, datetime, timedelta
-        names = "open_shop fetch ship charge pack add_up resize refund report".split()
-        globals().update({name: app.ref(name) for name in names})
-        moment, photos, sent, pages = datetime.now(UTC) + timedelta(1), ["sea"], ship.step(), [fetch.step()]
-        """,
-        """
-        assert len(job.next(3)) == 3
-        assert handle.info().state == "WAITING"
-        """,
-    ),
 }
 """Of pages that show only parts of a program: what comes before them, and what must hold after."""
 

@@ -277,7 +277,7 @@ class Observer:
         """Use new code in later runs.
 
         The outcomes that follow a removed step wait until no branch can move, because that step may only be postponed.
-        A plain ``await`` ends first, so the following ``done()`` may have another result (known-limits.md).
+        A plain ``await`` ends first, so the following ``done()`` may have another result (model.md §14).
         """
         if {node[1] for node in nodes_of(self.body)} - {node[1] for node in nodes_of(body)}:
             for node in nodes_of(body):

@@ -38,11 +38,16 @@ def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def _stores_table() -> str:
-    rows = (
-        [f"[{feature.__doc__}]({_link(feature.page)})", *(_cell(feature, stores) for stores in COLUMNS.values())]
-        for feature in FEATURES
-    )
-    return _table(["Feature", *COLUMNS], rows)
+    """List the features that every store has, and tabulate the others."""
+    universal_features, rows = [], []
+    for feature in FEATURES:
+        link = f"[{feature.__doc__}]({_link(feature.page)})"
+        cells = [_cell(feature, stores) for stores in COLUMNS.values()]
+        if set(cells) == {"yes"}:
+            universal_features.append(link)
+        else:
+            rows.append([link, *cells])
+    return f"{_table(['Feature', *COLUMNS], rows)}\nEvery store has these features: {', '.join(universal_features)}.\n"
 
 
 def _pairs_table() -> str:
