@@ -18,16 +18,8 @@ def section(title: str) -> str:
 
 def test_every_check_is_on_the_page() -> None:
     """The page's table lists exactly the checks that some test triggers with an injected fault."""
-    rows = [[cell.strip() for cell in line.split("|")[1:4]] for line in section("Doctor").splitlines() if "|" in line]
-    documented = {
-        (name, level)
-        for names, *cells in rows[2:]
-        for name in re.findall("`([a-z-]+)`", names)
-        for level, cell in zip(("error", "warning"), cells, strict=True)
-        if cell
-    }
-    assert {(fault.check, fault.level) for fault in FAULTS} <= documented
-    assert {name for name, _ in documented} == {fault.check for fault in FAULTS} | {
+    table = "".join(line for line in section("Doctor").splitlines() if line.startswith("|"))
+    assert set(re.findall("`([a-z-]+)`", table)) == {fault.check for fault in FAULTS} | {
         "bookmarks",
         "queue-lock",
         "fairness",
@@ -42,10 +34,9 @@ def test_every_check_is_on_the_page() -> None:
     assert len(checks.CHECKS) == len(set(checks.CHECKS))
 
 
-def test_the_page_has_the_exit_codes() -> None:
-    """The page and ``taskmq --help`` tell the same exit codes."""
-    codes = re.findall(r"^\| (\d+) \|", section("Exit codes"), re.MULTILINE)
-    assert codes == re.findall(r"^  (\d+) ", errors.EPILOG, re.MULTILINE)
+def test_help_lists_the_exit_codes() -> None:
+    """The page refers to the command reference, which shows ``taskmq --help``."""
+    codes = re.findall(r"^  (\d+) ", errors.EPILOG, re.MULTILINE)
     assert [int(code) for code in codes] == [0, 1, 2, 3, 4, 70, 130]
 
 

@@ -209,20 +209,20 @@ def test_the_django_settings_of_the_page_work(tmp_path: Path) -> None:
     run_as_shop(tmp_path, settings, setup, tasks, "assert send_receipt.enqueue(7).id == send_receipt.enqueue(7).id")
 
 
-def test_orders_of_the_page_are_stored_with_their_tasks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sales_of_the_page_are_stored_with_their_tasks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The second example of the page on transactions, for coroutines, does what the first one does."""
     monkeypatch.chdir(tmp_path)
     page: dict[str, Any] = {"__name__": "page"}
     exec("\n".join(blocks("transactions", "python")), page)
 
-    async def order() -> str:
+    async def sell() -> str:
         try:
-            return str(await page["order"](8))
+            return str(await page["sell"](8))
         finally:
             await page["async_engine"].dispose()
 
     with page["app"] as app, app.worker():
-        assert app.handle(asyncio.run(order())).result(timeout=10) == "order 8 is confirmed"
+        assert app.handle(asyncio.run(sell())).result(timeout=10) == "sale 8 is confirmed"
     page["engine"].dispose()
 
 

@@ -264,7 +264,7 @@ def own_name(tenant: Running) -> str:
 def test_the_examples_of_the_page_on_apps_work(
     tenant: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The workflow of docs/guides/server-app.md pays for its order, and the page's App reads the result."""
+    """The workflow of docs/guides/server-app.md pays for its sale, and the page's App reads the result."""
     (code,), (body,) = blocks("server-app", "python"), blocks("server-app", "json")
     monkeypatch.chdir(tmp_path)
     Path("shop.json").touch(0o600)
@@ -277,7 +277,7 @@ def test_the_examples_of_the_page_on_apps_work(
         started_worker = Worker(api, ["initial"], handlers=handlers)
         started_worker.start()
         try:
-            assert app.handle(run["task_id"]).result(timeout=20) == {"order": 7}
+            assert app.handle(run["task_id"]).result(timeout=20) == {"sale": 7}
         finally:
             started_worker.stop()
 
