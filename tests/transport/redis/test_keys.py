@@ -14,6 +14,7 @@ from taskmq.transport.redis.client.local_lua import READS
 from taskmq.transport.redis.client.permission import STAGING_WRITES, WRITES
 from taskmq.transport.redis.client.scripts import library, script
 from taskmq.transport.redis.keys import ALONE, NAMED_STRUCTURES, Keys, namespace_prefix
+from tests.transport.redis import lua_includes
 
 names = st.text(alphabet="a1:/{}.@-", min_size=1, max_size=8)
 texts = st.text(alphabet="ab1: {}é!", min_size=1, max_size=8)
@@ -68,9 +69,23 @@ READING = {word.decode() for word in READS}
 
 
 def test_the_library_has_every_include() -> None:
-    include = Path(scripts.__file__).parents[1] / "lua" / "include"
-    listed = re.findall(r"^-- @include (\w+)", (include / "base.lua").read_text(encoding="utf-8"), re.MULTILINE)
-    assert sorted(listed) == sorted(file.stem for file in include.iterdir())
+    assert sorted(lua_includes.INCLUDES) == sorted(file.stem for file in (lua_includes.FOLDER / "include").iterdir())
+
+
+def test_each_lua_file_lists_the_includes_that_it_uses() -> None:
+    assert lua_includes.used_includes(lua_includes.FOLDER / "open.lua") == ["steps", "commit"]
+    outdated = [
+        file.name for file in lua_includes.FILES if file.read_text("utf-8") != lua_includes.with_current_includes(file)
+    ]
+    assert outdated == [], "run: python -m tests.transport.redis.lua_includes"
+
+
+def test_scripts_name_their_arguments() -> None:
+    """A numbered argument appears only where a variable is declared with it."""
+    lines = [line for file in lua_includes.FILES for line in file.read_text("utf-8").splitlines()]
+    assert [
+        line for line in lines if re.search(r"ARGV\[\d+\]", line) and not re.match(r" *local [\w, ]+ = ", line)
+    ] == []
 
 
 def test_scripts_read_first_and_write_at_the_end() -> None:

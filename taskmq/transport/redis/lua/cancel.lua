@@ -5,8 +5,11 @@
 -- reply  for each id, its new state letter (format.lua), or "" if there is no such task. With an outcome, 1 if
 --        the task was cancelled and 0 otherwise.
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
+--
+-- includes  base, queue, task, partitions, ready_lists, ending, commit
 
-local ids, outcome = load_batch(ARGV, 4), ARGV[3] ~= '' and ARGV[3]
+local outcome, ids = ARGV[3] ~= '' and ARGV[3], load_batch(ARGV, 4)
+
 local reply = {}
 for i = 1, #ids do
   local task = load_task(ids[i])

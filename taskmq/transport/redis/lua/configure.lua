@@ -5,6 +5,8 @@
 --        Then each queue's name and conf (format.lua; "" for "pause" and "resume"), and for "change" also the
 --        conf that the caller read
 -- reply  each queue's previous conf, or "" if it had none. For "change", {"1"}, or {"0"} if nothing was changed
+--
+-- includes  base, format, details, time_share, clocks, queue, task, limits, partitions, ready_lists, customers, commit
 
 -- Recompute the scores of a ready list for the queue's order. Only the timestamps of each record are kept.
 local function rescore(queue, sorted_set)
@@ -60,7 +62,8 @@ local function reorder_partition(queue, partition)
     ordered.add_running(partition, task and ready_score(queue, task) or running[i][1], running[i][2])
   end
   head, partition.places, partition.granted = zfirst(partition.line), nil, nil
-  partition.tag, partition.tag_priority = 0, head and Clocks.priority_of(queue, head) -- all partitions restart with the same tag
+  -- All partitions restart with the same tag.
+  partition.tag, partition.tag_priority = 0, head and Clocks.priority_of(queue, head)
   update_eligibility(queue, partition)
 end
 
@@ -91,15 +94,17 @@ end
 
 -- @body
 
+local mode, first_queue, expected_conf = ARGV[3], 4, ARGV[6]
+
 local reply = {}
-if ARGV[3] == 'change' and (load_queue(ARGV[4]).conf or '') ~= ARGV[6] then return {'0'} end
-for i = 4, ARGV[3] == 'change' and 5 or #ARGV, 2 do
+if mode == 'change' and (load_queue(ARGV[first_queue]).conf or '') ~= expected_conf then return {'0'} end
+for i = first_queue, mode == 'change' and first_queue or #ARGV, 2 do
   local queue = load_queue(ARGV[i])
   local old, conf = queue.conf or '', ARGV[i + 1]
   local set_before = match(old, pattern.CONFIGURED) ~= nil
-  if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
-    conf = as_text.paused(old, ARGV[3] == 'pause')
-  elseif ARGV[3] == 'seed' and set_before then
+  if mode == 'pause' or mode == 'resume' then
+    conf = as_text.paused(old, mode == 'pause')
+  elseif mode == 'seed' and set_before then
     conf = nil
   else
     local new = settings_of(conf)
@@ -116,4 +121,4 @@ for i = 4, ARGV[3] == 'change' and 5 or #ARGV, 2 do
   reply[#reply + 1] = set_before and old or ''
 end
 commit()
-return ARGV[3] == 'change' and {'1'} or reply
+return mode == 'change' and {'1'} or reply

@@ -3,8 +3,11 @@
 --
 -- ARGV   3 queue
 -- reply  0: it has unfinished tasks and nothing was done; 1: call again; 2: it is deleted
+--
+-- includes  base, queue, task, ending, commit
 
 local name = ARGV[3]
+
 local counts = redis.call('HGETALL', queue_key('counts', name))
 for i = 1, #counts, 2 do
   if byte(counts[i]) == 104 and counts[i + 1] ~= '0' then return 0 end

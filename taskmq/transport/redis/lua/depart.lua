@@ -6,12 +6,16 @@
 --
 -- ARGV   3 queue, 4 id, 5 the destination queue, or "" to delete the task here, 6 its replay count at departure
 -- reply  {} if there is nothing to do, else {destination, record, log, replay count, deletion time}
+--
+-- includes  base, format, queue, task, partitions, ready_lists, ending, commit
 
-local task = load_task(ARGV[4])
+local queue_name, task_id, destination, replay_count = ARGV[3], ARGV[4], ARGV[5], tonumber(ARGV[6])
+
+local task = load_task(task_id)
 if not task or task.state ~= 'F' then return {} end
-local queue = load_queue(ARGV[3])
-if ARGV[5] == '' then
-  if not task.texts.moves_to or (task.numbers.replays or 0) ~= tonumber(ARGV[6]) then return {} end
+local queue = load_queue(queue_name)
+if destination == '' then
+  if not task.texts.moves_to or (task.numbers.replays or 0) ~= replay_count then return {} end
   delete(queue, task)
 elseif not task.texts.moves_to then
   promote(queue)
@@ -22,7 +26,7 @@ elseif not task.texts.moves_to then
     touch(queue, partition)
     update_eligibility(queue, partition)
   end
-  set_text(task, 'moves_to', ARGV[5])
+  set_text(task, 'moves_to', destination)
   change(task)
   release_missed_slots(queue)
   finish_operation(queue)

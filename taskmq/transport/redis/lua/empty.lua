@@ -3,15 +3,19 @@
 --
 -- ARGV   3 queue, 4 the highest seq to cancel, 5 how many tasks to examine
 -- reply  the number cancelled
+--
+-- includes  base, format, queue, task, partitions, ready_lists, ending, commit, idle_queue
 
-if redis.call('EXISTS', queue_key('state', ARGV[3])) == 0 then return 0 end
-local queue, last, maximum = load_queue(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local queue_name, last_seq, maximum = ARGV[3], tonumber(ARGV[4]), tonumber(ARGV[5])
+
+if redis.call('EXISTS', queue_key('state', queue_name)) == 0 then return 0 end
+local queue = load_queue(queue_name)
 local entries, members, ready_lists, ids = walk(sets_of_specs(queue, 'line'), maximum, maximum), {}, {}, {}
 for _ = 1, maximum do
   local member, _, ready_list = entries()
   if not member then break end
   local id, i = id_in(member), #ids + 1
-  if decode_number(seq_in(member)) <= last and not is_step(id) then
+  if decode_number(seq_in(member)) <= last_seq and not is_step(id) then
     members[i], ready_lists[i], ids[i] = member, ready_list, id
   end
 end

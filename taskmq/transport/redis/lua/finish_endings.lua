@@ -3,13 +3,17 @@
 -- ARGV   3 the kind, then the members (include/ending.lua)
 -- reply  the number of members that were handled. It is smaller if the records are large; the caller sends the rest
 --        again.
+--
+-- includes  base, queue, task, ending, commit
+
+local kind, members = ARGV[3], arguments_from(ARGV, 4)
 
 local ids = {}
-for i = 4, #ARGV do ids[i - 3] = match(ARGV[i], '^[^:]*') end
+for i = 1, #members do ids[i] = match(members[i], '^[^:]*') end
 ids = load_batch(ids)
 for i = 1, #ids do
-  local member, task = ARGV[i + 3], load_task(ids[i])
-  zrem(zset(endings.key(ARGV[3], match(member, '^[^:]*:%d+:(.*)$'))), member)
+  local member, task = members[i], load_task(ids[i])
+  zrem(zset(endings.key(kind, match(member, '^[^:]*:%d+:(.*)$'))), member)
   if task and not task.deleted and match(task.state, '[SFCE]') then
     local queue = load_queue(task.texts.queue)
     local done = queue_set(queue, 'done')

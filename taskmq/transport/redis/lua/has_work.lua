@@ -2,7 +2,10 @@
 --
 -- ARGV   3 "-1" minus the number of excluded handlers, then those handlers, then the queues
 -- reply  {1, ""} if so, else {0, the next due time or ""}
+--
+-- includes  base, queue, many_queues
 
-local names = {}
-for i = 4 + handler_count(tonumber(ARGV[3])), #ARGV do names[#names + 1] = ARGV[i] end
-return many_queues.has_work(names, ARGV)
+local handlers, first_handler = tonumber(ARGV[3]), 4
+local names = arguments_from(ARGV, first_handler + handler_count(handlers))
+
+return many_queues.has_work(names, handlers, ARGV, first_handler)

@@ -3,6 +3,8 @@
 --
 -- ARGV   3 queue, 4 the batch size, 5 the latest expiry time of the leases to reap, or "" for all
 -- reply  {promoted, reaped, expired, deleted, 1 if there may be more}
+--
+-- includes  base, format, clocks, queue, task, limits, partitions, ready_lists, ending, commit
 
 -- A clock grows by one turn in each round, and must stay below the score increment of one priority. Long before it gets
 -- there, the clock and the tags of its priority are reduced by the same amount. They are not reduced to zero, which
@@ -44,10 +46,12 @@ end
 
 -- @body
 
-if redis.call('EXISTS', queue_key('state', ARGV[3])) == 0 then return {0, 0, 0, 0, 0} end -- indexed but never used
-local queue, maximum = load_queue(ARGV[3]), min(BATCH, tonumber(ARGV[4]))
+local queue_name, batch_size, reap_until = ARGV[3], tonumber(ARGV[4]), tonumber(ARGV[5])
+
+if redis.call('EXISTS', queue_key('state', queue_name)) == 0 then return {0, 0, 0, 0, 0} end -- indexed but never used
+local queue, maximum = load_queue(queue_name), min(BATCH, batch_size)
 local promoted, has_more = promote(queue, maximum)
-local reaped, more_reaped = reap(queue, maximum, tonumber(ARGV[5]))
+local reaped, more_reaped = reap(queue, maximum, reap_until)
 local expired, more_expired = expire(queue, maximum)
 finish_operation(queue)
 

@@ -2,8 +2,13 @@
 --
 -- ARGV   3, 4 the first and last position in the queue index
 -- reply  the number of queues in that range, then the names of those that need maintenance
+--
+-- includes  base, clocks, queue
 
-local names, keys, now_text = redis.call('ZRANGE', key_prefix .. 'queues', ARGV[3], ARGV[4]), {}, int_text(now)
+local first_position, last_position = ARGV[3], ARGV[4]
+
+local names = redis.call('ZRANGE', key_prefix .. 'queues', first_position, last_position)
+local keys, now_text = {}, int_text(now)
 local function has_ended(key) return redis.call('ZCOUNT', key, '-inf', now_text) > 0 end
 
 local reply = {#names}

@@ -2,7 +2,11 @@
 --
 -- ARGV   3 workflow
 -- reply  1 if there may be more
+--
+-- includes  steps, commit
 
-local has_more = steps.open_left(ARGV[3])
+local workflow_id = ARGV[3]
+
+local has_more = steps.open_left(workflow_id)
 commit()
 return has_more and 1 or 0

@@ -3,42 +3,48 @@
 -- ARGV   3 action, 4 queue, 5 code; to change it, 6 weight, 7 max_running and 8 rate, each "" to keep it and "0" to
 --        remove it; to create it first if it is missing, 9 to 11 the same as its tasks declare them, each "" for none
 -- reply  1, or 0 if there was nothing to do
+--
+-- includes  base, format, queue, task, limits, partitions, ready_lists, customers, ending, commit, requeue
 
-local queue = load_queue(ARGV[4])
+local action, queue_name, code, new_weight = ARGV[3], ARGV[4], ARGV[5], tonumber(ARGV[6])
+local new_max_running, new_rate, declared_weight = tonumber(ARGV[7]), ARGV[8], ARGV[9]
+local declared_max_running, declared_rate = ARGV[10], ARGV[11]
+
+local queue = load_queue(queue_name)
 local done = 1
 promote(queue)
-local partition = get_partition(queue, ARGV[5])
-if ARGV[3] == 'skip' then customers.recall(queue, partition) end
+local partition = get_partition(queue, code)
+if action == 'skip' then customers.recall(queue, partition) end
 
-if ARGV[3] == 'pause' or ARGV[3] == 'resume' then
-  partition = partition_or_new(queue, ARGV[5])
-  partition.paused = ARGV[3] == 'pause'
+if action == 'pause' or action == 'resume' then
+  partition = partition_or_new(queue, code)
+  partition.paused = action == 'pause'
   limits.recheck_fronts(queue, partition)
   touch(queue, partition)
   update_eligibility(queue, partition)
-elseif ARGV[3] == 'change' then
-  local is_created = not partition.exists and ARGV[9]
+elseif action == 'change' then
+  local is_created = not partition.exists and declared_weight
   if is_created then
-    partition = partition_or_new(queue, ARGV[5])
-    local numbers = {weight = tonumber(ARGV[9]), max_running = tonumber(ARGV[10])}
-    partition_settings.declare(queue, partition, numbers, ARGV[11] ~= '' and ARGV[11])
+    partition = partition_or_new(queue, code)
+    local numbers = {weight = tonumber(declared_weight), max_running = tonumber(declared_max_running)}
+    partition_settings.declare(queue, partition, numbers, declared_rate ~= '' and declared_rate)
   end
   if partition.exists or is_created then
-    local rate = ARGV[8] ~= '' and (ARGV[8] == '0' and '' or ARGV[8])
-    partition_settings.override(queue, partition, tonumber(ARGV[6]), tonumber(ARGV[7]), rate)
+    local rate = new_rate ~= '' and (new_rate == '0' and '' or new_rate)
+    partition_settings.override(queue, partition, new_weight, new_max_running, rate)
     limits.recheck_fronts(queue, partition)
     update_eligibility(queue, partition)
   else
     done = 0
   end
-elseif ARGV[3] == 'reset' then
+elseif action == 'reset' then
   if partition_settings.reset(queue, partition) then
     limits.recheck_fronts(queue, partition)
     update_eligibility(queue, partition)
   else
     done = 0
   end
-elseif ARGV[3] == 'release' then
+elseif action == 'release' then
   if partition.exists and partition.held_by then
     local task = load_task(partition.held_by)
     partition.held_by = nil

@@ -2,11 +2,15 @@
 --
 -- ARGV   3 the key, 4 the duration of the pause, "" for a pause without an end, or "resume"
 -- reply  1
+--
+-- includes  base, limits, commit
 
-if ARGV[4] == 'resume' then
-  limits.resume(ARGV[3])
+local limit_key, duration = ARGV[3], ARGV[4]
+
+if duration == 'resume' then
+  limits.resume(limit_key)
 else
-  limits.pause(ARGV[3], ARGV[4] == '' and limits.UNTIL_RESUMED or now + ARGV[4])
+  limits.pause(limit_key, duration == '' and limits.UNTIL_RESUMED or now + duration)
 end
 commit()
 return 1

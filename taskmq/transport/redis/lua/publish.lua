@@ -17,6 +17,11 @@
 --        replies {} if all were stored); or the reason why nothing was stored:
 --          {"!key", id, holder, id, holder …}          tasks with other content hold the keys of these messages
 --          {"!full", queue, max_queued, queued, more}  the queue has no room for `more` tasks
+--
+-- includes  base, format, clocks, queue, task, limits, partitions, ready_lists, ending, commit
+
+-- The positions of a message's x arguments, relative to its record.
+local TIMES, PARTITION, KEY, DIGESTS = 1, 2, 3, 4
 
 local function parse_time(text)
   local kind, microseconds = match(text, '^(.)(%d+)$')
@@ -71,8 +76,8 @@ local function holder_of(key, queue, id, digests_and_life, in_batch)
   in_batch[name] = {id, digests}
 end
 
--- Record that message i is the latest call for its debounce key. Port of Collapsed in transport/common/debouncing.py. Returns
--- the state of the key in this batch, which `calls` keeps by name:
+-- Record that message i is the latest call for its debounce key. Port of Collapsed in common/debouncing.py.
+-- Returns the state of the key in this batch, which `calls` keeps by name:
 --   id        the task that receives the arguments
 --   holder    the task that holds the key, if any
 --   replaces  whether these are the same
@@ -126,13 +131,13 @@ local function store_plain(kind, id, text, as_new)
   end
 end
 
--- Store a message with a partition, key, limit, times or origin. ARGV[position] is its "run_after;expires;deadline".
+-- Store a message with a partition, key, limit, times or origin. ARGV[position] is its record.
 -- `call` is set for a debounced message.
-local function store_special(kind, id, text, as_new, ARGV, position, call)
-  local queue, holder = kind.q, call and call.holder
+local function store_special(kind, id, as_new, ARGV, position, call)
+  local queue, text, holder = kind.q, ARGV[position], call and call.holder
   local task = new_task(id,
     'W' .. (holder and holder.priority or kind.priority) .. next_seq() .. kind.spec_letters .. as_new .. text)
-  local run_after, expires, deadline, origin = match(ARGV[position], '^([^;]*);([^;]*);([^;]*);?(.*)$')
+  local run_after, expires, deadline, origin = match(ARGV[position + TIMES], '^([^;]*);([^;]*);([^;]*);?(.*)$')
   run_after, expires, deadline = parse_time(run_after), parse_time(expires), parse_time(deadline)
   if origin ~= '' then
     local created_at, epoch, attempts = match(origin, '^(%d+),(%d+),(%d+)$')
@@ -148,9 +153,9 @@ local function store_special(kind, id, text, as_new, ARGV, position, call)
   end
   if deadline then set(task, 'deadline_at', deadline) end
   if expires or deadline then set(task, 'expires_at', min(expires or deadline, deadline or expires)) end
-  local key = ARGV[position + 2]
+  local key = ARGV[position + KEY]
   if key ~= '' then
-    local digest, life, started = match(ARGV[position + 3], '^(%x*)[^;]*;(%d*)(;?)')
+    local digest, life, started = match(ARGV[position + DIGESTS], '^(%x*)[^;]*;(%d*)(;?)')
     task_key.hold(queue, key, id, digest, life ~= '' and now + life or started ~= '' and task_key.UNTIL_STARTED or nil)
   end
   count(queue, 'h' .. kind.spec, 1)
@@ -165,13 +170,15 @@ end
 
 -- @body
 
-local position, names, specs = 4 + ARGV[3], {}, {}
-for i = 4, position - 1 do names[i - 3] = ARGV[i] end
+local queue_count, names, specs = ARGV[3], {}, {}
+for i = 1, queue_count do names[i] = ARGV[3 + i] end
+local spec_count, position = ARGV[4 + queue_count], 5 + queue_count
+
 load_queues(names, false, true)
-for i = 1, ARGV[position] do
-  specs[i] = {q = queues[names[tonumber(ARGV[position + 2 * i - 1])]], name = ARGV[position + 2 * i]}
+for i = 1, spec_count do
+  local queue_index, spec_name = tonumber(ARGV[position]), ARGV[position + 1]
+  specs[i], position = {q = queues[names[queue_index]], name = spec_name}, position + 2
 end
-position = position + 1 + 2 * #specs
 
 -- ── which messages are new ──
 
@@ -202,14 +209,14 @@ local reply, new_count, order, in_batch, conflicts = {}, {}, {}, {}, {'!key'}
 for i = 1, n do
   local queue, id = kind_of[i].q, ids[i]
   local holder = existing_ids[id] and id
-  local key = not holder and kind_of[i].special and ARGV[positions[i] + 3]
-  local max_wait = key and match(ARGV[positions[i] + 4], ';.*;(%d+)$')
+  local key = not holder and kind_of[i].special and ARGV[positions[i] + KEY]
+  local max_wait = key and match(ARGV[positions[i] + DIGESTS], ';.*;(%d+)$')
   if max_wait then
     call_of[i] = debounce_call(calls, queue, key, id, i, max_wait)
     holder = call_of[i].id ~= id and call_of[i].id
   elseif key and key ~= '' then
     local conflict
-    holder, conflict = holder_of(key, queue, id, ARGV[positions[i] + 4], in_batch)
+    holder, conflict = holder_of(key, queue, id, ARGV[positions[i] + DIGESTS], in_batch)
     if conflict then
       conflicts[#conflicts + 1] = id
       conflicts[#conflicts + 1] = holder
@@ -237,14 +244,14 @@ for i = 1, #names do promote(queues[names[i]]) end
 for i = 1, next(calls) and n or 0 do
   local call = call_of[i]
   if call and call.replaces and call.latest == i then
-    replace_holder(kind_of[i].q, call, ARGV[positions[i]], ARGV[positions[i] + 1])
+    replace_holder(kind_of[i].q, call, ARGV[positions[i]], ARGV[positions[i] + TIMES])
   end
 end
 
 if any_special then
   local codes = {}
   for i = 1, n do
-    local partition = kind_of[i].special and ARGV[positions[i] + 2] or ''
+    local partition = kind_of[i].special and ARGV[positions[i] + PARTITION] or ''
     if reply[i] == '' and partition ~= '' then
       local queue = kind_of[i].q
       codes[queue] = codes[queue] or {}
@@ -268,7 +275,7 @@ for i = 1, n do
       if not any_special and queue.flows == 0 then kind.command = {'ZADD', kind.line.key} end
     end
     if kind.special then
-      store_special(kind, call and call.id or ids[i], ARGV[positions[i]], as_new, ARGV, positions[i] + 1, call)
+      store_special(kind, call and call.id or ids[i], as_new, ARGV, positions[i], call)
     else
       store_plain(kind, ids[i], ARGV[positions[i]], as_new)
       tags = as_text.with_tags(tags, ids[i], ARGV[positions[i]])

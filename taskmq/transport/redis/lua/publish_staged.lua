@@ -7,6 +7,8 @@
 --        then the arguments of publish.lua from its 3rd on. Each body is replaced by a reference: the token, the
 --        message's index (6 hex digits) and the size of the room (8 digits). The first two are the staged key's id
 -- reply  that of publish.lua, or {"!staged"} if a staged body is missing, in which case nothing is stored
+--
+-- includes  base, commit
 
 local REFERENCE = 40
 
@@ -39,14 +41,14 @@ end
 
 -- @body
 
-local token, count, arguments = ARGV[3], tonumber(ARGV[4]), {ARGV[1], ARGV[2]}
-for i = 5, #ARGV do arguments[i - 2] = ARGV[i] end
-for from = 0, count - 1, 4000 do
+local token, message_count, publish_arguments = ARGV[3], tonumber(ARGV[4]), script_arguments(ARGV, 5)
+
+for from = 0, message_count - 1, 4000 do
   local keys = {}
-  for i = from, min(from + 4000, count) - 1 do
+  for i = from, min(from + 4000, message_count) - 1 do
     keys[#keys + 1] = shared_prefix .. 'staged:' .. token .. format('%06x', i)
   end
   if redis.call('EXISTS', unpack(keys)) < #keys then return {'!staged'} end
 end
 sets.store_staged = function() store_staged(token) end
-return run.publish(arguments)
+return run.publish(publish_arguments)

@@ -2,8 +2,12 @@
 --
 -- ARGV   ids
 -- reply  1 for each
+--
+-- includes  task, steps, commit
 
-local ids, reply = load_tasks(ARGV, 3), {}
+local ids = load_tasks(ARGV, 3)
+
+local reply = {}
 for i = 1, #ids do
   steps.open(ids[i])
   reply[i] = 1

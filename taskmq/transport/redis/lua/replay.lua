@@ -3,8 +3,11 @@
 -- ARGV   3 the queue, or "" for each task's own queue, then the ids
 -- reply  a character for each id: "1" replayed, "0" not a dead letter, "2" moving to another queue (depart.lua)
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
+--
+-- includes  base, queue, task, partitions, ready_lists, ending, commit, requeue
 
-local ids = load_batch(ARGV, 4)
+local target_name, ids = ARGV[3], load_batch(ARGV, 4)
+
 local reply = {}
 for i = 1, #ids do
   local task = load_task(ids[i])
@@ -14,7 +17,7 @@ for i = 1, #ids do
   elseif task and task.state == 'F' then
     reply[i] = '1'
     local own = load_queue(task.texts.queue)
-    local target = ARGV[3] == '' and own or load_queue(ARGV[3])
+    local target = target_name == '' and own or load_queue(target_name)
     if target ~= own then promote(own) end
     promote(target)
     if target ~= own then task_key.free(task, true) end

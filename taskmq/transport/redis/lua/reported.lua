@@ -4,8 +4,12 @@
 -- ARGV   ids, each once
 -- reply  1 for each id
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
+--
+-- includes  base, queue, task, ending, commit
 
-local ids, reply = load_batch(ARGV, 3), {}
+local ids = load_batch(ARGV, 3)
+
+local reply = {}
 for i = 1, #ids do
   local task = load_task(ids[i])
   if task and match(task.state, '[FCE]') then

@@ -4,20 +4,26 @@
 --
 -- ARGV   3 id, 4 epoch, then keys and values
 -- reply  0 if the lease is lost, 2 if a cancel was requested, or else 1
+--
+-- includes  base, format, task, commit
 
-local epoch, flags = match(redis.call('GET', shared_prefix .. 't:' .. ARGV[3]) or '', pattern.EPOCH_AND_FLAGS_OF_RUNNING)
-if epoch ~= ARGV[4] then return 0 end
-local key = shared_prefix .. 'values:' .. ARGV[3]
+local task_id, caller_epoch, first_key = ARGV[3], ARGV[4], 5
+
+local epoch, flags =
+  match(redis.call('GET', shared_prefix .. 't:' .. task_id) or '', pattern.EPOCH_AND_FLAGS_OF_RUNNING)
+if epoch ~= caller_epoch then return 0 end
+local key = shared_prefix .. 'values:' .. task_id
 local command, renews = {'HSET', key}, false
-for i = 5, #ARGV, 2 do
-  renews = renews or ARGV[i] == 'renewed:budget'
-  if not (match(ARGV[i], pattern.MESSAGE) and redis.call('HGET', key, ARGV[i])) then
-    command[#command + 1], command[#command + 2] = ARGV[i], ARGV[i + 1]
+for i = first_key, #ARGV, 2 do
+  local field, value = ARGV[i], ARGV[i + 1]
+  renews = renews or field == 'renewed:budget'
+  if not (match(field, pattern.MESSAGE) and redis.call('HGET', key, field)) then
+    command[#command + 1], command[#command + 2] = field, value
   end
 end
 in_pieces(command, 2)
 if renews then
-  local task = load_task(ARGV[3])
+  local task = load_task(task_id)
   task.attempts = 0
   set(task, 'blamed', nil)
   set(task, 'expiries', nil)

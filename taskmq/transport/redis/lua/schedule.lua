@@ -8,29 +8,33 @@
 -- schedules  HASH name → "revision,due,queue\n<state>"
 -- versions   HASH name → JSON
 -- ticks      ZSET of the names by the time they are due
+--
+-- includes  base
 
-local name, schedules = ARGV[3], shared_prefix .. 'schedules'
+local name, read_revision, new_revision, due_at = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
+local queue_name, new_state, versions, first_publish_argument = ARGV[7], ARGV[8], ARGV[9], 10
+
+local schedules = shared_prefix .. 'schedules'
 local stored_row = redis.call('HGET', schedules, name)
 local revision, state = match(stored_row or ',\n', '^(%d*),[^\n]*\n(.*)$')
-if revision ~= ARGV[4] then return 0 end
-if ARGV[5] == '' then
+if revision ~= read_revision then return 0 end
+if new_revision == '' then
   write('HDEL', schedules, name)
   write('HDEL', shared_prefix .. 'versions', name)
   write('ZREM', shared_prefix .. 'ticks', name)
 else
-  if ARGV[8] ~= '' then state = ARGV[8] end
-  write('HSET', schedules, name, concat({ARGV[5], ARGV[6], ARGV[7]}, ',') .. '\n' .. state)
-  if ARGV[9] ~= '' then write('HSET', shared_prefix .. 'versions', name, ARGV[9]) end
-  if ARGV[6] == '' then
+  if new_state ~= '' then state = new_state end
+  write('HSET', schedules, name, concat({new_revision, due_at, queue_name}, ',') .. '\n' .. state)
+  if versions ~= '' then write('HSET', shared_prefix .. 'versions', name, versions) end
+  if due_at == '' then
     write('ZREM', shared_prefix .. 'ticks', name)
   else
-    write('ZADD', shared_prefix .. 'ticks', ARGV[6], name)
+    write('ZADD', shared_prefix .. 'ticks', due_at, name)
   end
 end
-if not ARGV[10] then
+if not ARGV[first_publish_argument] then
   send()
   return {}
 end
-local arguments = {ARGV[1], ARGV[2]}
-for i = 10, #ARGV do arguments[i - 7] = ARGV[i] end
-return run.publish(arguments) -- sends all writes at its end, or none if it rejects the batch
+-- This sends all writes at its end, or none if it rejects the batch.
+return run.publish(script_arguments(ARGV, first_publish_argument))

@@ -3,28 +3,32 @@
 -- ARGV   3 id, 4 key, 5 value, 6 the key's companion, 7 the key of its quota, 8 the maximum number of messages,
 --        9 their maximum total size, 10 for a post the key of its message without the index, and otherwise ""
 -- reply  {status} as in transport/protocols/checkpoints.py, or {"exists", the earlier value}
+--
+-- includes  base, task, commit, requeue
 
--- @body
+local task_id, message_key, value, companion_key = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
+local quota_key, max_messages, max_bytes, post_prefix = ARGV[7], tonumber(ARGV[8]), tonumber(ARGV[9]), ARGV[10]
 
-local task, hash = load_task(ARGV[3]), shared_prefix .. 'values:' .. ARGV[3]
+local task, hash = load_task(task_id), shared_prefix .. 'values:' .. task_id
 if not task then return {'missing'} end
-local key, is_post = ARGV[4], ARGV[10] ~= ''
-local existing, companion, sent, suspended = unpack(redis.call('HMGET', hash, key, ARGV[6], ARGV[7], 'suspended'), 1, 4)
+local key, is_post = message_key, post_prefix ~= ''
+local existing, companion, sent, suspended =
+  unpack(redis.call('HMGET', hash, key, companion_key, quota_key, 'suspended'), 1, 4)
 if existing and companion ~= '{"value":true}' then
   return {'exists', is_post and redis.call('HGET', hash, existing) or existing}
 end
 if match(task.state, '[SCE]') then return {'finished'} end
 local messages, bytes = match(sent or '0,0', '^(%d+),(%d+)$')
-messages, bytes = messages + 1, bytes + #ARGV[5]
-if messages > tonumber(ARGV[8]) or bytes > tonumber(ARGV[9]) then return {'full'} end
+messages, bytes = messages + 1, bytes + #value
+if messages > max_messages or bytes > max_bytes then return {'full'} end
 if is_post then
   local index = tonumber(companion or '0')
-  key = ARGV[10] .. int_text(index)
-  write('HSET', hash, ARGV[4], key, ARGV[6], int_text(index + 1))
+  key = post_prefix .. int_text(index)
+  write('HSET', hash, message_key, key, companion_key, int_text(index + 1))
 elseif companion then
-  write('HSET', hash, ARGV[6], '{}')
+  write('HSET', hash, companion_key, '{}')
 end
-write('HSET', hash, key, ARGV[5], ARGV[7], int_text(messages) .. ',' .. int_text(bytes))
+write('HSET', hash, key, value, quota_key, int_text(messages) .. ',' .. int_text(bytes))
 local epoch, awaited = match(suspended or '', '^(%d+) (.*)$')
 if task.state ~= 'F' and epoch == int_text(task.epoch)
   and string.find('\n' .. awaited .. '\n', '\n' .. key .. '\n', 1, true)

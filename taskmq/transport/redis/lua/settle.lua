@@ -19,6 +19,8 @@
 --        last, optionally: "t", and "id ran_for " for each delivery whose duration is known
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
+--
+-- includes  base, format, queue, task, limits, partitions, ready_lists, customers, ending, steps, commit, fast_path
 
 -- What each kind does. `returns_task` means that the task has not started, and goes back to its ready list.
 local OUTCOMES = {
@@ -122,12 +124,13 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for)
   if partition.ordered and not acked and not is_returned then set(task, 'keeps_partition', 1) end
   if outcome.uses_attempt then task.attempts = task.attempts + 1 end
   local forced = not acked and endings.forced_state(task)
+  local error_text, traceback = ARGV[position + 1], ARGV[position + 2] -- of a retry or a failure
   if action == 'retry' then
     local delay = tonumber(match(ARGV[position], '^%d+'))
     local again_at = delay > 0 and not forced and now + delay
-    endings.log_attempt(task, 'retry', ARGV[position + 1], ARGV[position + 2], again_at)
+    endings.log_attempt(task, 'retry', error_text, traceback, again_at)
   end
-  if action == 'fail' then endings.log_attempt(task, 'dead', ARGV[position + 1], ARGV[position + 2]) end
+  if action == 'fail' then endings.log_attempt(task, 'dead', error_text, traceback) end
   local holds_partition = action == 'fail' and partition.ordered and queue.hold and not forced
   if partition.ordered and (holds_partition or not (acked or action == 'fail')) then
     hand_back_rest(queue, task, partition)
@@ -139,27 +142,32 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for)
     finish(queue, task, forced)
   elseif action == 'fail' then
     if holds_partition then partition.held_by = task.id end
+    local reason = ARGV[position]
     finish(queue, task, 'F',
-      '"reason":' .. ARGV[position] .. (ARGV[position + 1] ~= '' and ',"error":' .. ARGV[position + 1] or '')
-      .. (ARGV[position + 2] ~= '' and ',"traceback":' .. ARGV[position + 2] or ''), outcome.reports_death or false)
+      '"reason":' .. reason .. (error_text ~= '' and ',"error":' .. error_text or '')
+      .. (traceback ~= '' and ',"traceback":' .. traceback or ''), outcome.reports_death or false)
   elseif is_returned then
     if action == 'leave' then
-      relabel(queue, task, 'version', ARGV[position])
-      task.text, task.body = ARGV[position + 1], 1
+      local version, body = ARGV[position], ARGV[position + 1]
+      relabel(queue, task, 'version', version)
+      task.text, task.body = body, 1
     elseif action == 'replace_limit' then
-      replace_limit(queue, task, ARGV[position], ARGV[position + 1], ARGV[position + 2])
-      task.text, task.body = ARGV[position + 3], 1
+      local limit_key, terms, number, body = unpack(ARGV, position, position + 3)
+      replace_limit(queue, task, limit_key, terms, number)
+      task.text, task.body = body, 1
       queue.limited, queue.dirty = true, true
     end
     make_ready(queue, task, partition)
   elseif action == 'wait_for_steps' then
     if task.texts.limit then replace_limit(queue, task, '', '', '') end
-    task.text, task.body = ARGV[position + 1], 1
-    delay_task(queue, task, partition, steps.begin(ARGV[position], task) and steps.UNKNOWN - now or 0, false)
+    local workflow_id, body = ARGV[position], ARGV[position + 1]
+    task.text, task.body = body, 1
+    delay_task(queue, task, partition, steps.begin(workflow_id, task) and steps.UNKNOWN - now or 0, false)
   else
     if outcome.has_new_body then
-      task.text, task.body = ARGV[position + 3], 1
-      set(task, 'max_attempts', tonumber(ARGV[position + 4]))
+      local body, max_attempts = ARGV[position + 3], tonumber(ARGV[position + 4])
+      task.text, task.body = body, 1
+      set(task, 'max_attempts', max_attempts)
     end
     local delay, blocks_partition = match(ARGV[position], '^(%d+),(%d)$')
     if awaited and not suspend(task, awaited) then delay = 0 end
@@ -185,9 +193,12 @@ end
 
 -- @body
 
-local position, names, ids, start_ages, positions, n = 4 + ARGV[3], {}, {}, {}, {}, 0
-for i = 4, position - 1 do names[i - 3] = ARGV[i] end
+local queue_count, names = ARGV[3], {}
+for i = 1, queue_count do names[i] = ARGV[3 + i] end
+local position = 4 + queue_count -- of the first group of deliveries
+
 load_queues(names)
+local ids, start_ages, positions, n = {}, {}, {}, 0
 local corrections = {}
 if sub(ARGV[position], 1, 1) == 'c' then
   for index, text in gmatch(ARGV[position + 2], pattern.ID_AND_AGO) do corrections[tonumber(index)] = text end

@@ -4,30 +4,34 @@
 --        8 the number of stages, then for each: first, last, size, waits, opens (include/steps.lua), and root or ""
 --        then the arguments of publish.lua from its 3rd on
 -- reply  that of publish.lua. If the key is taken, the id of its holder, and nothing is stored
+--
+-- includes  base, ending
 
-local position, arguments = 9 + 6 * ARGV[8], {ARGV[1], ARGV[2]}
-for i = position, #ARGV do arguments[#arguments + 1] = ARGV[i] end
-if ARGV[6] ~= '' then
-  local holder, digest = task_key.holder(task_key.name(ARGV[5], ARGV[6]))
-  if holder and sub(holder, 1, 26) ~= ARGV[3] then
-    if not task_key.alike(ARGV[7], digest) then return {'!key', ARGV[3] .. '000000', holder} end
+local workflow_id, next_check_at, root_queue, root_key = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
+local root_digests, stage_count = ARGV[7], ARGV[8]
+local first_stage = 9
+local first_publish_argument = first_stage + 6 * stage_count
+
+if root_key ~= '' then
+  local holder, digest = task_key.holder(task_key.name(root_queue, root_key))
+  if holder and sub(holder, 1, 26) ~= workflow_id then
+    if not task_key.alike(root_digests, digest) then return {'!key', workflow_id .. '000000', holder} end
     return {holder}
   end
 end
 -- These writes are sent with those of publish.lua, and not at all if it rejects the batch.
-local waits = shared_prefix .. 'waits:' .. ARGV[3]
-for i = 9, position - 1, 6 do
-  local first = ARGV[i]
+local waits = shared_prefix .. 'waits:' .. workflow_id
+for i = first_stage, first_publish_argument - 1, 6 do
+  local first, last, size, wait_count, opened_stages, root = unpack(ARGV, i, i + 5)
   if not redis.call('HGET', waits, first) then
-    write('HSET', waits, 's' .. first, ARGV[i + 2])
-    write('HSET', waits, first, ARGV[i + 3])
+    write('HSET', waits, 's' .. first, size)
+    write('HSET', waits, first, wait_count)
     if first == '0' then
-      write('HSET', waits, 'root', ARGV[i + 5])
-      write('ZADD', shared_prefix .. 'looks', ARGV[4], ARGV[3])
+      write('HSET', waits, 'root', root)
+      write('ZADD', shared_prefix .. 'looks', next_check_at, workflow_id)
     else
-      write('ZADD', shared_prefix .. 'stages:' .. ARGV[3], ARGV[i + 1],
-        first .. ':' .. ARGV[i + 1] .. ':' .. ARGV[i + 4])
+      write('ZADD', shared_prefix .. 'stages:' .. workflow_id, last, first .. ':' .. last .. ':' .. opened_stages)
     end
   end
 end
-return run.publish(arguments)
+return run.publish(script_arguments(ARGV, first_publish_argument))

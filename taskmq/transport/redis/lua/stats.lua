@@ -10,8 +10,11 @@
 --          counts:<q> and specs:<q>
 --          1 if there were too many tasks to count that correction completely
 --          how many of the scheduled, and of the retrying tasks wait for workflow steps
+--
+-- includes  base, format, clocks, queue, task
 
 local name = ARGV[3]
+
 if redis.call('EXISTS', queue_key('state', name)) == 0 then return {} end
 load_queues({name}, true)
 local queue = queues[name]

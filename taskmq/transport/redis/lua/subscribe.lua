@@ -1,9 +1,11 @@
 -- Store the names of a large set of queues, so that claims and waits send only their digest (many_queues.lua).
 --
 -- ARGV   3 digest, then the queues
+--
+-- includes  base, many_queues
 
-local names = {}
-for i = 4, #ARGV do names[i - 3] = ARGV[i] end
-many_queues.subscribe(ARGV[3], names)
+local digest, names = ARGV[3], arguments_from(ARGV, 4)
+
+many_queues.subscribe(digest, names)
 send()
 return 1

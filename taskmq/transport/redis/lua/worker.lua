@@ -3,15 +3,19 @@
 -- ARGV   3 "heartbeat", 4 id, 5 row (JSON), 6 TTL; or "forget" and an id; or "list"
 -- reply  for "list", each live worker's seen_at and row
 -- workers  HASH id → "expiry time,seen_at\n<JSON>"
+--
+-- includes  base
+
+local action, worker_id, worker_row, ttl = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
 
 local key = shared_prefix .. 'workers'
-if ARGV[3] == 'heartbeat' then
-  write('HSET', key, ARGV[4], int_text(now + ARGV[6]) .. ',' .. int_text(now) .. '\n' .. ARGV[5])
+if action == 'heartbeat' then
+  write('HSET', key, worker_id, int_text(now + ttl) .. ',' .. int_text(now) .. '\n' .. worker_row)
   send()
   return {}
 end
-if ARGV[3] == 'forget' then
-  write('HDEL', key, ARGV[4])
+if action == 'forget' then
+  write('HDEL', key, worker_id)
   send()
   return {}
 end

@@ -1,7 +1,9 @@
 -- The foundation of every script: the key prefix, the clock, and sorted sets that reflect this call's changes.
 --
 -- All scripts and includes form one library, which the server loads once (client/scripts.py). The includes are listed
--- in order, and each uses only those above it:
+-- in order, and each sees the variables of those above it. A few tables, such as `limits` and `steps`, are declared
+-- early and completed by later includes. Each file lists the includes that it uses at the end of its first comment, and
+-- each script begins by naming its arguments.
 --
 -- @include base             this file
 -- @include format           the string formats of tasks, partitions and queues, and their patterns
@@ -113,6 +115,20 @@ local function enter_script(name, KEYS, ARGV)
   reset()
   clean = true
   return reply
+end
+
+-- Return the arguments from ARGV[first] on. `unpack` would fail for several thousand.
+local function arguments_from(ARGV, first)
+  local arguments = {}
+  for i = first, #ARGV do arguments[i - first + 1] = ARGV[i] end
+  return arguments
+end
+
+-- Return the ARGV of another script, whose own arguments begin at ARGV[first].
+local function script_arguments(ARGV, first)
+  local arguments = {ARGV[1], ARGV[2]}
+  for i = first, #ARGV do arguments[i - first + 3] = ARGV[i] end
+  return arguments
 end
 
 -- Return the key of a queue's structure, or of one of its named objects. Mirrors keys.py.

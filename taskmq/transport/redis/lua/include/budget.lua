@@ -4,6 +4,8 @@
 --
 -- budget:<key>  "paused_until,period\n", each charge as "at,amount ", and "\n". Versions up to 1.1 add a line for each
 --               of their reservations, which this version drops
+--
+-- includes  base, window
 
 limits.budget = {}
 do

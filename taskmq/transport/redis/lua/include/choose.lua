@@ -15,6 +15,8 @@
 --
 -- A view is one partition in one claim. `choose` reads its candidate `c` and its `ordered` flag. If the list of
 -- candidates is `gated`, the queues may share a limit, so any pick may change all heads.
+--
+-- includes  base, format
 
 local choose
 local halted = false -- set by a candidate to end the claim; `choose` then returns the picks so far

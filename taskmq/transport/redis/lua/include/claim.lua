@@ -14,6 +14,9 @@
 --   members, scores  the entries read from its ready list
 --   read             reads the next entry; nil at the end
 --   at               how many entries were picked or parked
+--
+-- includes  base, format, details, time_share, clocks, queue, task, partition_rate, limits, partitions, granted_tasks,
+--           ready_lists, ending, commit
 
 local queue_candidate, deliver, write_back, PARK, parked_now
 do

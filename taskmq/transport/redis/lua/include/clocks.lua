@@ -4,6 +4,8 @@
 --             that priority, and u<priority> is the tag of its unpartitioned tasks: "0=16777219,u0=33554435,"
 --
 -- A priority is a digit as a string. The key is read on first use, so a queue without partitions never reads it.
+--
+-- includes  base, format, time_share
 
 local PRIORITY_STEP = 2 ^ 49 -- the score increment of one priority: score = (9 - priority) * step + seq or tag
 local Clocks = {

@@ -2,6 +2,8 @@
 --
 -- wake:<q>  LIST of at most WAKES tokens. Each wakes one worker that waits for the queue (BLPOP)
 -- waiting   exists while a worker waits for this queue; only in a cluster, where the wake lists have their own slot
+--
+-- includes  base, format, details, queue, task, limits, partitions, ending, steps
 
 local commit, collect, in_pieces, to_wake, sets
 do

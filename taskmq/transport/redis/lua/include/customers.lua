@@ -5,6 +5,8 @@
 --
 -- behind:<len>:<q>:<code>  ZSET of the ready members of a customer's tasks that are in their orders' ready lists.
 --                          Only listings read it
+--
+-- includes  base, format, task, partitions, ready_lists
 
 do
 

@@ -3,20 +3,22 @@
 --
 -- done:<q>             ZSET of the ids of finished tasks, by the end of their retention, or at HELD until they are
 --                      reported (transport/protocols/aborted.py), or at KEPT while they have a pending ending
--- endings              ZSET of the pending endings of the kind "links" (transport/protocols/endings.py), by the time of the end.
+-- endings              ZSET of the pending endings of the kind "links" (protocols/endings.py), by the time of the end.
 --                      A member is "id:serial:queue"
 -- deaths:<q>           ZSET of the pending endings of the kind "death", by the end of their leases. Members as above
 -- dead:<q>             ZSET of the ids of dead letters, by the time of failure
 -- leases:<q>           ZSET of lease members (format.lua), by expiry time
 -- key:<len>:<q>:<key>  an idempotency key: "task id\ncontent digest\nexpiry time, or nothing"
 -- keys:<q>             ZSET of the keys that have a TTL, by expiry time
+--
+-- includes  base, format, queue, task, limits, partitions, ready_lists, customers
 
 local DAY = 86400000000 -- the default retention of a success
 local steps = {ended = {}} -- see steps.lua; `ended` has the workflow steps that this call finished
 resets[#resets + 1] = function()
   if steps.ended[1] then steps.ended = {} end
 end
-local task_key = {UNTIL_STARTED = 8e15} -- the expiry time of a key that a claim releases (transport/common/debouncing.py)
+local task_key = {UNTIL_STARTED = 8e15} -- the expiry time of a key that a claim releases (common/debouncing.py)
 local endings = {KEPT = 8e15 - 1, DEATH_LEASE = 10000000, HOLD_RECHECK_DELAY = 60000000}
 local delete, finish
 local set_lease, release, hand_back, reap, expire, finish_operation

@@ -2,6 +2,8 @@
 -- settings of an operator. Their state is read and written as a string (SIMPLE_PARTITION in format.lua). partitions.lua
 -- and claim.lua handle the general case. A call that finds any other partition leaves the fast path (fast_path.lua
 -- lists the reasons).
+--
+-- includes  base, format, clocks, task, idle_queue
 
 local fast_partitions = {}
 do
@@ -26,11 +28,9 @@ function fast_partitions.new_lines(name) return {name = name, codes = {}, comman
 
 -- Return the ZADD for the message at this argument (publish.lua), or nil if the message needs the general path.
 function fast_partitions.command_for(batch, ARGV, position)
-  local code = ARGV[position + 4]
-  if code == '' or ARGV[position + 3] ~= ';;' or ARGV[position + 5] ~= '' or ARGV[position + 7] ~= '' then
-    return nil
-  end
-  local text = ARGV[position + 2]
+  local text, times, code = ARGV[position + 2], ARGV[position + 3], ARGV[position + 4]
+  local idempotency_key, limit_key = ARGV[position + 5], ARGV[position + 7]
+  if code == '' or times ~= ';;' or idempotency_key ~= '' or limit_key ~= '' then return nil end
   if not match(text, pattern.NO_PARTITION_SETTINGS) or match(text, pattern.PARTITION_RATE) then return nil end
   local command = batch.commands[code]
   if not command then

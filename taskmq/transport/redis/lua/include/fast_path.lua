@@ -73,6 +73,9 @@
 -- A call for one task runs some Lua and seven to ten commands, each costing the server about 5,000 instructions.
 -- Fewer commands would need a different key layout, which workers of other versions share. A task in a partition
 -- costs two more commands in each call, to read and change the partition's ready list.
+--
+-- includes  base, format, clocks, queue, task, limits, partitions, ending, steps, commit, choose, claim, idle_queue,
+--           fast_records, fast_partitions
 
 local ack_as_text
 do
@@ -116,16 +119,19 @@ end
 
 -- Store new tasks of one spec, either all unpartitioned or all in partitions. ARGV is as in publish.lua.
 function fast_path.publish(ARGV)
-  local argument_count, step = #ARGV, #(ARGV[8] or '') == 3 and 3 or 8 -- arguments of each message
-  if ARGV[3] ~= '1' or ARGV[5] ~= '1' or argument_count > 7 + step * MAX_TASKS then return nil end
-  local name = ARGV[4]
-  if argument_count == 10 and store_single_task(name, ARGV[7], sub(ARGV[8], 3), ARGV[9], ARGV[10]) then return NONE end
+  local queue_count, name, spec_count, spec_name = ARGV[3], ARGV[4], ARGV[5], ARGV[7] -- if there is one queue
+  local first_kind, first_id, first_record = ARGV[8] or '', ARGV[9], ARGV[10]
+  local argument_count, step = #ARGV, #first_kind == 3 and 3 or 8 -- arguments of each message
+  if queue_count ~= '1' or spec_count ~= '1' or argument_count > 7 + step * MAX_TASKS then return nil end
+  if argument_count == 10 and store_single_task(name, spec_name, sub(first_kind, 3), first_id, first_record) then
+    return NONE
+  end
   local keys = keys_of(name)
   local values = redis.call('MGET', keys.conf, keys.state, keys.seq)
   local settings, state = is_idle(values[1], values[2])
   if not state or settings.max_queued or (step == 8 and (state.flows == 0 or settings.aging > 0)) then return nil end
   if fast_partitions.lacks_rule(settings, state) then return nil end
-  local spec = redis.call('HGET', keys.specs, ARGV[7])
+  local spec = redis.call('HGET', keys.specs, spec_name)
   if not spec then return nil end
 
   local seq, aging, n = tonumber(values[3] or '0'), settings.aging, (argument_count - 7) / step
@@ -135,7 +141,7 @@ function fast_path.publish(ARGV)
   local partition_batch = step == 8 and fast_partitions.new_lines(name)
   local with_tags, tags, last, priority, base = as_text.with_tags, nil, nil, nil, nil
   for position = 8, argument_count, step do
-    local first, id = ARGV[position], ARGV[position + 1]
+    local first, id, text = ARGV[position], ARGV[position + 1], ARGV[position + 2]
     if first ~= last then
       if #first ~= (partition_batch and 5 or 3) then return nil end -- "1,5" or "1,5,x"
       last, priority = first, sub(first, 3, 3)
@@ -156,11 +162,11 @@ function fast_path.publish(ARGV)
     local length = #command
     ids[i] = key
     sets[2 * i + 2] = key
-    sets[2 * i + 3] = 'W' .. member_prefix .. as_new .. ARGV[position + 2]
+    sets[2 * i + 3] = 'W' .. member_prefix .. as_new .. text
     command[length + 1] = int_text(aging > 0 and base or base + seq)
     command[length + 2] = member_prefix .. id
     counts[priority] = counts[priority] + 1
-    tags = with_tags(tags, id, ARGV[position + 2])
+    tags = with_tags(tags, id, text)
   end
   if tags and #tags > 2 + 4 * MAX_TASKS then return nil end
   if redis.call('EXISTS', unpack(ids)) > 0 then return nil end
@@ -363,12 +369,12 @@ end
 
 -- Claim the first n tasks of a single ready list. There is nothing to choose, and skipping the candidate makes a single
 -- task a fifth cheaper.
-local function claim_ready_list(name, settings, state, service, n, ARGV)
+local function claim_ready_list(name, settings, state, service, n, default_lease, worker_text, batch)
   local keys = keys_of(name)
   local members = read_entries(keys, name, 'line', #state.specs, 0, n)
   n = #members
   if n == 0 then return nil end
-  local lease, task_keys = settings.lease or value_of(ARGV[4]), {nil}
+  local lease, task_keys = settings.lease or value_of(default_lease), {nil}
   local reply = {'0', '', name, digits(lease), settings.aging > 0 and '1' or '0', '', nil, nil}
   for i = 1, n do
     local id = id_in(members[i])
@@ -376,7 +382,7 @@ local function claim_ready_list(name, settings, state, service, n, ARGV)
     reply[6 + 2 * i], task_keys[i] = id, keys.task .. id
   end
   local records, sets, leases, counts = redis.call('MGET', unpack(task_keys)), {nil, nil}, {nil, nil}, {}
-  local lease_until, group, worker = int_text(now + lease), ARGV[6] .. '00000', ',0,,' .. ARGV[5]
+  local lease_until, group, worker = int_text(now + lease), batch .. '00000', ',0,,' .. worker_text
   local started, five_digits = as_text.started, idle.five_digits
   for i = 1, n do
     local position = 2 * i
@@ -403,29 +409,31 @@ end
 -- Claim the next tasks of these queues or, in a cluster, as many as the plan says. ARGV is as in reserve.lua. `opened`
 -- and `unopened` are set for a claim from many queues (many_queues.lua).
 function fast_path.reserve(ARGV, opened, unopened)
-  if ARGV[7] ~= '1' or ARGV[8] ~= '-1' or (ARGV[9] ~= '0' and not opened) or ARGV[10] == 'peek' then return nil end
-  if #ARGV > 11 + MAX_TASKS then return nil end
-  local plan, names = slot_name and plans.of(ARGV[10]), opened or distinct(ARGV, 12)
-  local n = plan and plan.heads or value_of(ARGV[3])
+  local claim_limit, lease, worker, batch, plan_text = ARGV[3], ARGV[4], ARGV[5], ARGV[6], ARGV[10]
+  local runs_all_tasks, has_digest, first_queue = ARGV[7] == '1' and ARGV[8] == '-1', ARGV[9] ~= '0', 12
+  if not runs_all_tasks or (has_digest and not opened) or plan_text == 'peek' then return nil end
+  if #ARGV >= first_queue + MAX_TASKS then return nil end
+  local plan, names = slot_name and plans.of(plan_text), opened or distinct(ARGV, first_queue)
+  local n = plan and plan.heads or value_of(claim_limit)
   if n < 1 or n + (plan and plan.followers or 0) > MAX_TASKS or not names or not names[1] then return nil end
   local values = read_queues(names)
   if not names[2] and not plan and not opened then
     local settings, state = is_idle(values[1], values[2])
     local is_single_list = state and state.flows == 0 and (n == 1 or #state.specs == 1)
     if is_single_list and not (settings.paused or settings.rate or settings.max_running) then
-      return claim_ready_list(names[1], settings, state, values[3], n, ARGV)
+      return claim_ready_list(names[1], settings, state, values[3], n, lease, worker, batch)
     end
   end
   local candidates = candidates_of(names, values, names[2] and min(n, floor(n / #names) + 2) or n)
   if not candidates then return nil end
   if unopened then candidates.unopened = unopened end
-  local picks = choose(candidates, n, ARGV[10], plan)
+  local picks = choose(candidates, n, plan_text, plan)
   if halted or not picks[1] then
     halted = false
     return nil
   end
-  local suppliers, reply = supplying_queues(picks, ARGV[4])
-  local sets = start_tasks(picks, reply, ARGV[5], ARGV[6])
+  local suppliers, reply = supplying_queues(picks, lease)
+  local sets = start_tasks(picks, reply, worker, batch)
   if not sets then return nil end
   for i = 1, #suppliers do set_queue(sets, suppliers[i], plan) end
 
@@ -482,7 +490,10 @@ end
 function fast_path.settle(ARGV)
   local argument_count, queue_count = #ARGV, value_of(ARGV[3])
   local acked, values
-  if argument_count <= 7 then acked, values = ack_single_task(ARGV[4], ARGV[5], ARGV[6], ARGV[7]) end
+  if argument_count <= 7 then
+    local name, group, delivery, result = ARGV[4], ARGV[5], ARGV[6], ARGV[7]
+    acked, values = ack_single_task(name, group, delivery, result)
+  end
   if acked then return '1' end
   local read_command, ids, start_ages, positions, task_prefix = {'MGET', nil, nil, nil}, {nil}, {}, {nil},
     shared_prefix .. 't:'

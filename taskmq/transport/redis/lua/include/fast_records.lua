@@ -1,4 +1,6 @@
 -- The fast path: derive a task's next record from its current one by string operations (format.lua).
+--
+-- includes  base, format, ending, idle_queue
 
 do
 

@@ -36,6 +36,8 @@
 -- ready member   "priority seq spec id" without the spaces, so that ready tasks with equal scores are in order
 -- due member     "seq priority spec id", so that tasks due at the same time are in order
 -- lease member   "claim:" and the due member, so that tasks claimed together are adjacent when leases expire together
+--
+-- includes  base
 
 local pattern = {} -- all patterns
 local encode_two, encode_eight, decode_number -- base-64 numbers

@@ -1,5 +1,7 @@
 -- The order in which a flow starts the tasks that have had their turns at limit keys. Port of policy/granted_tasks.py.
 -- A flow's `granted` is the list of their ready members, or nil (details.lua).
+--
+-- includes  base, format, details, clocks, queue, task, partitions
 
 local granted_tasks = {}
 do

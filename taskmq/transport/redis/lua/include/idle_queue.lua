@@ -1,5 +1,7 @@
 -- The fast path's reads and writes of a queue. It applies to idle queues, which have nothing due and have never had a
 -- task with a limit.
+--
+-- includes  base, queue, task
 
 local idle = {}
 do

@@ -9,6 +9,8 @@
 --   turns         the clock and the service of each queue at each priority
 --   has_started, blocked_priority, left_due   the state of the current claim
 -- An argument `list` may also describe a list that has no parked tasks. A `task` has lane, seq, priority, cost and tag.
+--
+-- includes  base, window, clocks, key_usage
 
 limits.line = {
   MAX_PARKED = 100, UNTIL_RESUMED = 2 ^ 52,

@@ -7,6 +7,8 @@
 --   rate    nil, or {burst, interval}, where `interval` is the microseconds per token. A sliding window adds `period`,
 --           and `legacy_period` as version 1.0.0 has stored it
 --   budget  nil, or {amount, period}
+--
+-- includes  base, window, budget
 
 limits.usage = {NOW = 0, NEVER = 2 ^ 52}
 do

@@ -30,6 +30,8 @@
 --
 -- While a queue waits for a key, its tags grow by at most one turn in each round and stay far below 2^53. Once they
 -- exceed 2^49, a task that higher priorities have overtaken for that long may precede them once.
+--
+-- includes  base, format, window, budget, queue, task, key_usage, limit_rules, key_line
 
 local wake, wakes, limit_states
 do

@@ -13,6 +13,8 @@
 --
 -- All of this is derived from the queues and has a TTL. It is rebuilt every few seconds, because parts may have been
 -- evicted and earlier versions of taskmq do not report their changes.
+--
+-- includes  base, format, clocks, queue, task, partitions, set_aside, commit, idle_queue
 
 local many_queues = {}
 do
@@ -286,14 +288,16 @@ function many_queues.retire(names)
 end
 
 -- Return the reply of has_work.lua for these queues. next_due is the next due time of other queues.
-function many_queues.has_work(names, ARGV, next_due)
+function many_queues.has_work(names, handlers, ARGV, first_handler, next_due)
   load_queues(names, true)
   for i = 1, #names do
     local queue = queues[names[i]]
     local due_at = next_due_time(queue)
     if due_at and due_at <= now then return {1, ''} end
     local can_start = not queue.paused and room(queue) ~= 0
-    if can_start and has_claimable(queue, specs_to_run(queue, tonumber(ARGV[3]), ARGV, 4, true)) then return {1, ''} end
+    if can_start and has_claimable(queue, specs_to_run(queue, handlers, ARGV, first_handler, true)) then
+      return {1, ''}
+    end
     if due_at then next_due = min(next_due or due_at, due_at) end
   end
   return {0, next_due and int_text(next_due) or ''}

@@ -2,6 +2,8 @@
 --
 -- A partition's `rate` is the terms of a limit (limit_encoding.py). Its `rate_usage` has the fields `booked` and
 -- `windows` of a limit key (key_usage.lua), and `parking_booked`. details.lua stores both.
+--
+-- includes  base, window, time_share, key_usage
 
 limits.partition_rate = {}
 do

@@ -24,6 +24,8 @@
 --
 -- Between calls, a partition exists if it has a ready list or a state string. A million partitions therefore cost only
 -- their ready lists and serving-order entries.
+--
+-- includes  base, format, details, time_share, clocks, queue, task, partition_rate, limits
 
 local cache_partitions, load_partitions, load_with_partitions, forget, get_partition, tag_of, touch
 local has_ready_tasks, stopped, partition_room, partition_or_new

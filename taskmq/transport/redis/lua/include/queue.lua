@@ -19,6 +19,8 @@
 -- changed     ZSET of queues by the tick of their last change, and of "*<digest>" by the first tick that this
 --             ranking has not read (many_queues.lua). Only queues that are ranked or become live are recorded,
 --             and only while the key exists, so other queues pay nothing
+--
+-- includes  base, format
 
 local seq, stored_seq -- the last seq assigned to a task, and the value of the key `seq` before this call
 local queues, queue_list

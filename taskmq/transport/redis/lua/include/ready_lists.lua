@@ -7,6 +7,8 @@
 -- expiring:<q>  ZSET by expires_at: all waiting tasks that have an expiry
 --
 -- counts:<q>    HASH r<priority> → ready or parked tasks, h<spec> → unfinished tasks
+--
+-- includes  base, format, time_share, clocks, queue, task, partition_rate, limits, partitions, granted_tasks, customers
 
 local in_place, make_ready, wait_until, wait_for_slot, park, enter, leave, drop
 local release_missed_slots, promote, return_parked

@@ -2,6 +2,8 @@
 -- the reference.
 --
 -- aside:<q>  "time handler\0version\n" for each handler, with the time at which the delays of its tasks end
+--
+-- includes  base, format, clocks, queue, task, partitions, ready_lists, customers
 
 local set_aside = {}
 do

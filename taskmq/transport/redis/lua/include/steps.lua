@@ -15,6 +15,8 @@
 -- seen:<workflow>    HASH of the notes already counted, because a note may arrive twice
 --
 -- A waiting step is due in the year 2223 (state.py). Opening it replaces that date in its timestamps with the present.
+--
+-- includes  base, format, queue, task, partitions, ready_lists, ending
 
 do
 
@@ -314,7 +316,7 @@ local function is_seen(id, ARGV, i, from)
     local key, last_index, command =
       shared_prefix .. 'seen:' .. id, min(#ARGV, i + 99), {'HSET', shared_prefix .. 'seen:' .. id}
     seen = redis.call('HMGET', key, unpack(ARGV, i, last_index))
-    for join_counter = i, last_index do command[#command + 1], command[#command + 2] = ARGV[join_counter], '' end
+    for j = i, last_index do command[#command + 1], command[#command + 2] = ARGV[j], '' end
     pending_writes[#pending_writes + 1] = command
   end
   return seen[position + 1]

@@ -1,6 +1,8 @@
 -- This call's tasks as tables (format.lua).
 --
 -- log:<id>  a task's failed attempts, one JSON object on each line
+--
+-- includes  base, format, clocks, queue
 
 local tasks -- tasks by id; false if the task does not exist
 local raw -- the records read so far, by id; they are parsed on demand
@@ -14,11 +16,7 @@ end
 
 -- Read the tasks whose ids are in a list, from position `from` on, and return the ids. (unpack is limited to 8,000.)
 local function load_tasks(list, from)
-  local ids, keys, missing, n = list, {}, {}, 0
-  if from then
-    ids = {}
-    for i = from, #list do ids[i - from + 1] = list[i] end
-  end
+  local ids, keys, missing, n = from and arguments_from(list, from) or list, {}, {}, 0
   for i = 1, #ids do
     local id = ids[i]
     if raw[id] == nil and tasks[id] == nil then

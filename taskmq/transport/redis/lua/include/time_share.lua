@@ -1,5 +1,7 @@
 -- The length of a turn in a queue with share="time". Port of policy/time_share.py, which explains the rule, and of the
 -- methods of Clocks that call it. details.lua stores the estimates.
+--
+-- includes  base, details
 
 local time_share = {}
 do
@@ -58,7 +60,11 @@ end
 function time_share.record_start(queue, flow)
   local durations, state = durations_of(queue, flow), queue_durations(queue)
   if running_count_of(queue, flow) == 0 then durations.measured_at = now end
-  if flow.plain then state.unpartitioned_starts = state.unpartitioned_starts + 1 else flow.running = flow.running + 1 end
+  if flow.plain then
+    state.unpartitioned_starts = state.unpartitioned_starts + 1
+  else
+    flow.running = flow.running + 1
+  end
 end
 
 -- Record the end of a delivery. `duration` may be nil, and `texts` are the task's strings.

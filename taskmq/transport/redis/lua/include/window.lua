@@ -1,4 +1,6 @@
 -- A sliding window of starts. Port of policy/window.py, which explains it. A window is {size, period, starts, last}.
+--
+-- includes  base
 
 -- limits.lua adds the rest of this table. They share it because a Lua chunk can have only 200 local variables.
 local limits = {window = {}}
