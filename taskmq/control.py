@@ -17,10 +17,10 @@ from taskmq._actions import early_start, limit_definitions, mistaken_names, retr
 from taskmq._actions import workflow_purges as purging
 from taskmq._actions.deletions import delete_queue, delete_tasks
 from taskmq._actions.endings import cancel_tasks
+from taskmq._actions.partitions import create_or_change_partition, partition_info
 from taskmq._actions.purges import WAITING, batches_to_cancel, held_partitions, purge_waiting
 from taskmq._actions.replays import replay, replay_pages
 from taskmq._actions.retries import failed_ids_in_retry_order
-from taskmq._actions.stopped_customers import create_or_change_partition, partition_info
 from taskmq._async_variants import StoreUser, async_iterator_variant, async_variant
 from taskmq._diagnostics.backlogs import complete_stats
 from taskmq._diagnostics.over_budget import count_over_budget, with_over_budget

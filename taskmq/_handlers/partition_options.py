@@ -13,7 +13,7 @@ from taskmq.options import partition_fields
 from taskmq.queue import Partition
 
 F = TypeVar("F")
-OPTIONS = ("partition", "ordered_by")
+POSITION_OPTIONS = ("partition", "ordered_by")
 
 
 class PartitionOptions(NamedTuple):
@@ -51,13 +51,13 @@ def apply_call(
     Unless the app ``combines`` the two options, or the handler declares both, either option replaces the other.
     """
     values, passed = PartitionOptions.of(declared)._asdict(), PartitionOptions.of(call_fields)._asdict()
-    replaced = {name for name in OPTIONS if name in call or passed[name] is not None}
+    replaced = {name for name in POSITION_OPTIONS if name in call or passed[name] is not None}
     declares_partition = values["partition"] is not None or "partition" in functions
     if "partition" in call and call["partition"] is None and not declares_partition:
         replaced.add("ordered_by")  # the order is the handler's only partition
     declares_order = values["ordered_by"] is not None or "ordered_by" in functions
     if replaced and not (combines or (declares_partition and declares_order)):
-        replaced.update(OPTIONS)
+        replaced.update(POSITION_OPTIONS)
     values |= {name: passed[name] for name in replaced}
     replaced |= call_fields.keys() - {"partition"}
     return PartitionOptions(**values), {name: function for name, function in functions.items() if name not in replaced}

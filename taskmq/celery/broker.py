@@ -23,6 +23,7 @@ from kombu.transport.virtual.exchange import TopicExchange
 from kombu.utils import json as kombu_json
 from msgspec.structs import replace
 
+from taskmq._handlers.partition_options import POSITION_OPTIONS
 from taskmq._handlers.running import current_context
 from taskmq._utils.envelope import decode
 from taskmq._utils.ids import new_id
@@ -31,7 +32,6 @@ from taskmq.app import App
 from taskmq.celery import transactions
 from taskmq.celery.apps import app_for, uses_taskmq
 from taskmq.celery.messages import CeleryMessage, TaskBuilder, decode_body
-from taskmq.celery.options import POSITION_OPTIONS
 from taskmq.errors import (
     ConfigError,
     IdempotencyConflict,

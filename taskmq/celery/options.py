@@ -7,11 +7,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from taskmq._handlers.computed_options import Derived
+from taskmq._handlers.partition_options import POSITION_OPTIONS
 from taskmq.errors import InvalidArgument
 from taskmq.queue import Limit, Partition
 
-POSITION_OPTIONS = ("partition", "ordered_by")
-"""The options that apply to every task of a chain."""
 CALL_ONLY_OPTIONS = ("key", "key_ttl", "key_until", "retention", "debounce")
 """The options that a decorator does not apply, because projects use these names for other attributes."""
 

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from taskmq._actions.mistaken_names import check_partition_pattern
-from taskmq._actions.stopped_customers import find_partition, stopped_customers
+from taskmq._actions.partitions import find_partition, stopped_customers
 from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._utils.text import counted
 from taskmq._utils.validation import MAX_CODE_BYTES, check_code, check_name

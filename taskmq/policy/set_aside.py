@@ -51,6 +51,6 @@ def labels_to_return(
     return sorted(label for label in delays if label in accepted and label not in labels)
 
 
-def depth(partition_count: int) -> int:
+def tasks_to_examine(partition_count: int) -> int:
     """Return how many ready tasks a claim examines in each of this many parallel partitions."""
     return max(1, MAX_SET_ASIDE // max(1, partition_count))

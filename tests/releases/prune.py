@@ -113,7 +113,7 @@ def _uses_private_name(statement: ast.stmt, removed: set[str]) -> bool:
         match node:
             case ast.Name(id=name) | ast.arg(arg=name) if name in removed:
                 return True
-            case ast.Attribute(attr=name, value=owner) if re.match(r"_[a-z]", name) and ast.unparse(owner) != "self":
+            case ast.Attribute(attr=name, value=owner) if re.match(r"_[a-z]", name) and _may_be_taskmq(owner):
                 return True
             case ast.Attribute(attr=name, value=ast.Name(id="taskmq")) if f"taskmq.{name}" in removed:
                 return True
@@ -122,6 +122,11 @@ def _uses_private_name(statement: ast.stmt, removed: set[str]) -> bool:
             case ast.Call(func=ast.Attribute(attr="setattr" | "delitem", value=ast.Name(id="monkeypatch"))):
                 return True
     return False
+
+
+def _may_be_taskmq(owner: ast.expr) -> bool:
+    """Return whether an attribute's owner may be an object of taskmq. ``os._exit`` is public."""
+    return ast.unparse(owner) not in ("self", "os")
 
 
 def _defined_names(node: ast.stmt) -> set[str]:

@@ -14,7 +14,6 @@ import pytest
 from taskmq._utils import system
 from taskmq.testing.conformance.kit import Factory, Kit
 from taskmq.transport import markers
-from taskmq.transport.protocols.backlogs import ReadsBacklogs
 from taskmq.transport.protocols.checkpoints import has_checkpoints
 from taskmq.transport.protocols.endings import Endings
 
@@ -78,7 +77,7 @@ FAMILIES = (
 _ADJECTIVES = ("durable", "shared")
 _CAPABILITIES_OF_1_0 = ("reruns", "debounce", "batches")
 """A store that declares none of these was written for 0.1.0."""
-_RULES_WITH_BACKLOGS = {
+_RULES_OF_1_3 = {
     "die_with_hold_keeps_the_task_beyond_its_retention",
     "idle_customer_can_be_configured",
     "order_s_tasks_are_found_and_purged_with_its_head",
@@ -150,8 +149,8 @@ def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
             raise Skipped("this store does not implement the optional protocol Checkpoints")
         if family_of(scenario) == "endings" and not markers.supports(kit.store, Endings):
             raise Skipped("this store does not record pending endings")
-        if scenario.__name__ in _RULES_WITH_BACKLOGS and not markers.supports(kit.store, ReadsBacklogs):
-            raise Skipped("this rule is new in 1.3, and the store does not measure the backlogs of partitions")
+        if scenario.__name__ in _RULES_OF_1_3 and not kit.store.capabilities.shares:
+            raise Skipped("this rule is new in 1.3, and the store does not declare shares")
         is_current = any(getattr(kit.store.capabilities, name) for name in _CAPABILITIES_OF_1_0)
         if scenario.__name__ in _RULES_OF_1_0 and not is_current:
             raise Skipped(f"this rule is new in 1.0, and the store declares none of {', '.join(_CAPABILITIES_OF_1_0)}")

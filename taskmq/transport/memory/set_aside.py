@@ -42,7 +42,7 @@ def _set_tasks_aside(queue: QueueRecord, labels: set[str], now: int) -> bool:
     turns = islice(queue.turns.walk(lambda spec: handler_name(spec) in labels), set_aside.MAX_SET_ASIDE)
     partitions = [queue.partitions[code] for code in sorted(turn[-1] for turn in turns)]
     for partition in partitions:
-        keys = islice(partition.ready_keys(), 1 if partition.ordered else set_aside.depth(len(partitions)))
+        keys = islice(partition.ready_keys(), 1 if partition.ordered else set_aside.tasks_to_examine(len(partitions)))
         for task in [queue.tasks[key[SEQ]] for key in keys]:
             if handler_name(task.spec) not in labels:
                 continue

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from heapq import nsmallest
 
-from taskmq._actions.stopped_customers import find_partition
+from taskmq._actions.partitions import find_partition
 from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._doctor.checks import reports_pause
 from taskmq._doctor.workflows import reports_failed_steps

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from statistics import median_low
 
-from taskmq._actions.stopped_customers import find_partition
+from taskmq._actions.partitions import find_partition
 from taskmq._diagnostics.explain import reasons
 from taskmq.errors import ConfigError
 from taskmq.state import UNKNOWN, TaskInfo, TaskState

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from taskmq._actions.stopped_customers import find_partition, stopped_customers
+from taskmq._actions.partitions import find_partition, stopped_customers
 from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._utils.escaping import restore_invisible
 from taskmq._utils.validation import MAX_CODE_BYTES, check_code

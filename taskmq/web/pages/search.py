@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from taskmq._actions.stopped_customers import find_partition
+from taskmq._actions.partitions import find_partition
 from taskmq._diagnostics.search import id_part
 from taskmq._utils.validation import MAX_CODE_BYTES
 from taskmq.errors import ConfigError

@@ -16,6 +16,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from taskmq._actions.computed_limits import compute_limit
+from taskmq._handlers.partition_options import POSITION_OPTIONS
 from taskmq._handlers.precedence import max_attempts_for
 from taskmq._utils import envelope
 from taskmq._utils.handler_versions import is_from_http
@@ -34,7 +35,6 @@ from taskmq.worker.core.jobs import YIELD, Job
 
 log = logging.getLogger("taskmq.worker")
 
-_POSITION_OPTIONS = ("partition", "ordered_by")
 _handler_and_attempts = attrgetter("handler", "max_attempts")
 _partition, _version = attrgetter("partition"), attrgetter("version")
 
@@ -52,7 +52,7 @@ class HandlerOptions:
             if task._task_options.get("limit") is None
         }
         self._handlers_to_check = {
-            name for name, task in handlers.items() if any(map(task._task_options.get, _POSITION_OPTIONS))
+            name for name, task in handlers.items() if any(map(task._task_options.get, POSITION_OPTIONS))
         }
         """The handlers that declare a partition or an order, and about which no warning has been logged."""
 
@@ -119,7 +119,7 @@ class HandlerOptions:
 
     def _warn_about_position(self, task: Task[..., Any], delivery: Delivery) -> None:
         present = {"partition": delivery.partition, "ordered_by": delivery.ordered}
-        names = [name for name in _POSITION_OPTIONS if task._task_options.get(name) and not present[name]]
+        names = [name for name in POSITION_OPTIONS if task._task_options.get(name) and not present[name]]
         if names:
             self._handlers_to_check.discard(delivery.handler)
             log.warning(

@@ -85,7 +85,7 @@ def _set_tasks_aside(
 ) -> None:
     session = queue_state.session
     parallel_ids = [partition.flow_id for partition in partitions if not partition.ordered]
-    first_keys = session.heads(parallel_ids, 0, set_aside.depth(len(partitions)))
+    first_keys = session.heads(parallel_ids, 0, set_aside.tasks_to_examine(len(partitions)))
     first_keys |= {order.flow_id: [order.head] for order in partitions if order.ordered and order.head}
     keys = [key for partition in partitions for key in first_keys.get(partition.flow_id, ())]
     seqs = [key[SEQ] for key in keys if key[HANDLER_ID] in labels_by_id]

@@ -130,7 +130,7 @@ function fast_path.publish(ARGV)
   local values = redis.call('MGET', keys.conf, keys.state, keys.seq)
   local settings, state = is_idle(values[1], values[2])
   if not state or settings.max_queued or (step == 8 and (state.flows == 0 or settings.aging > 0)) then return nil end
-  if fast_partitions.lacks_rule(settings, state) then return nil end
+  if fast_partitions.needs_general_path(settings, state) then return nil end
   local spec = redis.call('HGET', keys.specs, spec_name)
   if not spec then return nil end
 
@@ -242,7 +242,7 @@ local function candidates_of(names, values, page)
   for i = 1, #names do
     local settings, state = is_idle(values[3 * i - 2], values[3 * i - 1], true)
     if not state or settings.rate or (state.flows > 0 and settings.aging > 0) then return nil end
-    if fast_partitions.lacks_rule(settings, state) then return nil end
+    if fast_partitions.needs_general_path(settings, state) then return nil end
     if state.live and not settings.paused then
       local served, bucket = 0, ',,'
       if values[3 * i] then
@@ -523,7 +523,9 @@ function fast_path.settle(ARGV)
   for i = 1, queue_count do
     local queue_ends = ends[i]
     queue_ends.settings, queue_ends.state = is_idle(values[2 * i - 1], values[2 * i])
-    if not queue_ends.state or fast_partitions.lacks_rule(queue_ends.settings, queue_ends.state) then return nil end
+    if not queue_ends.state or fast_partitions.needs_general_path(queue_ends.settings, queue_ends.state) then
+      return nil
+    end
   end
 
   local sets, lives = {'MSET', nil, nil}, slot_name and ended_steps and {}
