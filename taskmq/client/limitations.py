@@ -26,6 +26,7 @@ LIMITATIONS: Mapping[str, str] = {
     "publish_from_many_threads_loses_nothing": _TURN,
     "reserve_loses_nothing_when_many_fall_due_at_once": _TURN,
     "stats_measure_no_age_of_what_cannot_start": "a server's ages include the tasks behind a running task of an order",
+    "idle_customer_can_be_configured": _BUDGETS,
     "rate_is_shown": _PERIOD,
     "publish_frees_the_key_of_a_purged_task": _RECORDS,
     "purge_deletes_ended_tasks_only": _RECORDS,

@@ -36,8 +36,9 @@
 -- @include fast_path        the fast path: publish, reserve, settle
 -- @include many_queues      choosing which of many queues a claim opens
 --
--- Lua allows a function only 200 locals, so an include first declares what it exports and keeps the rest between `do`
--- and `end`. The functions in `resets` recreate per-call state, and keep tables that were not used.
+-- Lua allows a function only 200 locals, and the library is close to that limit. An include therefore exports new
+-- functions in a table, and keeps its other variables between `do` and `end`.
+-- The functions in `resets` recreate per-call state, and keep tables that were not used.
 --
 -- A script's body only reads from the server. It makes its changes in Lua tables, and `commit` turns them into commands
 -- at the very end, without using their replies. (The fast path does its own writes, also at its end.) A script that
@@ -70,11 +71,16 @@ local fast_path = {} -- fast-path variants (fast_path.lua); returning nil falls 
 local key_prefix, now, shared_prefix
 local slot_name -- in a cluster, the name that selects the slot; otherwise nil
 local pending_writes
-local resets, clean = {}, false
+local resets = {}
 local woken, begun -- added to every reply in a cluster: the number of waiters to wake, and whether the queue is new
 
 -- Lua's standard libraries are unavailable while the server loads a function library, so bind them on the first call.
 local format, sub, byte, match, gmatch, concat, floor, max, min
+
+local enter_script
+do
+local clean = false
+
 local function prepare()
   format, sub, byte, match, gmatch = string.format, string.sub, string.byte, string.match, string.gmatch
   concat, floor, max, min = table.concat, math.floor, math.max, math.min
@@ -84,7 +90,7 @@ local function reset()
   for i = 1, #resets do resets[i]() end
 end
 
-local function enter_script(name, KEYS, ARGV)
+function enter_script(name, KEYS, ARGV)
   if not format then prepare() end
   if not clean then -- the previous call failed
     reset()
@@ -115,6 +121,7 @@ local function enter_script(name, KEYS, ARGV)
   reset()
   clean = true
   return reply
+end
 end
 
 -- Return the arguments from ARGV[first] on. `unpack` would fail for several thousand.
