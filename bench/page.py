@@ -30,6 +30,7 @@ from bench.chart import bar_chart
 from bench.others import WAYS
 from bench.sections import (
     COMPARISON,
+    FLEET,
     LIMITS,
     METHOD,
     OTHER_BENCHMARKS,
@@ -56,6 +57,9 @@ SUMMARY_COLUMNS = {
     "cpu": "worker CPU per task",
 }
 """The column of the comparisons that fills each placeholder of ``SUMMARY``."""
+GROUP_ROWS = {"ordered groups: throughput": "groups", "ordered groups: enqueue": "group_enqueue"}
+"""The placeholder that each of the fleet's comparisons fills."""
+SUMMARIZED = (FLEET, COMPARISON, REALISTIC)
 
 
 class Cell(NamedTuple):
@@ -186,10 +190,26 @@ def _format_ratio(ratio: float) -> str:
     return text if float(text) < 10 else f"{float(text):.0f}"
 
 
-def summary(comparison: Output, realistic: Output) -> str:
+def _fleet_ratios(fleet: Output) -> Iterator[tuple[str, str, float]]:
+    """Yield the placeholder, the store or library, and the ratio of each cell of the fleet that ``SUMMARY`` names."""
+    for cell in _cells(fleet):
+        if cell.ratio is None:
+            continue
+        measure, _, library = cell.row.rpartition(", ")
+        if cell.row == "customers, relative to plain tasks: throughput":
+            yield "fleet", cell.column, cell.ratio
+        elif measure in GROUP_ROWS:
+            yield GROUP_ROWS[measure], library, cell.ratio
+
+
+def summary(fleet: Output, comparison: Output, realistic: Output) -> str:
     """Return the introduction with this run's ratios. A question mark stands for one that was not measured."""
     columns = ratios(comparison, realistic)
-    placeholders: dict[str, dict[str, str]] = {name: defaultdict(lambda: "?") for name in SUMMARY_COLUMNS}
+    placeholders: dict[str, dict[str, str]] = {
+        name: defaultdict(lambda: "?") for name in (*SUMMARY_COLUMNS, *GROUP_ROWS.values(), "fleet")
+    }
+    for name, subject, ratio in _fleet_ratios(fleet):
+        placeholders[name][subject] = _format_ratio(ratio)
     for name, column in SUMMARY_COLUMNS.items():
         placeholders[name].update({row: _format_ratio(ratio) for row, ratio in columns[column].items()})
     return SUMMARY.format(**placeholders)
@@ -200,8 +220,7 @@ def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
     other_rows = [[f"`python -m bench.{script}`", subject] for script, subject in OTHER_BENCHMARKS.items()]
     parts = [
         "# Benchmarks",
-        summary(outputs[COMPARISON.title], outputs[REALISTIC.title]),
-        f"![Tasks per second of each library, for one worker and for single enqueues](../images/{CHART.name})",
+        summary(*(outputs[section.title] for section in SUMMARIZED)),
         "## Method",
         METHOD.format(minutes=minutes, machine=machine(), versions=versions()),
         *(section_text(section, outputs[section.title]) for section in SECTIONS),
@@ -242,7 +261,7 @@ def main() -> None:
     """Run every section, then write or print the page."""
     parser = argparse.ArgumentParser(prog="make bench", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--try", dest="trial", action="store_true", help="use very few tasks, and only print the page")
-    separate_sections = {section.title: section for section in SECTIONS if section not in (COMPARISON, REALISTIC)}
+    separate_sections = {section.title: section for section in SECTIONS if section not in SUMMARIZED}
     parser.add_argument("--section", choices=separate_sections, metavar="TITLE", help="measure only this section")
     arguments, began = parser.parse_args(), time.monotonic()
     trial, only_section = arguments.trial, separate_sections.get(arguments.section)

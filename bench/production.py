@@ -26,6 +26,7 @@ from taskmq.message import Delivery, Message
 from taskmq.outcome import Ack
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.registry import open_store
+from taskmq.transport.sql.postgresql.old_snapshots import MIN_SECONDS
 from tests.support.counting_proxy import CountingProxy
 
 ROUNDS, PROCESSES, CUSTOMERS, TRANSACTIONS = 3, 4, 100, 12
@@ -112,7 +113,7 @@ def producers(tasks: int) -> None:
             return _rate(store, tasks // 5)
 
     for round_trip in ROUND_TRIPS:
-        row = f"four producers of ordered tasks at {round_trip * 1000:g} ms"
+        row = f"four producers of ordered tasks at {round_trip * 1000:g} ms, while no worker runs"
         report(row, COLUMN, Median([run(round_trip) for _ in range(ROUNDS)]))
 
 
@@ -159,10 +160,15 @@ def backup(tasks: int) -> None:
             before = Median([run_tasks(store, 500, make) for _ in range(ROUNDS)])
             reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
             reader.execute("SELECT 1")
+            adapts_at = time.monotonic() + MIN_SECONDS + 1
             run_tasks(store, tasks, make)
-            during = Median([run_tasks(store, 200, make) for _ in range(ROUNDS)])
-        row = f"{shape}: a task after {tasks:,} others during an open transaction, relative to none open"
-        report(row, COLUMN, during, duration, during.over(before))
+            early = Median([run_tasks(store, 200, make) for _ in range(ROUNDS)])
+            time.sleep(max(0.0, adapts_at - time.monotonic()))
+            run_tasks(store, tasks // 10, make)
+            late = Median([run_tasks(store, 200, make) for _ in range(ROUNDS)])
+        for when, during in ((f"{tasks:,} tasks", early), (f"{MIN_SECONDS:g} s", late)):
+            row = f"{shape}: a task after {when} of an open transaction, relative to none open"
+            report(row, COLUMN, during, duration, during.over(before))
 
 
 MEASUREMENTS = {measure.__name__: measure for measure in (customers, producers, commits, backup)}

@@ -26,7 +26,8 @@ COMPARISON = Section(
     "Handlers do nothing. A ratio says how many times as fast taskmq is. taskmq's worker has its default settings, and "
     "the others have eight threads or a hundred coroutines. A library without a batch call enqueues in a loop. On "
     "SQLite, only the last column flushes each commit to disk; in the others `synchronous` is NORMAL, and OFF for "
-    "huey. On RabbitMQ, both libraries use quorum queues and publisher confirms.",
+    "huey. On RabbitMQ, both libraries use quorum queues and publisher confirms.\n\n"
+    "![Tasks per second of each library, for one worker and for single enqueues](../images/benchmarks.svg)",
     ["others redis 10000", "others sqlite 5000", "others postgresql 20000", "others rabbitmq 20000"],
 )
 REALISTIC = Section(
@@ -54,13 +55,14 @@ FLEET = Section(
     ["fleet postgresql 5000", "fleet mariadb customers 5000", "fleet redis customers peers 5000"],
 )
 SECTIONS = (
+    FLEET,
     COMPARISON,
     REALISTIC,
-    FLEET,
     Section(
         "Production conditions",
         "A proxy adds the round-trip time. `commit_delay` imitates a disk that needs 20 ms for a flush. The open "
-        "transaction is read-only, like a backup, and tasks are claimed eight at a time meanwhile.",
+        "transaction is read-only, like a backup, and tasks are claimed eight at a time meanwhile. taskmq adapts to "
+        "it after 30 seconds.",
         ["production 20000"],
     ),
     Section(
@@ -114,6 +116,13 @@ SECTIONS = (
 )
 
 SUMMARY = """\
+**Customers, orders and limits cost little throughput at a moderate load.** [A fleet](#many-customers) that serves a \
+thousand customers runs {fleet[PostgreSQL]} times as many tasks as with plain tasks on PostgreSQL, {fleet[MariaDB]} \
+times as many on MariaDB, and {fleet[Redis]} times as many on Redis. It runs ordered groups at \
+{groups[graphile-worker]} times the rate of graphile-worker, {groups[procrastinate]} times that of Procrastinate, and \
+{groups[groupmq]} times that of GroupMQ. An enqueue takes {group_enqueue[groupmq]} times as long as with GroupMQ. On a \
+SQL store, the highest rate of such a fleet is far below that of plain tasks.
+
 **With short tasks, a worker of taskmq is faster than those of the other libraries.** If the handlers do nothing, it \
 runs {idle[celery, Redis]} times as many tasks as Celery on Redis, and {idle[dramatiq, Redis]} times as many as \
 Dramatiq. The closest library is BullMQ on Redis, huey on SQLite and pgqueuer on PostgreSQL. taskmq is \
@@ -131,7 +140,7 @@ Redis, and on SQLite at {single[huey, SQLite]} times its rate, or {flushed[huey,
 commit to disk. With such flushes, they run at {flushed[taskmq-py, SQLite]} times the rate of taskmq-py.
 
 To estimate what your own store sustains, see [Capacity planning](../operation/capacity.md)."""
-"""The page's introduction. Each placeholder is taskmq's figure divided by that of a library on a store."""
+"""The page's introduction. Each placeholder is taskmq's figure divided by that of a library, or of plain tasks."""
 
 METHOD = """\
 `make bench` wrote this page in one run of {minutes:.0f} minutes. The machine had {machine}, which producers, workers \

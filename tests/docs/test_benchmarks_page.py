@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 
 from bench.fleet.__main__ import PARTS
-from bench.page import PAGE, Cell, chart_text, ratios, run, section_text, summary, with_section
+from bench.page import PAGE, SUMMARIZED, Cell, chart_text, ratios, run, section_text, summary, with_section
 from bench.realistic import VARIANTS
 from bench.sections import OTHER_BENCHMARKS, SECTIONS, Section
 from bench.stores import NAMES
@@ -58,14 +58,16 @@ def published_cells(section: Section) -> list[Cell]:
 def test_summary_has_the_ratios_of_the_run() -> None:
     comparison = [Cell("celery 5.7.0, Redis", "one worker", "100/s, 124 × (91 to 134 ×)")]
     realistic = [Cell("taskmq, Redis", "throughput", "3,000/s"), Cell("celery 5.7.0, Redis", "throughput", "2,000/s")]
-    text = summary(comparison, realistic)
+    fleet = [Cell("ordered groups: enqueue, groupmq", "Redis", "1.66 ms, 1.22 ×")]
+    text = summary(fleet, comparison, realistic)
+    assert "takes 1.2 times as long as with GroupMQ" in text
     assert "runs 120 times as many tasks as Celery on Redis, and ? times as many as Dramatiq" in text
     assert "runs 1.5 times as many tasks as Celery" in text
 
 
 def test_published_summary_agrees_with_its_tables() -> None:
-    comparison, realistic = map(published_cells, SECTIONS[:2])
-    assert "?" not in summary(comparison, realistic)
+    fleet, comparison, realistic = map(published_cells, SUMMARIZED)
+    assert "?" not in summary(fleet, comparison, realistic)
     columns = ratios(comparison, realistic)
     assert min(columns["one worker"].values()) > 1
     better_libraries = {
@@ -90,7 +92,7 @@ def test_capacity_page_follows_from_the_published_costs(store: str) -> None:
     lines = PAGES["capacity.md"].read_text().splitlines()
     row = next(line for line in lines if line.startswith("| ") and store in line.split("|")[1])
     assert re.findall(r"([\d,]+)/s", row) == [f"{float(f'{rate:.2g}'):,.0f}" for rate in rates], (
-        "update the rates and the example in docs/operation/capacity.md"
+        "update the rates in docs/operation/capacity.md"
     )
 
 
