@@ -407,22 +407,9 @@ def test_step_of_a_cancelled_workflow_never_runs_again(app, route):
 # ── stores that record no endings ──
 
 
-@pytest.mark.parametrize("app", ["memory", "postgresql", "mariadb"], indirect=True)
+@pytest.mark.parametrize("app", ["memory"], indirect=True)
 def test_reactions_need_no_pending_endings_while_no_process_dies(app):
-    if app.store.name == "memory":
-        app._store = WithoutEndings(app._store)
-    else:
-        app.store._engine.write(lambda session: session.execute("ALTER TABLE taskmq_endings RENAME TO taskmq_hidden"))
-    try:
-        check_reactions(app)
-    finally:
-        if app.store.name != "memory":
-            app.store._engine.write(
-                lambda session: session.execute("ALTER TABLE taskmq_hidden RENAME TO taskmq_endings")
-            )
-
-
-def check_reactions(app):
+    app._store = WithoutEndings(app._store)
     dead_ids = []
     app.on("dead")(lambda context, ended: dead_ids.append(context.task_id))
     app.task(name="child", queue="children", retry=ONCE)(lambda: 1 / 0)

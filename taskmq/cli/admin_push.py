@@ -71,7 +71,7 @@ def set_target(
         from taskmq.server.database import push_targets, tenants
         from taskmq.server.push.allowlist import Allowlist, PushRejected
 
-        check_migrated(db.url, requires_all=True)
+        check_migrated(db.url)
         hosts = Allowlist(push_host)
         try:
             asyncio.run(hosts.addresses(hosts.place(url)))

@@ -87,10 +87,10 @@ def open_server_database(url: str | None) -> Iterator[Database]:
             database.close()
 
 
-def check_migrated(url: str, *, requires_all: bool = False) -> None:
-    """Raise CliError if required migrations are missing. With ``requires_all``, optional ones are required too."""
+def check_migrated(url: str) -> None:
+    """Raise CliError if required migrations are missing."""
     from taskmq.server.database import migrations
 
     status = migrations.status(url)
-    if not status.ready or (requires_all and status.pending):
+    if not status.ready:
         raise CliError(f"{status.pending} migrations are missing: run taskmq migrate up", USAGE)

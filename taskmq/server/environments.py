@@ -8,12 +8,10 @@ are deleted with it. As for a deleted queue, records of finished tasks stay unti
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 
 from sqlalchemy import Connection
 
 from taskmq._scheduling import scheduler
-from taskmq.errors import ConfigError
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database import tenants
 from taskmq.server.database.engine import Database
@@ -50,9 +48,8 @@ def delete(database: Database, stores: Stores, environment_id: str, note: Callab
         for queue in living:
             store.close_queue(queue.queue_id)
         closed += living
-    with suppress(ConfigError):  # an older database has no schedules table
-        for name in scheduling(store).schedule_names():
-            scheduler.delete(store, name)
+    for name in scheduling(store).schedule_names():
+        scheduler.delete(store, name)
     return True
 
 

@@ -23,25 +23,19 @@ class KnownQuotas:
         self._database = database
         self._stores = stores
         self._in_force: Mapping[str, InForce] = {}
-        self.has_tables = False
-        """Whether the database has the quota tables."""
         stores.on_open = self._read_for_new_store
 
     def refresh(self, connection: Connection) -> None:
         """Reload the quotas and update the stores."""
-        self._in_force = self._read(connection)
+        self._in_force = quota_rows.in_force(connection)
         for environment_id in self._stores.opened():
             self._stores.of(environment_id).enforce_quotas(self.bound(environment_id))
 
     def _read_for_new_store(self, environment_id: str) -> Collection[str]:
         """Read the quotas that a newly opened store must enforce. Its application may not be cached yet."""
         with self._database.read() as connection:
-            self._in_force = {**self._in_force, **self._read(connection, environment_id)}
+            self._in_force = {**self._in_force, **quota_rows.in_force(connection, environment_id)}
         return self.bound(environment_id)
-
-    def _read(self, connection: Connection, environment_id: str | None = None) -> dict[str, InForce]:
-        self.has_tables = self.has_tables or quota_rows.has_tables(connection)
-        return quota_rows.in_force(connection, environment_id) if self.has_tables else {}
 
     def bound(self, environment_id: str) -> Collection[str]:
         """Return the names of the quotas of an environment's application."""

@@ -9,12 +9,11 @@ from uuid import UUID, uuid5
 
 from taskmq._scheduling.scheduler import PollResult
 from taskmq._utils.clock import monotonic
-from taskmq.errors import ConfigError
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Store
 from taskmq.transport.protocols.scheduling import scheduling
 from taskmq.worker.services.maintenance import MaintenanceLease
-from taskmq.worker.services.scheduler import MIGRATION_POLL_INTERVAL, POLL_INTERVAL, SchedulePoller
+from taskmq.worker.services.scheduler import POLL_INTERVAL, SchedulePoller
 
 
 def schedule_id(environment_id: str, name: str) -> str:
@@ -72,11 +71,7 @@ class _EnvironmentScheduler:
     def poll(self) -> PollResult:
         if monotonic() < self._next:
             return PollResult(more=False, fired=0, pause=None)
-        try:
-            result = self._poller.poll()
-        except ConfigError:  # the schedules table does not exist yet
-            self._next = monotonic() + MIGRATION_POLL_INTERVAL
-            return PollResult(more=False, fired=0, pause=None)
+        result = self._poller.poll()
         pause = POLL_INTERVAL if result.pause is None else min(POLL_INTERVAL, result.pause / 1e6)
         self._next = monotonic() + (0.0 if result.more else pause)
         return result

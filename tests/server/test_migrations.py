@@ -45,7 +45,7 @@ def test_unversioned_table_is_added(url: str) -> None:
     new = shape(url)
     run_by_hand(url, [f"DROP TABLE {name}" for name in migrations.ADDED])
     schema_status = migrations.status(url)
-    assert (schema_status.ready, schema_status.pending) == (True, 1)
+    assert (schema_status.ready, schema_status.pending) == (False, 1)
     assert migrations.up(url) == 1
     assert shape(url) == new
 

@@ -15,13 +15,13 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from sqlalchemy import select, text
+from sqlalchemy import select
 
 from taskmq import App
 from taskmq._protocol.webhooks import signature_headers
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError
-from taskmq.server.database import migrations, tables
+from taskmq.server.database import tables
 from taskmq.server.push import connections as lines
 from taskmq.server.push import manager, pusher
 from taskmq.server.push.allowlist import SETTING, Allowlist
@@ -377,15 +377,6 @@ def test_certificates_are_verified(
         lines.trust.cache_clear()
         assert tenant.task(task["task_id"], wait_ms=10_000)["state"] == "SUCCEEDED"
     lines.trust.cache_clear()
-
-
-def test_missing_targets_table_is_reported(alone: Running) -> None:
-    with alone.database.write() as connection:
-        connection.execute(text("DROP TABLE taskmq_push_targets"))
-    response = alone.http.get(path_of(alone))
-    assert (response.status_code, "taskmq migrate up" in response.json()["error"]["message"]) == (409, True)
-    assert migrations.up(alone.settings.database_url) == 1
-    assert alone.http.get(path_of(alone)).status_code == 404
 
 
 # ── nodes ──

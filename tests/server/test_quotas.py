@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import httpx2
 import pytest
-from sqlalchemy import text
 from websockets.exceptions import InvalidStatus
 
 from taskmq._diagnostics.explain import why
 from taskmq._utils.ids import new_id
 from taskmq.client import Client, Quotas, RevisionConflict, Usage, Worker
-from taskmq.server.database import migrations
-from taskmq.server.database.engine import Database
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from tests.server.kit import Running, Socket, running, token
 from tests.server.test_http import TASK, error, post
@@ -219,22 +215,3 @@ def test_a_worker_says_why_it_waits_for_a_connection(team: Running, caplog: pyte
             until(lambda: "the application has reached its connection limit" in caplog.text)
         assert team.task(task["task_id"], wait_ms=20_000)["state"] == "SUCCEEDED"
         worker.stop()
-
-
-def test_a_database_without_the_table_serves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An older server's database has no quotas and explains how to add them. Everything else works."""
-
-    def up_to_000003(url: str) -> None:
-        up(url)
-        with closing(Database(url)) as database, database.write() as connection:
-            connection.execute(text("DROP TABLE taskmq_quotas"))
-
-    up = migrations.up
-    monkeypatch.setattr(migrations, "up", up_to_000003)
-    with running(tmp_path) as old:
-        new_tenant = old.seen_by(*old.grant(*SCOPES))
-        task = new_tenant.submit("k")
-        assert new_tenant.http.get(f"/v1/tasks/{task['task_id']}/why").json()["data"]["holds"][0]["rule"] == "no_worker"
-        for refused in (new_tenant.http.get("/v1/limits"), bound(new_tenant, max_queued=1)):
-            assert (error(refused)[:2], "migrate up" in refused.text) == ((409, "FAILED_PRECONDITION"), True)
-        new_tenant.http.close()

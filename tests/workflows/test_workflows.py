@@ -11,13 +11,12 @@ from typing import Any
 
 import pytest
 
-from taskmq import App, ConfigError, QueueFull, Retry, TaskFailed, TaskState, current, ended, failed
+from taskmq import App, QueueFull, Retry, TaskFailed, TaskState, current, ended, failed
 from taskmq._actions.workflow_recovery import recover_workflows
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
 from taskmq.testing.signals import TIMEOUT
-from taskmq.transport.registry import open_schema, open_store
+from taskmq.transport.registry import open_store
 from tests.stores import STORES
-from tests.transport.sql.server_faults import shared_server
 
 
 class Shop:
@@ -389,24 +388,3 @@ def _retried(settle: Any) -> Any:
     from taskmq.transport.base import Settle, Settlement
 
     return Settle(items=[Settlement(item.delivery, Again(0)) for item in settle.items])
-
-
-@pytest.mark.parametrize("server", ["postgresql", "mariadb"])
-def test_pre_workflow_database_needs_migration_to_start(server: str) -> None:
-    side = shared_server(server)
-    location = side.new_location()
-    side.execute("DROP TABLE taskmq_stages", location)
-    with App(side.url(location)) as app:
-
-        @app.task(name="fetch")
-        def fetch(order: int) -> int:
-            return order
-
-        with app.worker():
-            assert fetch.enqueue(7).result(TIMEOUT) == 7
-            recover_workflows(app.store)
-            with pytest.raises(ConfigError, match="run taskmq migrate up"):
-                app.start(fetch.step(7))
-            open_schema(side.url(location)).up()
-            assert app.start(fetch.step(8)).result(TIMEOUT) == 8
-        app.store.flush()

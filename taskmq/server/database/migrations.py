@@ -16,7 +16,7 @@ from taskmq.errors import TaskMQError
 from taskmq.transport.base import Schema, SchemaStatus
 from taskmq.transport.registry import open_schema
 from taskmq.transport.sql.schema.contents import read_contents
-from taskmq.transport.sql.schema.migrations import ADD_COLUMN, Plan, Step
+from taskmq.transport.sql.schema.migrations import ADD_COLUMN, ADD_TABLE, Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 
 STEPS = (
@@ -81,14 +81,10 @@ class Status(NamedTuple):
         return numbered + (self.current > 0 and (bool(self.store.steps) or len(self.steps.steps) > numbered))
 
     @property
-    def lacks_columns(self) -> bool:
-        """Whether the store's tables lack columns that every operation needs."""
-        return any(step.startswith(ADD_COLUMN) for step in self.store.steps)
-
-    @property
     def ready(self) -> bool:
-        """Whether this release can use the database, which may still lack tables for schedules, push and quotas."""
-        return self.current == LATEST and self.store.found == self.store.needed and not self.lacks_columns
+        """Whether this release can use the database, which may still lack indexes."""
+        is_incomplete = any(step.startswith((ADD_TABLE, ADD_COLUMN)) for step in (*self.store.steps, *self.steps.steps))
+        return self.current == LATEST and self.store.found == self.store.needed and not is_incomplete
 
 
 def _steps(url: str, to: int | None = None) -> Schema:

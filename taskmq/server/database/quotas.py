@@ -9,14 +9,13 @@ from collections.abc import Collection
 from typing import Any
 
 import msgspec
-from sqlalchemy import Connection, insert, inspect, select, update
+from sqlalchemy import Connection, insert, select, update
 
 from taskmq._protocol.fields import Count
 from taskmq._protocol.queues import StartRate
-from taskmq.errors import ConfigError
 from taskmq.server.database import connections as worker_connections
 from taskmq.server.database.engine import Database
-from taskmq.server.database.tables import connections, environments, namespaces, quotas
+from taskmq.server.database.tables import environments, namespaces, quotas
 from taskmq.transport.protocols.server_store import ServingStore
 
 
@@ -62,19 +61,11 @@ def usage(database: Database, store: ServingStore, application_id: str) -> Usage
     )
 
 
-def has_tables(connection: Connection) -> bool:
-    """Return whether the database has the quota tables."""
-    inspector = inspect(connection)
-    return inspector.has_table(quotas.name) and inspector.has_table(connections.name)
-
-
 def read(connection: Connection, application_id: str, *, lock: bool = False) -> tuple[Quotas, int]:
     """Return an application's quotas and their revision, which is 0 if it never had any.
 
-    ``lock`` locks the rows until the transaction ends. Raises ConfigError if the database has no quota tables.
+    ``lock`` locks the rows until the transaction ends.
     """
-    if not has_tables(connection):
-        raise ConfigError("the database has no tables for quotas yet: run taskmq migrate up")
     query = select(quotas).where(quotas.c.application_id == application_id).order_by(quotas.c.name)
     rows = connection.execute(query.with_for_update() if lock else query).all()
     values: dict[str, Any] = {row.name: _quota_value(row) for row in rows if row.most is not None}

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, Table, bindparam, delete, insert, inspect, or_, select, update
+from sqlalchemy import Connection, Table, bindparam, delete, insert, or_, select, update
 
 from taskmq._protocol.queues import QueueSettings
 from taskmq._utils.clock import SystemClock
@@ -206,8 +206,7 @@ def hold_environment(connection: Connection, environment_id: str) -> bool:
 
 def delete_environment(connection: Connection, environment_id: str) -> None:
     """Delete an environment with its tokens and push targets. Its queues must already be marked as deleted."""
-    pushed = [push_targets] if inspect(connection).has_table(push_targets.name) else []  # an older database has none
-    for table in (tokens, *pushed, queues, environments):
+    for table in (tokens, push_targets, queues, environments):
         connection.execute(delete(table).where(table.c.environment_id == environment_id))
 
 

@@ -74,7 +74,7 @@ class Pushes:
                 warned = False
             except (TaskMQError, TimeoutError) as error:
                 if self._node.settings.push_hosts and not warned:
-                    log.warning("cannot read push targets; run taskmq migrate up to create their table: %s", error)
+                    log.warning("cannot read push targets: %s", error)
                 warned = True
             await asyncio.sleep(POLL_INTERVAL)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from typing import Annotated, Any
 
 import msgspec
@@ -12,11 +11,10 @@ from msgspec import Meta
 from taskmq._protocol.fields import DAY_MS, Id
 from taskmq._protocol.times import format_time
 from taskmq._utils.urls import origin_of
-from taskmq.errors import TransportError
 from taskmq.server.authorization import READ
-from taskmq.server.database import migrations, push_targets
+from taskmq.server.database import push_targets
 from taskmq.server.database.push_targets import PushSettings, Target
-from taskmq.server.errors import ApiError, invalid, not_found
+from taskmq.server.errors import invalid, not_found
 from taskmq.server.http.endpoint import Call, Reply, Route
 from taskmq.server.http.responses import Time
 from taskmq.server.http.routes.queues import MANAGE, find
@@ -82,7 +80,7 @@ async def put(call: Call) -> Reply:
             call.note(connection, "push.set", queue.queue_id, {"name": queue.name, "url": origin_of(settings.url)})
             return _reply(push_targets.find(connection, queue.queue_id), secret)
 
-    return await _done(call, work)
+    return await call.make(work)
 
 
 async def get(call: Call) -> Reply:
@@ -93,7 +91,7 @@ async def get(call: Call) -> Reply:
         with call.node.database.read() as connection:
             return _reply(push_targets.find(connection, queue.queue_id))
 
-    return await _done(call, work)
+    return await call.make(work)
 
 
 async def rotate(call: Call) -> Reply:
@@ -109,7 +107,7 @@ async def rotate(call: Call) -> Reply:
             call.note(connection, "push.rotate", queue.queue_id, {"name": queue.name})
             return _reply(push_targets.find(connection, queue.queue_id), secret)
 
-    return await _done(call, work)
+    return await call.make(work)
 
 
 async def delete(call: Call) -> Reply:
@@ -122,17 +120,7 @@ async def delete(call: Call) -> Reply:
                 call.note(connection, "push.delete", queue.queue_id, {"name": queue.name})
         return Reply({"queue_id": queue.queue_id, "deleted": True})
 
-    return await _done(call, work)
-
-
-async def _done(call: Call, work: Callable[[], Reply]) -> Reply:
-    try:
-        return await call.make(work)
-    except TransportError:
-        if not (await call.on_thread(migrations.status, call.node.database.url)).pending:
-            raise
-        message = "the database has no table for push targets: ask its operator to run taskmq migrate up"
-        raise ApiError("FAILED_PRECONDITION", message, details={"state": "not_migrated"}) from None
+    return await call.make(work)
 
 
 def _no_target() -> Exception:

@@ -2,33 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TypeVar
-
 from taskmq._actions import early_start
 from taskmq._actions.replays import discard
 from taskmq._long_tasks.entries import parse_entry, same_value
 from taskmq._long_tasks.messages import check_recipient
 from taskmq._protocol import store_api, strict_json
-from taskmq.errors import ConfigError
 from taskmq.server.authorization import READ, REPLAY, SEND
-from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.store_api.consume import held_delivery
 from taskmq.server.store_api.responses import answer_with_items, data_reply
 from taskmq.transport.protocols.checkpoints import Checkpoints, Sent, checkpoints_of
 
-T = TypeVar("T")
 
-
-def _on_store(call: Call, operation: Callable[[Checkpoints], T]) -> T:
-    """Run an operation, and report a database without the table as such rather than as an outage. Blocking."""
-    try:
-        return operation(checkpoints_of(call.node.store_of(call.identity), "this request"))
-    except ConfigError as error:
-        if "migrate up" not in str(error):
-            raise
-        raise ApiError("FAILED_PRECONDITION", "the server's database needs taskmq migrate up") from error
+def _checkpoints(call: Call) -> Checkpoints:
+    """Return the caller's store. Blocking."""
+    return checkpoints_of(call.node.store_of(call.identity), "this request")
 
 
 async def save_checkpoints(call: Call) -> Reply:
@@ -39,7 +27,7 @@ async def save_checkpoints(call: Call) -> Reply:
         return data_reply(False)
     delivery, environment = signed_delivery.delivery(), call.identity.environment_id
     saved = await call.node.on_behalf(
-        environment, "steps", _on_store, call, lambda store: store.save_checkpoints(delivery, body.values)
+        environment, "steps", lambda: _checkpoints(call).save_checkpoints(delivery, body.values)
     )
     return data_reply(saved if body.reports_cancel else bool(saved))
 
@@ -50,9 +38,7 @@ async def load_checkpoints(call: Call) -> Reply:
 
     def work() -> Reply:
         (info,) = call.access.get(READ, [body.task_id])
-        loaded_values = (
-            [{}] if info is None else _on_store(call, lambda store: store.load_checkpoints([info.id], body.key))
-        )
+        loaded_values = [{}] if info is None else _checkpoints(call).load_checkpoints([info.id], body.key)
         return answer_with_items(strict_json.ITEMS, loaded_values[0].items())
 
     return await call.on_thread(work)
@@ -65,7 +51,7 @@ async def send_message(call: Call) -> Reply:
     if info is None:
         return data_reply(Sent("missing"))
     await call.on_thread(check_recipient, call.node.store_of(call.identity), info, body.key)
-    sent = await call.on_thread(_on_store, call, lambda store: store.send_message(info.id, body.key, body.data))
+    sent = await call.on_thread(lambda: _checkpoints(call).send_message(info.id, body.key, body.data))
     call.node.claims.wake(call.identity.environment_id, info.queue)
     if sent.existing is not None and not call.access.allows(READ, info.queue):
         existing, defaults = parse_entry(sent.existing), call.node.settings.defaults
@@ -78,9 +64,7 @@ async def clear_checkpoints(call: Call) -> Reply:
     """Delete the values of dead letters."""
     infos = await call.on_thread(call.access.get, REPLAY, call.body.ids)
     store, task_ids = call.node.store_of(call.identity), [info.id for info in infos if info is not None]
-    await call.on_thread(
-        _on_store, call, lambda _: discard(store, task_ids, call.body.from_checkpoint, call.body.try_again)
-    )
+    await call.on_thread(discard, store, task_ids, call.body.from_checkpoint, call.body.try_again)
     return data_reply([info is not None for info in infos])
 
 

@@ -68,15 +68,13 @@ class ConnectionSlots:
             with self._node.database.write() as connection:
                 return connections.take(connection, identity.application_id, slot_id, now)
 
-        if not self._node.quotas.has_tables:
-            return None
         return await self._node.on_behalf(identity.environment_id, "http", work)
 
     async def leave(self, slot_id: str) -> None:
         """Release a slot. If the database write fails, the slot expires a little later."""
         _, entry = self._slots.pop(slot_id)
         await asyncio.wait([entry])
-        if entry.exception() is not None or not self._node.quotas.has_tables:
+        if entry.exception() is not None:
             return
 
         def work() -> None:
@@ -94,5 +92,5 @@ class ConnectionSlots:
             with self._node.database.write() as connection:
                 connections.seen(connection, environments_by_slot, now)
 
-        if environments_by_slot and self._node.quotas.has_tables:
+        if environments_by_slot:
             await self._node.on("http", work)

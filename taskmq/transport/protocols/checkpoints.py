@@ -117,7 +117,7 @@ def joining_of(store: object, call: str) -> Joining:
 
 
 def stored_values(store: object, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
-    """Return the values of each task. They are empty if the store, or its older schema or server, keeps none."""
+    """Return the values of each task. They are empty if the store keeps none, or a token may not read them."""
     try:
         return checkpoints_of(store, "reading checkpoints").load_checkpoints(task_ids, key)
     except ConfigError:

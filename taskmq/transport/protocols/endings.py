@@ -65,7 +65,7 @@ class Endings(Protocol):
     """A store that records pending endings. Every operation may be repeated."""
 
     def records_endings(self) -> bool:
-        """Return False if the database or server is too old to record endings. It then has no entries."""
+        """Return False if the store records no endings for this process. It then has no entries."""
         ...
 
     def pending_links(self, limit: int) -> list[PendingEnding]:

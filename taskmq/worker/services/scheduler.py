@@ -11,13 +11,11 @@ at a time (maintenance.py).
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from math import inf
 from threading import Event
 
 from taskmq._scheduling.scheduler import PollResult, decide_due
 from taskmq._utils.clock import monotonic
-from taskmq.errors import ConfigError
 from taskmq.transport.base import Store
 from taskmq.worker.core.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.core.idle import IdleTimer
@@ -30,8 +28,6 @@ POLL_INTERVAL = 1.0
 STANDBY_POLL_INTERVAL = 5.0
 TAKEOVER_DELAY = 2_000_000
 """Microseconds after which any worker may process an overdue tick."""
-MIGRATION_POLL_INTERVAL = 60.0
-"""Seconds between polls of a database that has no schedule table yet, if the app declares no schedules."""
 
 
 class SchedulePoller:
@@ -81,7 +77,6 @@ class SchedulerThread:
         self._are_options_current = False
         self._stopped = Event()
         self._outage = Outage("schedules: the store", POLL_INTERVAL, STANDBY_POLL_INTERVAL, shared_failures)
-        self._missing = Outage("the table of schedules", STANDBY_POLL_INTERVAL, STANDBY_POLL_INTERVAL)
 
     def stop(self) -> None:
         """Make ``run`` return after the current poll."""
@@ -91,7 +86,7 @@ class SchedulerThread:
         """Return the reason why the schedules in the worker's code do not fire, if there is one."""
         if not self._declarations.digests:
             return None
-        return self._missing.problem("store its schedules") or self._outage.problem("fire its schedules")
+        return self._outage.problem("fire its schedules")
 
     def run(self) -> None:
         """Process ticks until stopped."""
@@ -105,19 +100,10 @@ class SchedulerThread:
                     next_tick = min(next_tick, POLL_INTERVAL)
                 pause = 0.0 if result.more else min(POLL_INTERVAL, next_tick)
                 self._outage.record_success()
-                self._missing.record_success()
             except FAILURES as error:
-                pause = next_tick = self._pause_after(error)
+                pause = next_tick = self._outage.failed(error)
             if pause:
                 self.caught_up.set()
-
-    def _pause_after(self, error: Exception) -> float:
-        """Return the delay after an error. A missing schedule table is reported only if the app declares schedules."""
-        if isinstance(error, ConfigError):
-            with suppress(*FAILURES):
-                self._registration.renew()
-                return self._missing.failed(error) if self._declarations.digests else MIGRATION_POLL_INTERVAL
-        return self._outage.failed(error)
 
     def _declare_if_due(self) -> None:
         """Store the worker's schedules at the start, and again whenever they are missing."""

@@ -19,6 +19,7 @@ from click.testing import CliRunner
 
 from taskmq.cli.main import cli
 from taskmq.errors import ConfigError, TransportError
+from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.schema.tables import ENGINES, metadata
@@ -78,21 +79,41 @@ def test_an_empty_database_gets_the_newest_schema(server: Server, empty: str) ->
     assert schema.up() == []
 
 
-def test_a_database_without_the_newest_tables_works(server: Server, empty: str) -> None:
-    """The store works without them and adds them without changing the version, so older processes can restart."""
+def test_store_opens_only_after_the_newest_tables_are_added(server: Server, empty: str) -> None:
+    """The migration does not change the version, so older processes can restart."""
     schema = open_schema(server.url(empty))
     schema.up()
     server.execute(f"DROP TABLE {', '.join(ADDED_TABLES)}", empty)
     index = "ix_taskmq_history_died"
     server.execute(f"DROP INDEX {index}{' ON taskmq_history' if isinstance(server, MariadbServer) else ''}", empty)
     lacking = [*(f"add table {name}" for name in ADDED_TABLES), f"add index {index}"]
+    with pytest.raises(RecoverableConfigError, match=f"lacks {', '.join(ADDED_TABLES)}: run taskmq migrate up"):
+        open_store(server.url(empty))
+    assert schema.status().steps == lacking
+    assert schema.up() == lacking
+    assert schema.status().found == 2
+    assert schema.up() == []
     with closing(open_store(server.url(empty))) as store:
         publish(store, 3)
-        assert schema.status().steps == lacking
-        assert schema.up() == lacking
-        assert schema.status().found == 2
-        assert schema.up() == []
         assert len(work_off(store)) == 3
+
+
+@pytest.mark.parametrize("side", ["postgresql"], indirect=True)
+def test_added_tables_get_the_privileges_of_the_tasks(server: Server, empty: str) -> None:
+    schema = open_schema(server.url(empty))
+    schema.up()
+    tables = (*ADDED_TABLES, "taskmq_calls", "taskmq_bookmarks", "taskmq_deleted_flows")
+    writer, reader = f'"{empty} Writer"', f"{empty}_reader"
+    server.execute(f"CREATE ROLE {writer}; CREATE ROLE {reader}")
+    server.execute(f"GRANT ALL ON taskmq_tasks TO {writer}; GRANT SELECT ON taskmq_tasks TO {reader}", empty)
+    server.execute(f"DROP TABLE {', '.join(tables)}", empty)
+    schema.up()
+    privileges = server.execute(
+        "SELECT table_name, grantee, privilege_type FROM information_schema.table_privileges "
+        f"WHERE table_schema='{empty}' AND table_name<>'taskmq_tasks' AND starts_with(grantee, '{empty}')"
+    )
+    expected = [(reader, "SELECT"), *((writer.strip('"'), name) for name in ("SELECT", "INSERT", "UPDATE", "DELETE"))]
+    assert set(privileges) == {(table, *privilege) for table in tables for privilege in expected}
 
 
 @pytest.mark.parametrize("side", ["postgresql"], indirect=True)

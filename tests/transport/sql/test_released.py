@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import httpx2
 import pytest
 from sqlalchemy import text
 
-from taskmq._diagnostics.explain import why
-from taskmq.errors import ConfigError
 from taskmq.server.database import migrations
 from taskmq.server.database.engine import Database
 from taskmq.state import TaskState
@@ -20,14 +16,12 @@ from taskmq.transport.base import Maintain
 from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.constants import ADDED_COLUMNS
-from taskmq.transport.sql.schema.contents import Contents
 from taskmq.transport.sql.schema.migrations import COLLATIONS
-from taskmq.transport.sql.schema.plan import store_plan
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.server.databases import KINDS, database, shape
 from tests.server.test_command_line import server
 from tests.support.mariadb_server import mariadb_server
-from tests.transport.sql.helpers import acknowledge, claim, publish
+from tests.transport.sql.helpers import acknowledge, claim
 
 FOLDER = Path(__file__).with_name("released")
 TOKEN = "tmq_c28a77533bd7b813_F4oeGJe2BCwT7tTVpZFPoVcZaaTVrWfIPzjHePI9DjE"
@@ -65,23 +59,14 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return url
 
 
-def _add_columns(url: str) -> None:
-    """Run only the part of the migration that claims need. SQLite runs it when the file is opened."""
-    if not url.startswith("sqlite"):
-        tables = ("taskmq_limit_settings",)
-        open_schema(
-            url, lambda *arguments: replace(store_plan(*arguments), added=tables, indexes={}, contents=Contents())
-        ).up()
-
-
-def test_store_asks_for_the_added_columns(released: str) -> None:
+def test_store_asks_for_the_migration(released: str) -> None:
     """Workers treat the error as an outage, so they wait for the migration."""
     assert {f"add column {name}" for name in ADDED_COLUMNS} <= set(open_schema(released).status().steps)
+    if not released.startswith("sqlite"):  # a file is migrated when it is opened
+        with pytest.raises(RecoverableConfigError, match=r"lacks .*taskmq_endings.*: run taskmq migrate up"):
+            open_store(released)
+        open_schema(released).up()
     with closing(open_store(released)) as store:
-        if not released.startswith("sqlite"):
-            with pytest.raises(RecoverableConfigError, match="run taskmq migrate up"):
-                claim(store, 1)
-            open_schema(released).up()
         assert len(claim(store, 1)) == 1
     assert open_schema(released).status().steps == []
 
@@ -90,7 +75,7 @@ def test_store_asks_for_the_added_columns(released: str) -> None:
 def test_tasks_in_released_database_are_processed(released: str, many: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each task once, in its order, also by a claim from many queues; what had ended is known."""
     monkeypatch.setattr(QueueRanker, "many", many)
-    _add_columns(released)
+    open_schema(released).up()
     with closing(open_store(released)) as store:
         assert [info.state for info in store.get([DONE, DEAD]) if info] == [TaskState.SUCCEEDED, TaskState.FAILED]
         store.maintain(Maintain())
@@ -104,10 +89,9 @@ def test_tasks_in_released_database_are_processed(released: str, many: int, monk
     assert len(done) == 9
 
 
-def test_released_database_is_served_with_only_the_added_columns(released: str, tmp_path: Path) -> None:
+def test_released_database_is_served_after_the_migration(released: str, tmp_path: Path) -> None:
     assert not migrations.status(released).ready
-    _add_columns(released)
-    open_store(released).close()
+    migrations.up(released)
     assert migrations.status(released).ready
     with server(tmp_path, "--database", released) as (_, url):
         response = httpx2.get(f"{url}/v1/tasks/{SERVED}", headers={"Authorization": f"Bearer {TOKEN}"}, timeout=20)
@@ -126,21 +110,3 @@ def test_migrated_schema_matches_new_database(released: str, tmp_path: Path) -> 
     assert {row.version: row.applied_at for row in migrations_applied} == dict.fromkeys(
         (1, 2, 3), 1_750_000_000_000_000
     )
-
-
-def test_checkpoints_need_only_the_added_table(released: str) -> None:
-    """Without the table, other work continues and a checkpoint names the command. SQLite adds it when it is opened."""
-    _add_columns(released)
-    store: Any = open_store(released)
-    with closing(store):
-        publish(store, 1, "long")
-        (delivery,) = claim(store, 1, "long")
-        if not released.startswith("sqlite"):
-            with pytest.raises(ConfigError, match="migrate up"):
-                store.save_checkpoints(delivery, {"step:a": "{}"})
-            assert "is running" in why(store, store.get([delivery.id])[0])
-            store.maintain(Maintain())
-            store.purge([DONE])
-            open_schema(released).up()
-        assert store.save_checkpoints(delivery, {"step:a": "{}"})
-        assert store.load_checkpoints([delivery.id]) == [{"step:a": "{}"}]

@@ -6,24 +6,15 @@ from typing import Any
 
 import msgspec
 
-from taskmq.errors import ConfigError
 from taskmq.server.database import quotas as quota_rows
 from taskmq.server.database.quotas import Quotas
-from taskmq.server.errors import ApiError
 from taskmq.server.http.endpoint import Call, Reply
 from taskmq.server.http.routes.queues import check_revision
 
 
 async def get(call: Call) -> Reply:
     """Return the quotas and current usage."""
-    try:
-        return await call.on_thread(_reply, call)
-    except ConfigError as error:
-        raise _not_migrated(error) from None
-
-
-def _not_migrated(error: ConfigError) -> ApiError:
-    return ApiError("FAILED_PRECONDITION", str(error), details={"state": "not_migrated"})
+    return await call.on_thread(_reply, call)
 
 
 def _reply(call: Call) -> Reply:
@@ -50,10 +41,7 @@ async def change(call: Call) -> Reply:
         with call.node.database.read() as connection:
             call.node.quotas.refresh(connection)
 
-    try:
-        await call.make(work)
-    except ConfigError as error:
-        raise _not_migrated(error) from None
+    await call.make(work)
     for environment_id in call.node.stores.opened():
         call.node.claims.wake_all(environment_id)
     return await get(call)

@@ -13,6 +13,7 @@ from taskmq._utils import system
 from taskmq._utils.clock import Clock
 from taskmq.errors import ConfigError, TaskMQError
 from taskmq.transport.base import Finding
+from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE
 from taskmq.transport.sql.mysql.drivers import MysqlConnection, is_mysqlclient, mysqldb_driver
@@ -50,7 +51,10 @@ from taskmq.transport.sql.transport import SqlTransport
 
 T = TypeVar("T")
 POLL_INTERVAL = 0.04
-VERSION = "SELECT max(version) FROM taskmq_schema"
+SCHEMA = f"""
+SELECT max(version), (SELECT group_concat(table_name) FROM information_schema.tables
+  WHERE table_schema=DATABASE() AND table_name IN {ADDED_TABLES}) FROM taskmq_schema
+"""
 MAX_PACKET = "SELECT @@max_allowed_packet"
 BEGIN = "START TRANSACTION"
 SETUP = (
@@ -153,8 +157,9 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
     def _translate(self, error: Exception) -> TaskMQError:
         return translate(error)
 
-    def _schema_version(self) -> int:
-        return int(self._on_reader(lambda connection: self._rows(connection, VERSION, {}))[0][0] or 0)
+    def _read_schema(self) -> tuple[int, Sequence[str]]:
+        ((version, table_names),) = self._on_reader(lambda connection: self._rows(connection, SCHEMA, {}))
+        return int(version or 0), (table_names or "").split(",")
 
     def _new_ranker(self, namespace: str) -> MysqlRanker:
         return MysqlRanker(namespace)

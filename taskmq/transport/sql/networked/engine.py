@@ -30,7 +30,7 @@ from taskmq.transport.connections.reconnect import (
     RecoverableConfigError,
     retry_while_unreachable,
 )
-from taskmq.transport.sql.constants import SHARED_BATCH
+from taskmq.transport.sql.constants import ADDED_TABLES, SHARED_BATCH
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.clock import ClockReading, ServerClock
 from taskmq.transport.sql.networked.pool import Closable, Pool
@@ -109,14 +109,23 @@ class ServerEngine(ABC, Generic[C]):
         self._ranker = self._new_ranker(namespace)
         self._open_pools()
         try:
-            version = self._schema_version()
-            if is_older(server_name, version):
-                raise RecoverableConfigError(
-                    f"{server_name} has schema {version}, which is older: run taskmq migrate up"
-                )
+            self._check_schema()
         except BaseException:
             self.close()
             raise
+
+    def _check_schema(self) -> None:
+        """Raise ConfigError unless the database has this version's schema, so that no operation has to check it."""
+        version, table_names = self._read_schema()
+        if is_older(self._server_name, version):
+            raise RecoverableConfigError(
+                f"{self._server_name} has schema {version}, which is older: run taskmq migrate up"
+            )
+        if missing_tables := [name for name in ADDED_TABLES if name not in table_names]:
+            raise RecoverableConfigError(
+                f"{self._server_name} lacks {', '.join(missing_tables)}: run taskmq migrate up, "
+                "or if that was done, grant this user the privileges that it has on taskmq_tasks"
+            )
 
     # ── implemented by each engine ──
 
@@ -164,8 +173,8 @@ class ServerEngine(ABC, Generic[C]):
         """Convert a driver error to a taskmq error."""
 
     @abstractmethod
-    def _schema_version(self) -> int:
-        """Return the database's schema version."""
+    def _read_schema(self) -> tuple[int, Sequence[str]]:
+        """Return the database's schema version, and the names among ``ADDED_TABLES`` that it has."""
 
     @abstractmethod
     def _pause(self) -> float:

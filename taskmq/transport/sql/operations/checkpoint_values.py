@@ -1,7 +1,5 @@
 """Read and write the values of a long task (policy/checkpoints.py).
 
-An older database may lack the table ``taskmq_checkpoints``. Only the statements that use it then fail.
-
 Each value is a string, identified by the task's id and a name. A delivery *holds* its task while the task is running in
 the delivery's epoch. When a delivery saves values, a write-once value keeps its first data (``_KEEP``), and any other
 is overwritten (``_REPLACE``).

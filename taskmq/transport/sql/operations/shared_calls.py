@@ -35,11 +35,11 @@ from taskmq.transport.base import Reserve, Reserved, Settlement
 from taskmq.transport.connections.reconnect import LockTimeout, ServerUnreachable
 from taskmq.transport.sql.engine import Engine, Writer
 from taskmq.transport.sql.fast_session import CallStatements, Promise
-from taskmq.transport.sql.operations.ending_records import has_table
 from taskmq.transport.sql.operations.reserve import Followers, Share, delivery, read_next_due
 from taskmq.transport.sql.rows import CallKey
 from taskmq.transport.sql.schema.calls import TABLE
 from taskmq.transport.sql.session import Session
+from taskmq.transport.sql.statements.queries import Queries
 
 FORMAT = 1
 """Part of a group's id. Increase it when the fields or the meaning of a request or a response change."""
@@ -178,7 +178,7 @@ class SharedCalls:
         def change(session: Session, posted_at: int, call_id: int) -> None:
             session.execute(statement, posted_at=posted_at, call_id=call_id)
 
-        if self._engine.publishes_unlocked and self._engine.read(lambda queries: has_table(queries, TABLE)):
+        if self._engine.publishes_unlocked and self._engine.read(_has_table):
             for posted_at, call_id in self._engine.read(lambda queries: queries.query(query, **parameters)):
                 self._engine.write(partial(change, posted_at=posted_at, call_id=call_id))
 
@@ -263,7 +263,12 @@ def _statements(session: Session) -> CallStatements:
 
 def _supports_calls(session: Session) -> bool:
     _statements(session).try_group_lock(0)  # some MySQL clusters reject such locks
-    return has_table(session, TABLE)
+    return _has_table(session)
+
+
+def _has_table(source: Session | Queries) -> bool:
+    """Return whether this user may write the optional table. A failed statement would abort the transaction."""
+    return bool(source.query(source.dialect.has_table, name=TABLE))
 
 
 def _encode_request(items: Sequence[Settlement], claim: Reserve) -> str | None:

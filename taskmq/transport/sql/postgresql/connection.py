@@ -19,6 +19,7 @@ from taskmq.errors import TaskMQError
 from taskmq.transport.base import Finding, Wait
 from taskmq.transport.connections.reconnect import DEAD_HOST_TIMEOUT
 from taskmq.transport.connections.server_probe import is_silent
+from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.engine import ServerEngine
 from taskmq.transport.sql.networked.timeouts import PROBE_TIMEOUT, FailoverDetector, idle_transaction_timeout
@@ -55,9 +56,12 @@ K = TypeVar("K", bound=psycopg.Connection[Any])
 
 POLL_INTERVAL_WHEN_LISTENING, POLL_INTERVAL = 1.0, 0.05
 """An idle worker's poll interval in seconds, with and without a working LISTEN connection."""
-VERSION = f"""
-SELECT max(version), {IDENTITY}, (SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid=c.relnamespace
-  WHERE c.oid=to_regclass('taskmq_schema')) FROM taskmq_schema
+SCHEMA = f"""
+SELECT max(version), {IDENTITY},
+  (SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid=c.relnamespace
+    WHERE c.oid=to_regclass('taskmq_schema')),
+  ARRAY(SELECT name FROM unnest(ARRAY{list(ADDED_TABLES)}) name WHERE to_regclass(name) IS NOT NULL)
+FROM taskmq_schema
 """
 TRANSACTION_STATES = "SELECT id, pg_xact_status(id::xid8) FROM unnest(%(ids)s::text[]) id"
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED"
@@ -182,10 +186,10 @@ class PgEngine(ServerEngine[PipelineConnection]):
         assert isinstance(error, psycopg.Error)
         return translate(error)
 
-    def _schema_version(self) -> int:
-        rows = self._on_reader(lambda connection: self._rows(connection, VERSION, {}))
-        ((version, self._database.identity.value, self._database.schema),) = rows
-        return version or 0
+    def _read_schema(self) -> tuple[int, Sequence[str]]:
+        rows = self._on_reader(lambda connection: self._rows(connection, SCHEMA, {}))
+        ((version, self._database.identity.value, self._database.schema, table_names),) = rows
+        return version or 0, table_names
 
     def _open_pools(self) -> None:
         super()._open_pools()

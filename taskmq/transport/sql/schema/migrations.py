@@ -14,8 +14,8 @@ that others wait for. A step has these parts:
 A step can be interrupted at any point and run again, because existing tables, indexes and columns are skipped. The
 version is written last.
 
-A table, index or nullable column that older versions can ignore needs no step. Versions with and without it
-can run side by side and start in any order. It has no version number and is added wherever it is missing.
+A table, index or nullable column that older versions can ignore needs no step, so they can still start after
+the migration. It has no version number and is added wherever it is missing.
 
 A partial restore can leave any object out, so each one is checked (contents.py). Keys, indexes, functions and triggers
 are created again. Any other missing table, column or sequence is an error, because an empty one would hide lost data.
@@ -44,8 +44,8 @@ FOREIGN_TABLES = (("taskmq_messages", "taskmq_jobs"), ("messages", "jobs", "idem
 """The tables of taskmq-py, an unrelated task queue, on a database server and in a SQLite file."""
 PAGE = 1000
 """Rows that one backfill transaction updates. They stay locked for a few hundredths of a second."""
-ADD_COLUMN = "add column"
-"""How the description of a step begins if the step adds an unversioned column."""
+ADD_TABLE, ADD_COLUMN = "add table", "add column"
+"""How the description of a step begins if the step adds an unversioned table or column."""
 COLLATIONS = {"mariadb": "utf8mb4_nopad_bin", "mysql": "utf8mb4_0900_bin"}
 """Each server's name for the collation that compares bytes."""
 _EXISTING_NAMES = {
@@ -141,6 +141,7 @@ class Plan:
     * ``begun``: the statements that complete a new database and record its version.
     * ``done`` and ``undone``: return the statement that records a step as applied or reverted.
     * ``added``: unversioned tables.
+    * ``grants``: the statements that give an existing database's users their privileges on each of those tables.
     * ``columns``: unversioned columns as ``table.column``, with the statements that add them.
     * ``indexes``: unversioned indexes, with the statements that create them outside a transaction.
     * ``contents``: the objects of ``tables``.
@@ -154,6 +155,7 @@ class Plan:
     undone: Callable[[Step], str]
     steps: tuple[Step, ...] = ()
     added: tuple[str, ...] = ()
+    grants: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     columns: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     indexes: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     contents: Contents = field(default_factory=Contents)
@@ -161,6 +163,10 @@ class Plan:
     def make(self, tables: Iterable[str]) -> list[str]:
         """Return the statements that create these tables if they are missing."""
         return [statement for name in tables for statement in self.tables[name]]
+
+    def additions(self) -> dict[str, tuple[str, ...]]:
+        """Return the statements that add each unversioned table and column to an existing database."""
+        return {name: (*self.tables[name], *self.grants.get(name, ())) for name in self.added} | dict(self.columns)
 
     def above(self, version: int) -> list[Step]:
         """Return the steps from ``version`` to the latest. Raise ConfigError if there is no such path."""
@@ -259,7 +265,7 @@ class Migrator:
         plan = self._plan
         for name in names:
             if name in plan.added:
-                yield f"add table {name}"
+                yield f"{ADD_TABLE} {name}"
             elif name in plan.columns:
                 yield f"{ADD_COLUMN} {name}"
             elif name in plan.indexes:
@@ -270,7 +276,7 @@ class Migrator:
     def _add_missing(self, backend: MigrationBackend) -> None:
         """Create the missing objects. Raise ConfigError, and change nothing, if one of them had data."""
         plan, names = self._plan, self._find_missing(backend)
-        additions = {name: plan.tables[name] for name in plan.added} | dict(plan.columns)
+        additions = plan.additions()
         if lost_names := [name for name in names if name in plan.contents.data and name not in additions]:
             raise ConfigError(
                 f"the database lacks {', '.join(lost_names)}, whose data a migration cannot recreate: restore a "
@@ -328,8 +334,8 @@ class Migrator:
         plan = self._plan
         if found is None:
             return [*plan.make(plan.tables), *plan.begun]
-        script = ["-- where they are missing:", *plan.make(plan.added)]
-        script += [statement for statements in plan.columns.values() for statement in statements]
+        script = ["-- where they are missing:"]
+        script += [statement for statements in plan.additions().values() for statement in statements]
         if plan.indexes:
             script += ["-- where they are missing, outside of a transaction:"]
             script += [statement for statements in plan.indexes.values() for statement in statements]

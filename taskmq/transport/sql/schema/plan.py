@@ -16,7 +16,7 @@ from taskmq.transport.sql.constants import (
     SHORTLIST_INDEXES,
 )
 from taskmq.transport.sql.schema import calls, postgresql_bookmarks
-from taskmq.transport.sql.schema.contents import create_index, read_contents
+from taskmq.transport.sql.schema.contents import Repair, create_index, read_contents
 from taskmq.transport.sql.schema.migrations import Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 
@@ -44,25 +44,39 @@ def store_plan(engine: str, collation: str = "") -> Plan:
         },
         contents=contents,
     )
-    return _with_bookmarks(plan) if engine == "postgresql" else plan
+    return _for_postgresql(plan) if engine == "postgresql" else plan
 
 
-def _with_bookmarks(plan: Plan) -> Plan:
-    """Add PostgreSQL's bookmarks. Only a new database gets their indexes inside its transaction."""
+def _for_postgresql(plan: Plan) -> Plan:
+    """Add PostgreSQL's bookmarks and grants. Only a new database gets the indexes inside its transaction."""
     indexes = postgresql_bookmarks.INDEXES.items()
     tables = {**plan.tables, **postgresql_bookmarks.TABLES}
     contents = read_contents("postgresql", tables)
     for name in postgresql_bookmarks.REPLACED_KEYS:
         del contents.table_of[name]
     repairs = [repair for repair in contents.repairs if repair.names[0] in contents.table_of]
+    added = (*plan.added, *postgresql_bookmarks.TABLES)
+    names, statements = postgresql_bookmarks.REPAIR  # this repair also creates the tables of the bookmarks
+    repairs += [Repair(names, (*statements, *map(_copy_privileges, postgresql_bookmarks.TABLES))), calls.REPAIR]
     return replace(
         plan,
         tables=tables,
-        added=(*plan.added, *postgresql_bookmarks.TABLES),
+        added=added,
+        grants={name: (_copy_privileges(name),) for name in added},
         begun=(*(f"CREATE INDEX IF NOT EXISTS {name} {text}" for name, text in indexes), *plan.begun),
         indexes={**plan.indexes, **{name: create_index("postgresql", name, text) for name, text in indexes}},
-        contents=replace(contents, repairs=[*repairs, postgresql_bookmarks.REPAIR, calls.REPAIR]),
+        contents=replace(contents, repairs=repairs),
     )
+
+
+def _copy_privileges(table: str) -> str:
+    """Return PostgreSQL's statement that gives each role the access to ``table`` that it has to ``taskmq_tasks``."""
+    return f"""DO $$DECLARE privilege record; BEGIN
+FOR privilege IN
+    SELECT privilege_type, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE CAST(CAST(grantee AS regrole) AS text) END AS grantee
+    FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+    WHERE oid=to_regclass('taskmq_tasks') AND privilege_type IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE')
+LOOP EXECUTE 'GRANT ' || privilege.privilege_type || ' ON {table} TO ' || privilege.grantee; END LOOP; END$$"""
 
 
 def _column(tables: Mapping[str, Sequence[str]], name: str) -> tuple[str, ...]:
