@@ -56,7 +56,7 @@ types-win32 types-darwin: types-%: $(VENV)/ready
 test-windows: packages $(VENV)/ready  ## run the smoke test and SQLite's conformance suite with Windows' Python under Wine
 	tests/platforms/windows.sh $(BIN)/python $(ARGS)
 
-test-releases: packages $(VENV)/ready  ## run each release's tests, examples and manual, and a rolling upgrade; ARGS="a19ad39 upgrade"
+test-releases: packages $(VENV)/ready  ## run each release's tests, examples and manual, and an upgrade; ARGS="a19ad39 upgrade"
 	$(BIN)/python -m tests.releases $(ARGS)
 
 test-all: export TASKMQ_TEST_ALL = 1

@@ -20,7 +20,6 @@ store call writes. *Edges* and *stages* are defined in ``policy/workflow.py``.
 from __future__ import annotations
 
 import itertools
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -48,15 +47,14 @@ from taskmq._utils.ids import is_step, new_workflow, step_id, workflow_of
 from taskmq._utils.validation import short
 from taskmq._workflows.blockers import awaits_turn
 from taskmq._workflows.runtime import ROOT, STALLED_AFTER, START, tasks_of, workflows_in
-from taskmq.errors import ConfigError, InvalidArgument, QueueFull, TaskNotFound
+from taskmq.errors import InvalidArgument, QueueFull, TaskNotFound
 from taskmq.message import Message
 from taskmq.options import Fields, PublishOptions, check_options
 from taskmq.policy.workflow import Edge, When, arrange, as_waiting
 from taskmq.queue import Partition
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
-from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store, WorkerInfo
+from taskmq.transport.base import PUBLISH_BATCH, Receipt, Start, Store
 from taskmq.transport.common import customers, idempotency
-from taskmq.transport.connections.reconnect import RESTART_TIMEOUT, retry_while_unreachable
 from taskmq.transport.protocols import aborted
 
 T = TypeVar("T")
@@ -72,8 +70,6 @@ ROOT_ATTEMPTS = 10
 _ROOT_ONLY_OPTIONS = ("key", "key_ttl", "key_until", "retention", "connection")
 _ROOT_OPTIONS = frozenset(("queue", "priority", "partition", "deadline", "headers", "tags", *_ROOT_ONLY_OPTIONS))
 
-_TOKEN_PREFIX = re.compile(r"[0-9a-f]{16}/")
-"""The start of the id of a worker that connects to a server with a token."""
 _created = itertools.count()
 NO_HEADERS: Mapping[str, str] = {}
 
@@ -420,7 +416,6 @@ class Plan:
         workflow, connection = workflow or new_workflow(), options.get("connection")
         root = self._root(workflow, options)
         self._guarded = root.deadline is not None
-        reject_old_workers(store)
         if hooks.before_enqueue:
             hooks.fire("before_enqueue", root)
         with carried(carriers, [root]) as headers:
@@ -637,7 +632,7 @@ class Plan:
 
 def _send(store: Store, piece: Start, connection: Any, messages: Sequence[Message]) -> list[Receipt]:
     piece = msgspec.structs.replace(piece, messages=messages)
-    return workflows_in(store).start_steps(customers.steps_for_live_workers(store, piece), connection)
+    return workflows_in(store).start_steps(customers.without_unsupported_customers(store, piece), connection)
 
 
 def _with_all_before(calls: Sequence[Call]) -> list[Call]:
@@ -654,23 +649,3 @@ def _with_all_before(calls: Sequence[Call]) -> list[Call]:
 
 def _edges(call: Call) -> tuple[Edge, ...]:
     return tuple(sorted((when, before.number) for when, before in call.edges))
-
-
-def reject_old_workers(store: Store) -> None:
-    """Raise ConfigError if a live worker is too old to start the dependents of the steps that it finishes.
-
-    Every worker counts, whichever queues it serves, because its maintenance finishes tasks in all queues.
-    """
-    for worker in retry_while_unreachable(store.workers, RESTART_TIMEOUT):
-        if ROOT not in worker.handlers and not _is_behind_server(worker):
-            raise ConfigError(
-                f"worker {worker.id} runs taskmq {worker.version}, which cannot advance workflows: upgrade it first"
-            )
-
-
-def _is_behind_server(worker: WorkerInfo) -> bool:
-    """Return whether a row stands for a server's push deliveries, or for a worker that connects with a token.
-
-    The server ends the steps of both, and advances their workflows.
-    """
-    return (worker.pool == "server" and not worker.handlers) or _TOKEN_PREFIX.match(worker.id) is not None

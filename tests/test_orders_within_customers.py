@@ -2,17 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
 from taskmq import App, Dead, InvalidArgument, Partition, QueueConfig, TaskState, current
 from taskmq.message import Message
 from taskmq.testing import Sandbox
-from taskmq.transport.base import WorkerInfo
-from taskmq.transport.common import customers
-
-OLD_WORKER = WorkerInfo(id="old", host="h", pid=1, queues=[], pool="solo", concurrency=1, version="1.1.0", started_at=0)
 
 
 def codes(message: Message) -> tuple[str | None, ...]:
@@ -118,17 +112,3 @@ def test_why_names_the_customer_s_pause() -> None:
     app.partition("default", "shop").pause()
     for handle in (head, behind):
         assert "its partition shop is paused" in app.why(handle.id)
-
-
-def test_task_has_its_order_alone_while_an_earlier_worker_is_alive(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(customers, "WORKER_CHECK_INTERVAL", 0)
-    app = App("memory://")
-    task = app.task(name="task", partition="shop", ordered_by="x")(lambda: None)
-    app.store.heartbeat(OLD_WORKER, 60_000_000)
-    info = task.enqueue().info()
-    assert (info.partition, info.customer) == ("!x", None)
-    assert "worker old runs an earlier version" in caplog.text
-    app.store.heartbeat(replace(OLD_WORKER, fairness=True), 60_000_000)
-    assert task.enqueue().info().customer == "shop"

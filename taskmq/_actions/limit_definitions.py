@@ -29,7 +29,6 @@ from taskmq.queue import Limit
 from taskmq.state import TaskState
 from taskmq.transport.base import MAX_SCANNED, Find, LimitInfo, Store
 from taskmq.transport.common.capabilities import SUPPORTED_STORES
-from taskmq.transport.common.customers import earlier_workers
 from taskmq.transport.markers import require, supports
 from taskmq.transport.protocols.limit_control import ControlsLimits
 from taskmq.transport.protocols.limit_rules import (
@@ -341,8 +340,6 @@ def _warnings(store: Store, bounds: Limit) -> Iterator[str]:
         )
     elif budget and costs and not any(costs) and not any(copy.budget for copy in copies):
         yield f"the tasks of {pattern} have no costs: a budget applies only to tasks whose Limit has one"
-    if worker_ids := earlier_workers(store.workers()):
-        yield f"worker {', '.join(worker_ids)} runs an earlier version of taskmq and ignores the setting: upgrade it"
 
 
 def reset(store: Store, pattern: str) -> bool:

@@ -61,7 +61,6 @@ def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) ->
         needs_partition_checks = needs_partition_checks or any(message.customer is not None for message in batch)
     if needs_partition_checks:
         customers.require_customers(app._enqueue_store, batch)
-        batch = customers.for_live_workers(app._enqueue_store, batch)
     if app.hooks.aborted:
         batch = [aborted.with_report_tag(message) for message in batch]
     if app.hooks.before_enqueue:

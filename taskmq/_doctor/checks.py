@@ -14,7 +14,6 @@ from taskmq._workflows.runtime import ROOT
 from taskmq.policy import key_rate
 from taskmq.state import UNKNOWN, TaskInfo
 from taskmq.transport.base import Finding, PartitionInfo
-from taskmq.transport.common.customers import earlier_workers
 from taskmq.transport.protocols.queue_config import config_drift
 
 SECOND = 1_000_000
@@ -290,9 +289,6 @@ def changed_limits(facts: Facts) -> Iterator[Finding]:
             text = f"tasks with the limit {limit.key} cannot start, because they cost more than its budget of {budget}"
             fix = f"cancel them, or raise it in the code or with taskmq limit configure {shlex.quote(limit.key)}"
             yield _make_warning("rates", text, fix)
-    if facts.has_limit_rules and (worker_ids := earlier_workers(facts.workers)):
-        text = f"worker {', '.join(worker_ids[:MAX_NAMES])} applies the numbers that each task was enqueued with"
-        yield _make_warning("versions", f"limits have been changed, but {text}", "upgrade it to this version")
 
 
 def overdue_maintenance(facts: Facts) -> Iterator[Finding]:

@@ -108,7 +108,6 @@ class Facts:
     paused_keys: Sequence[LimitInfo] = ()
     """The paused limit keys that have parked tasks, among the first busy keys and the keys of the newest tasks."""
     backlogs: Backlogs = field(default_factory=dict)
-    has_limit_rules: bool = False
     limits: Sequence[Limit] = ()
     """The current limits of a sample of the waiting tasks."""
     raised_maximums: Sequence[tuple[Message, PartitionInfo, str]] = ()
@@ -163,7 +162,6 @@ def read_facts(app: ExaminedApp, store: Store, findings: list[Finding], quick: b
         workflows=read(lambda: examine_workflows(store, queues, stopped, quick=quick), findings),
         paused_keys=read(lambda: _paused_keys(store, waiting, quick=quick), findings),
         waiting=waiting,
-        has_limit_rules=bool(rules.text),
         limits=[rules.current(task.limit) for task in (*waiting, *delayed) if task.limit],
         raised_maximums=read(lambda: _raised_maximums(store, waiting), findings),
         slot_holders=read(lambda: list(_slot_holders(store, queues, backlogs, workers, now[0])), findings),

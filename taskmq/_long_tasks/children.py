@@ -5,8 +5,8 @@ child, and the entry's ``position`` is the child's short id in waits. When a chi
 *reported*: it is appended to a numbered list of messages in the parent, the topic ``OUTCOMES`` (child_outcomes.py).
 
 A parent that waits for n children is suspended until the n-th next message of that topic arrives, so it wakes once.
-Processes of version 1.1 do not report every ending. The suspension therefore has a delay, after which a worker checks
-the children's records without running the handler (``still_waiting``).
+A store without pending endings can lose a report, and a deadlock of orders sends none. The suspension therefore has a
+delay, after which a worker checks the children's records without running the handler (``still_waiting``).
 """
 
 from __future__ import annotations
@@ -312,10 +312,7 @@ class Children:
 
     def _has_finished(self, task: TaskInfo) -> bool:
         """Return whether a child has finished. A reported failure no longer counts once the child has been retried."""
-        outcome = self.outcomes.get(task.id)
-        # A worker of version 1.1 reports before it settles the child.
-        is_settling = outcome is not None and task.state is TaskState.RUNNING and task.epoch == outcome.epoch
-        return task.state.terminal or is_settling or self.has_succeeded(task.id)
+        return task.state.terminal or self.has_succeeded(task.id)
 
     def _copy(self, child_id: str, task: TaskInfo | None) -> None:
         journal, store = self.journal, self.journal.open_store()

@@ -7,7 +7,7 @@ from typing import Any
 
 from taskmq._protocol import store_api
 from taskmq._utils.paging import pages_of
-from taskmq.client.errors import FailedPrecondition, NotFound
+from taskmq.client.errors import FailedPrecondition
 from taskmq.errors import ConfigError
 from taskmq.message import Delivery
 from taskmq.transport.protocols.checkpoints import Saved, Sent
@@ -22,8 +22,6 @@ class ServerCheckpoints:
     def _checkpoint_request(self, operation: str, body: Any, kind: Any) -> Any:
         try:
             return self._request(operation, body, kind, idempotent=True)
-        except NotFound as error:
-            raise ConfigError(f"this server does not support {operation}: upgrade it") from error
         except FailedPrecondition as error:
             raise ConfigError(str(error)) from error
 

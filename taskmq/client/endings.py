@@ -8,7 +8,6 @@ from contextlib import suppress
 from taskmq._protocol import store_api
 from taskmq._utils.paging import pages_of
 from taskmq.client.checkpoints import ServerCheckpoints
-from taskmq.client.errors import NotFound
 from taskmq.errors import ConfigError
 from taskmq.transport.protocols.checkpoints import Sent
 from taskmq.transport.protocols.endings import DEATH, ClaimedDeath, PendingEnding, Post
@@ -20,15 +19,12 @@ class ServerEndings(ServerCheckpoints):
     _is_recorded = False
 
     def _exchange_deaths(self, body: store_api.Deaths) -> store_api.LeasedDeaths:
-        try:
-            response: store_api.LeasedDeaths = self._request("deaths", body, store_api.LeasedDeaths, idempotent=True)
-        except NotFound:  # a server of version 1.1
-            response = store_api.LeasedDeaths(False, [False] * len(body.renew), [], [])
+        response: store_api.LeasedDeaths = self._request("deaths", body, store_api.LeasedDeaths, idempotent=True)
         self._is_recorded = response.is_recorded
         return response
 
     def records_endings(self) -> bool:
-        """Return whether the server records endings. It may be upgraded at any time."""
+        """Return whether the server records endings, and lets this token handle them."""
         if not self._is_recorded:
             with suppress(ConfigError):  # the token is not a worker's
                 self._exchange_deaths(store_api.Deaths())
@@ -50,7 +46,7 @@ class ServerEndings(ServerCheckpoints):
         return [is_renewed for response in responses for is_renewed in response.renewed]
 
     def finish_endings(self, endings: Sequence[PendingEnding], posts: Sequence[Post] = ()) -> list[Sent]:
-        """Send the posts, which only a server of version 1.1 leaves to its clients, and finish the deaths."""
+        """Send the posts, and finish the deaths."""
         results = [self.send_message(*post) for post in posts]
         for page in _pages_of_deaths(endings):
             self._exchange_deaths(store_api.Deaths(finish=page))

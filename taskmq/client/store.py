@@ -81,7 +81,6 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.common.customers import require_customers
-from taskmq.transport.common.debouncing import held_until_started
 from taskmq.transport.common.reordering import ORDER_SETTINGS
 from taskmq.transport.connections.reconnect import RESTART_TIMEOUT, ServerUnreachable, until_stored
 from taskmq.transport.protocols.limit_control import require_budgets
@@ -231,16 +230,11 @@ class ServerStore(ServerEndings):
         messages = params.messages
         if not messages:
             return []
-        if any(message.limit and message.limit.budget for message in messages):  # an older server would ignore it
+        if any(message.limit and message.limit.budget for message in messages):
             require_budgets(self)
         require_customers(self, messages)
         call = _call("publish", _encode(store_api.Publish(messages)), list[Receipt])
-        try:
-            return until_stored(lambda: self._into_queues(call), messages, RESTART_TIMEOUT)
-        except InvalidArgument as error:
-            if str(error.field).endswith((".key", ".key_until")) and any(map(held_until_started, messages)):
-                error.args = (f'{error}; debounce and key_until="started" need a newer server: upgrade it',)
-            raise
+        return until_stored(lambda: self._into_queues(call), messages, RESTART_TIMEOUT)
 
     def _into_queues(self, call: Call[T]) -> T:
         """Run a call that adds tasks to queues, creating missing queues on first use as other stores do."""

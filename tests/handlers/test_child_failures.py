@@ -13,7 +13,7 @@ pytestmark = pytest.mark.simulated
 def fail_child(app, reason, records_ending):
     (delivery,) = app.store.reserve(Reserve(queues=["remote"], limit=1, worker="remote")).deliveries
     app.store.settle(Settle(items=[Settlement(delivery, Dead(reason))]))
-    if not records_ending:  # as with a process of version 1.1
+    if not records_ending:  # the report is lost
         app.store.finish_endings(app.store.pending_links(10))
     return app.handle(delivery.id)
 

@@ -6,7 +6,7 @@ tests     the release's tests that use only public names, need no server, and ha
 examples  its examples, through their tests
 manual    the code in its README and manual, through their tests
 store     its memory store as a third-party store, under today's conformance suite
-upgrade   a rolling upgrade from it, on SQLite, Redis and PostgreSQL, and a rollback to 1.1 and 1.2
+upgrade   an upgrade from it on SQLite, Redis and PostgreSQL, which is rolling from 1.2, and a rollback to 1.1 and 1.2
 """
 
 from __future__ import annotations
@@ -24,13 +24,11 @@ from pathlib import Path
 
 from tests.releases.long_tasks import check_encrypted_upgrade, check_rollback
 from tests.releases.prune import SIMULATED_TIME, drop_unchanged_tests, prune_folder
-from tests.releases.upgrade import RELEASES, ROLLBACK_RELEASES, ROOT, STORES, check_budget, check_upgrade, extract
+from tests.releases.upgrade import RELEASES, ROLLBACK_RELEASES, ROOT, STORES, extract, upgrade_check
 
 PARTS = ("tests", "examples", "manual", "store", "upgrade")
 WITHOUT_STORE = "6114b79"
 """The memory store of this release predates schedules and workflows, and uses helpers that the next one replaced."""
-RESPECTS_BUDGETS = ("4f55eea9",)
-"""The releases whose workers never start a task with a budget. A worker of 6114b79 on Redis ignores the budget."""
 DEFAULTS = {"4f55eea9": "1.0"}
 """The value of the setting ``defaults`` that the programs of a release need."""
 NEEDS_SERVER = re.compile(
@@ -151,7 +149,7 @@ def _pytest(release: str, part: str, folder: Path, options: argparse.Namespace) 
 
 def _upgrade(release: str, folder: Path, selection: str) -> bool:
     passed = True
-    checks = [check_upgrade, *[check_budget] * (release in RESPECTS_BUDGETS)]
+    checks = [upgrade_check(release)]
     if release in ROLLBACK_RELEASES:
         checks += [check_encrypted_upgrade, check_rollback]
     for store in [name for name in STORES if selection in name]:

@@ -46,8 +46,5 @@ def enqueue(batch: int) -> None:
 if __name__ == "__main__":
     if sys.argv[1] == "enqueue":
         enqueue(int(sys.argv[2]))
-    elif sys.argv[1] == "budget":  # only with this checkout
-        limit = Limit("tokens", budget="10/h", cost=3)
-        app.enqueue_many(record.using(limit=limit).message("budget", number) for number in range(int(sys.argv[2])))
     else:
         print(app.handle(sys.argv[2]).result(timeout=60))

@@ -1,4 +1,4 @@
-"""A rolling upgrade from the last two releases. ``make test-releases`` also upgrades from the earlier ones."""
+"""An upgrade from the last two releases. ``make test-releases`` also upgrades from the earlier ones."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.releases.long_tasks import check_encrypted_upgrade, check_rollback
-from tests.releases.upgrade import ROLLBACK_RELEASES, STORES, check_upgrade, extract
+from tests.releases.upgrade import ROLLBACK_RELEASES, STORES, extract, upgrade_check
 from tests.sizes import extended
 
 pytestmark = extended
@@ -24,8 +24,11 @@ def package_folder(request: pytest.FixtureRequest, tmp_path_factory: pytest.Temp
 
 
 @pytest.mark.parametrize("store", STORES)
-def test_upgrade_loses_repeats_and_reorders_no_task(store: str, package_folder: Path, tmp_path: Path) -> None:
-    check_upgrade(store, package_folder, tmp_path)
+@pytest.mark.parametrize(
+    ("release", "package_folder"), [(release, release) for release in ROLLBACK_RELEASES], indirect=["package_folder"]
+)
+def test_upgrade_loses_repeats_and_reorders_no_task(release, store, package_folder, tmp_path):
+    upgrade_check(release)(store, package_folder, tmp_path)
 
 
 def test_values_that_the_release_has_encrypted_are_read(package_folder, tmp_path):

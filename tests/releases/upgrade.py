@@ -1,9 +1,8 @@
-"""A rolling upgrade in the documented order, with workers and producers of a release and of this checkout."""
+"""An upgrade in the documented order, with workers and producers of a release and of this checkout."""
 
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
 import uuid
@@ -20,9 +19,12 @@ from tests.support.waiting import until
 ROOT = Path(__file__).parents[2]
 RELEASES = ("6114b79", "a19ad39", "4f55eea9", "388bc299", "a4d504f4")
 """The commits of 0.1.0 (the first two), 1.0.0, 1.1.0 and 1.2.0."""
+ROLLING_RELEASE = RELEASES[-1]
+"""The release whose workers can run beside those of this checkout."""
 ROLLBACK_RELEASES = RELEASES[-2:]
 """The releases for which the manual describes a rollback."""
 TIMEOUT = 120.0
+OLD_WORKER_WARNING = "stop it before you start new workers"
 GROUPS = ("plain", "delayed", "retry", "limited", "large", "ordered")
 BATCH_SIZE, PARTITIONS = 60, 3
 """As in ``program.py``, which cannot be imported without a store."""
@@ -59,16 +61,16 @@ class Deployment:
         variables = {"PYTHONPATH": path, "TASKMQ_URL": url, "LEDGER": str(folder / "ledger"), "RELEASE": name}
         self._environment = os.environ | variables | settings
 
-    def run(self, *arguments: str) -> str:
+    def run(self, *arguments: str, with_stderr: bool = False) -> str:
         """Run a module to its end and return its output."""
         command = [sys.executable, "-m", *arguments]
         options: dict[str, Any] = {"cwd": self._folder, "env": self._environment, "timeout": TIMEOUT}
         process = subprocess.run(command, capture_output=True, text=True, check=False, **options)
         assert process.returncode == 0, f"{arguments} failed: {process.stderr}"
-        return process.stdout.strip()
+        return (process.stdout + (process.stderr if with_stderr else "")).strip()
 
     @contextmanager
-    def worker(self, *, may_fail: bool = False) -> Iterator[None]:
+    def worker(self) -> Iterator[None]:
         """Run a worker, and stop it with SIGTERM."""
         command = [sys.executable, "-m", "taskmq", "worker", "--app", "program:app", "--concurrency", "2"]
         with (self._folder / "workers.log").open("a") as log:
@@ -76,7 +78,7 @@ class Deployment:
         try:
             yield
             process.terminate()
-            assert process.wait(TIMEOUT) == 0 or may_fail, (self._folder / "workers.log").read_text()
+            assert process.wait(TIMEOUT) == 0, (self._folder / "workers.log").read_text()
         finally:
             process.kill()
             process.wait()
@@ -88,64 +90,85 @@ def deploy_both(package_folder: Path, url: str, folder: Path) -> tuple[Deploymen
     return Deployment("old", package_folder, url, folder, **settings), Deployment("new", ROOT, url, folder, **settings)
 
 
-def check_budget(store: str, package_folder: Path, folder: Path) -> None:
-    """Raise AssertionError if a worker of the release starts a task that has a budget, or loses it."""
-    url, ledger, log = STORES[store](folder), folder / "ledger", folder / "workers.log"
-    old, new = deploy_both(package_folder, url, folder)
-    ledger.touch()
-    if store == "postgresql":
-        new.run("taskmq", "migrate", "up", "--database", url)
-    new.run("program", "budget", "10")
-    with old.worker(may_fail=True):  # on SQL stores, the worker exits when it meets such a task
-        until(lambda: re.search("WARNING|ERROR|CRITICAL", log.read_text()), f"no error in {log}", TIMEOUT)
-    assert not ledger.read_text(), "the old worker has started a task with a budget"
-    new.run("taskmq", "worker", "--app", "program:app", "--burst")
-    assert sorted(ledger.read_text().splitlines()) == [f"budget {number} new" for number in range(3)]
+class _Upgrade:
+    """The two deployments of an upgrade, and the record of their tasks."""
+
+    def __init__(self, store: str, package_folder: Path, folder: Path) -> None:
+        self.url, self._store, self._ledger = STORES[store](folder), store, folder / "ledger"
+        self.old, self.new = deploy_both(package_folder, self.url, folder)
+        self.keyed_ids: list[str] = []
+        self._ledger.touch()
+
+    def calls(self) -> list[list[str]]:
+        return [line.split() for line in self._ledger.read_text().splitlines()]
+
+    def migrate(self, deployment: Deployment) -> None:
+        if self._store == "postgresql":
+            deployment.run("taskmq", "migrate", "up", "--database", self.url)
+
+    def enqueue(self, deployment: Deployment) -> None:
+        self.keyed_ids.append(deployment.run("program", "enqueue", str(len(self.keyed_ids))))
+
+    def wait_for_all_tasks(self) -> None:
+        total = len(self.keyed_ids) * BATCH_SIZE * len(GROUPS) + 1
+        until(lambda: len(self.calls()) >= total, f"tasks are left; see {self._ledger.parent}", TIMEOUT)
+
+    def check_calls(self) -> None:
+        """Raise AssertionError if a task was lost, repeated or reordered."""
+        numbers = range(len(self.keyed_ids) * BATCH_SIZE)
+        expected = Counter([("keyed", 7), *((group, number) for group in GROUPS for number in numbers)])
+        actual = Counter((group, int(number)) for group, number, _ in self.calls())
+        assert actual == expected, f"lost: {[*(expected - actual)]}, repeated: {[*(actual - expected)]}"
+        ordered = [int(number) for group, number, _ in self.calls() if group == "ordered"]
+        for partition in range(PARTITIONS):
+            assert [number for number in ordered if number % PARTITIONS == partition] == [
+                *numbers[partition::PARTITIONS]
+            ]
+        assert len(set(self.keyed_ids)) == 1, "the releases do not recognize each other's idempotency keys"
+        assert self.new.run("program", "result", self.keyed_ids[0]) == "7"
 
 
-def check_upgrade(store: str, package_folder: Path, folder: Path) -> None:
-    """Upgrade from the release in ``package_folder``. Raise AssertionError if a task is lost, repeated or reordered."""
-    url, ledger = STORES[store](folder), folder / "ledger"
-    old, new = deploy_both(package_folder, url, folder)
-    keyed_ids: list[str] = []
-    ledger.touch()
-
-    def calls() -> list[list[str]]:
-        return [line.split() for line in ledger.read_text().splitlines()]
-
-    def enqueue(deployment: Deployment) -> None:
-        keyed_ids.append(deployment.run("program", "enqueue", str(len(keyed_ids))))
-
-    def wait_for_all_tasks() -> None:
-        total = len(keyed_ids) * BATCH_SIZE * len(GROUPS) + 1
-        until(lambda: len(calls()) >= total, f"tasks are left; see {folder}", TIMEOUT)
-
-    if store == "postgresql":
-        old.run("taskmq", "migrate", "up", "--database", url)
+def check_rolling_upgrade(store: str, package_folder: Path, folder: Path) -> None:
+    """Upgrade from the release in ``package_folder`` while its worker runs, and check every task."""
+    upgrade = _Upgrade(store, package_folder, folder)
+    old, new = upgrade.old, upgrade.new
+    upgrade.migrate(old)
     with ExitStack() as old_worker:
         old_worker.enter_context(old.worker())
-        enqueue(old)
-        until(calls, "the old worker runs no task", TIMEOUT)
-        if store == "postgresql":
-            new.run("taskmq", "migrate", "up", "--database", url)
-        enqueue(new)
-        wait_for_all_tasks()
+        upgrade.enqueue(old)
+        until(upgrade.calls, "the old worker runs no task", TIMEOUT)
+        assert OLD_WORKER_WARNING not in new.run("taskmq", "migrate", "up", "--url", upgrade.url, with_stderr=True)
+        upgrade.enqueue(new)
+        upgrade.wait_for_all_tasks()
         with new.worker():
-            while {release for *_, release in calls()[-BATCH_SIZE * len(GROUPS) :]} != {"old", "new"}:
-                assert len(keyed_ids) < 10, "the two workers never share a batch"
-                enqueue(old)
-                wait_for_all_tasks()
-            enqueue(old)
+            while {release for *_, release in upgrade.calls()[-BATCH_SIZE * len(GROUPS) :]} != {"old", "new"}:
+                assert len(upgrade.keyed_ids) < 10, "the two workers never share a batch"
+                upgrade.enqueue(old)
+                upgrade.wait_for_all_tasks()
+            upgrade.enqueue(old)
             old_worker.close()
-            enqueue(new)
-            wait_for_all_tasks()
+            upgrade.enqueue(new)
+            upgrade.wait_for_all_tasks()
+    upgrade.check_calls()
 
-    numbers = range(len(keyed_ids) * BATCH_SIZE)
-    expected = Counter([("keyed", 7), *((group, number) for group in GROUPS for number in numbers)])
-    actual = Counter((group, int(number)) for group, number, _ in calls())
-    assert actual == expected, f"lost: {[*(expected - actual)]}, repeated: {[*(actual - expected)]}"
-    ordered = [int(number) for group, number, _ in calls() if group == "ordered"]
-    for partition in range(PARTITIONS):
-        assert [number for number in ordered if number % PARTITIONS == partition] == [*numbers[partition::PARTITIONS]]
-    assert len(set(keyed_ids)) == 1, "the releases do not recognize each other's idempotency keys"
-    assert new.run("program", "result", keyed_ids[0]) == "7"
+
+def check_stopped_upgrade(store: str, package_folder: Path, folder: Path) -> None:
+    """Stop the release's worker with a backlog, finish that backlog with this checkout, and check every task."""
+    upgrade = _Upgrade(store, package_folder, folder)
+    old, new = upgrade.old, upgrade.new
+    upgrade.migrate(old)
+    upgrade.enqueue(old)
+    with old.worker():
+        until(upgrade.calls, "the old worker runs no task", TIMEOUT)
+        assert OLD_WORKER_WARNING in new.run("taskmq", "migrate", "up", "--url", upgrade.url, with_stderr=True)
+        upgrade.enqueue(old)
+    upgrade.enqueue(old)
+    upgrade.enqueue(new)
+    with new.worker():
+        upgrade.wait_for_all_tasks()
+    upgrade.check_calls()
+
+
+def upgrade_check(release: str) -> Callable[[str, Path, Path], None]:
+    """Return the check of the upgrade that the manual describes for a release."""
+    return check_rolling_upgrade if release == ROLLING_RELEASE else check_stopped_upgrade

@@ -11,7 +11,6 @@ import pytest
 
 from taskmq import App, ConfigError, InvalidArgument, PayloadTooLarge, ended, failed, optional
 from taskmq._workflow_builder import MAX_FOLLOWERS
-from taskmq.transport.base import WorkerInfo
 
 
 class Shop:
@@ -138,24 +137,6 @@ def test_a_step_is_started_once() -> None:
     run = shop.app.start(step)
     with pytest.raises(InvalidArgument, match=f"this step of shop.fetch was started before, in {run.id[:26]}"):
         shop.app.start(shop.charge.step(step))
-
-
-def test_outdated_worker_blocks_workflow_start(shop: Shop) -> None:
-    """While any worker would end steps without counting them, be it by its maintenance, start raises ConfigError."""
-    old = WorkerInfo(
-        id="w1",
-        host="h",
-        pid=1,
-        queues=["other"],
-        pool="threads",
-        concurrency=1,
-        version="0.1.0",
-        started_at=0,
-        handlers=["shop.fetch"],
-    )
-    shop.app.store.heartbeat(old, 60_000_000)
-    with pytest.raises(ConfigError, match=r"worker w1 runs taskmq 0.1.0, which cannot advance workflows: upgrade it"):
-        shop.app.start(shop.fetch.step(7))
 
 
 def test_store_without_workflow_support_rejects_start(shop: Shop) -> None:

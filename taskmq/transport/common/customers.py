@@ -16,28 +16,17 @@ first changes.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from typing import Any
-from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
-from taskmq._utils.clock import monotonic
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
 from taskmq.queue import Partition
-from taskmq.transport.base import Start, Store, Transport, WorkerInfo
+from taskmq.transport.base import Start, Store, Transport
 from taskmq.transport.common.capabilities import SUPPORTED_STORES
 from taskmq.transport.common.limit_encoding import rate_in
-
-log = logging.getLogger("taskmq")
-
-WORKER_CHECK_INTERVAL = 5.0
-"""Seconds for which a producer remembers whether a worker of an earlier version is alive."""
-
-_checks: WeakKeyDictionary[Store, tuple[float, bool]] = WeakKeyDictionary()
 
 
 def require_partition_rates(store: Transport, partitions: Iterable[Partition | None]) -> None:
@@ -87,37 +76,10 @@ def keep_partition_settings(store: Store, ticks: Sequence[Message]) -> Sequence[
     return [replace(tick, **{field: missing_settings}) if getattr(tick, field) == declared else tick for tick in ticks]
 
 
-def earlier_workers(workers: Sequence[WorkerInfo]) -> list[str]:
-    """Return the ids of the workers that know neither customers nor the current numbers of limit keys."""
-    return [worker.id for worker in workers if not worker.fairness]
-
-
-def for_live_workers(store: Store, messages: Sequence[Message]) -> list[Message]:
-    """Return the messages, without their customers if the store or a live worker would not continue their orders."""
-    has_customers = any(message.customer is not None for message in messages)
-    if not has_customers or (store.capabilities.customers and not _has_earlier_workers(store)):
-        return list(messages)
-    return [replace(message, customer=None, same=message.same + message.customer_digests()) for message in messages]
-
-
-def steps_for_live_workers(store: Store, piece: Start) -> Start:
-    """Apply ``for_live_workers`` to the steps of a workflow."""
-    further_pieces = [steps_for_live_workers(store, other) for other in piece.more]
-    return replace(piece, messages=for_live_workers(store, piece.messages), more=further_pieces or ())
-
-
-def _has_earlier_workers(store: Store) -> bool:
-    with suppress(KeyError, TypeError):  # a wrapper of a store may not support weak references
-        checked_at, has_earlier_workers = _checks[store]
-        if monotonic() - checked_at < WORKER_CHECK_INTERVAL:
-            return has_earlier_workers
-    worker_ids = earlier_workers(store.workers())
-    if worker_ids:
-        log.warning(
-            "worker %s runs an earlier version of taskmq, so tasks with both partition and ordered_by are stored "
-            "with their order alone: upgrade the worker",
-            ", ".join(worker_ids),
-        )
-    with suppress(TypeError):
-        _checks[store] = monotonic(), bool(worker_ids)
-    return bool(worker_ids)
+def without_unsupported_customers(store: Store, piece: Start) -> Start:
+    """Return the steps of a workflow, with their orders alone if the store does not support customers."""
+    if store.capabilities.customers:
+        return piece
+    messages = [replace(step, customer=None, same=step.same + step.customer_digests()) for step in piece.messages]
+    further_pieces = [without_unsupported_customers(store, other) for other in piece.more]
+    return replace(piece, messages=messages, more=further_pieces or ())

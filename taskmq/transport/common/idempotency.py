@@ -105,22 +105,15 @@ def _with_known_digests(
     tasks = {**seen, **dict(zip(missing_ids, store.get(missing_ids), strict=True))}
     for message_id, holder in holders.items():
         message, task = batch[message_id], tasks.get(holder)
-        records = [] if task is None else _possible_records(task, message)
-        variants = [
-            digest(variant, record) for variant in (message, *message._other_encryptions()) for record in records
-        ]
+        variants = (
+            [] if task is None else [digest(variant, task) for variant in (message, *message._other_encryptions())]
+        )
         new_digests = set(filter(None, variants)).difference(message.digests())
         if not new_digests:
             explain(conflict, message, holder, task or batch.get(holder))
             raise conflict
         batch[message_id] = replace(message, same=(*message.same, *sorted(new_digests)))
     return [batch[message.id] for message in messages]
-
-
-def _possible_records(task: TaskInfo, message: Message) -> list[TaskInfo]:
-    """Return the record, and a copy with the message's backoff, which a server of version 1.1 does not show."""
-    retry = decode_envelope(message.body).retry
-    return [task] if task.retry is not None or retry is None else [task, replace(task, retry=retry)]
 
 
 def explain(conflict: IdempotencyConflict, message: Message, holder: str, task: TaskInfo | Message | None) -> None:

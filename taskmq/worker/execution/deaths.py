@@ -136,7 +136,7 @@ def confirm_deaths(store: Store, deaths: Sequence[Death]) -> list[bool]:
     """Return whether each of these settled deliveries has made its task FAILED."""
     endings = [death.ending for death in deaths]
     is_pending = store.renew_deaths(endings) if supports(store, Endings) else [False] * len(deaths)
-    # A store, or one of several servers, may be too old to record the ending.
+    # A store may record no endings, and another worker may have finished the entry.
     unrecorded = [death for death, has_entry in zip(deaths, is_pending, strict=True) if not has_entry]
     if not unrecorded:
         return is_pending

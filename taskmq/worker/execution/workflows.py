@@ -32,7 +32,7 @@ from taskmq._utils.envelope import encode as encode_envelope
 from taskmq._utils.ids import is_step, new_workflow, number_of, step_id, workflow_of
 from taskmq._utils.paging import pages_of
 from taskmq._utils.text import counted, failure_text
-from taskmq._workflow_builder import Plan, reject_old_workers
+from taskmq._workflow_builder import Plan
 from taskmq._workflows.blockers import (
     Blocker,
     WorkflowView,
@@ -48,7 +48,7 @@ from taskmq.outcome import Ack, Await, Dead, Defer
 from taskmq.policy.workflow import recheck_delay, skipped_with
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Store, Unblocking
-from taskmq.transport.common.customers import steps_for_live_workers
+from taskmq.transport.common.customers import without_unsupported_customers
 from taskmq.transport.common.limit_encoding import join
 from taskmq.transport.markers import supports
 from taskmq.transport.protocols.checkpoints import stored_values
@@ -235,7 +235,6 @@ def publish(
     if inherits:
         plan.heritage = Heritage.of(store, delivery, envelope)
     _reject_own_partition(plan, delivery)
-    reject_old_workers(store)
     guards = envelope.guards if delivery.deadline_at is None else (*envelope.guards, delivery.id)
     if len(guards) > MAX_GUARDS:  # keep the outermost guard and the innermost ones
         guards = (guards[0], *guards[1 - MAX_GUARDS :])
@@ -243,7 +242,7 @@ def publish(
         first_steps = [call.message(workflow, gated=True) for call in plan.calls[:1]] if carriers else []
         with carried(carriers if first_steps else (), first_steps) as headers:
             for piece in plan.pieces(workflow, delivery.id, gated=True, headers=headers, guards=guards):
-                workflows.start_steps(steps_for_live_workers(store, piece))
+                workflows.start_steps(without_unsupported_customers(store, piece))
     except QueueFull:
         withdraw(store, workflow, with_root=False)
         raise
