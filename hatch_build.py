@@ -1,6 +1,6 @@
 """Add a stub for each import path of an earlier release to the wheel, or to the checkout of an editable install.
 
-An import hook serves these paths at run time (``taskmq/_compat.py``), but type checkers and editors need files.
+An import hook serves these paths at run time (``taskmq/_compat/``), but type checkers and editors need files.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ class StubsForMovedModules(BuildHookInterface):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Write the stubs, and include them in the wheel unless the package stays in the checkout."""
-        moved = runpy.run_path(str(Path(self.root, "taskmq", "_compat.py")))["MOVED"]
+        moved = runpy.run_path(str(Path(self.root, "taskmq", "_compat", "__init__.py")))["MOVED"]
         self._folder = TemporaryDirectory()
         is_editable = version == "editable"
         for old_path, new_path in moved.items():

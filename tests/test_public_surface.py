@@ -7,6 +7,7 @@ from importlib import import_module
 import pytest
 
 from taskmq._compat import MOVED
+from taskmq._compat.names import EARLIER_NAMES
 from tests.public_surface import SNAPSHOT, describe
 
 
@@ -20,3 +21,10 @@ def test_public_surface_matches_its_snapshot():
 def test_old_import_path_gives_the_moved_module(old):
     assert import_module(old) is import_module(MOVED[old])
     assert import_module(old).__spec__.name == MOVED[old]
+
+
+@pytest.mark.parametrize("module_name", EARLIER_NAMES)
+def test_module_resolves_its_earlier_names_and_no_others(module_name):
+    module = import_module(module_name)
+    assert [name for name in EARLIER_NAMES[module_name] if name in vars(module) or not hasattr(module, name)] == []
+    assert not hasattr(module, "missing")

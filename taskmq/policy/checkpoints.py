@@ -24,6 +24,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from taskmq._utils.aliases import serve_earlier_names
+
 MESSAGE = "message:"
 REJECTED = "rejected:"
 POST = "post:"
@@ -139,15 +141,4 @@ def wakes(writes: Mapping[str, str], values: Mapping[str, str], epoch: int) -> b
     return any(key in writes for key in suspended_on(values, epoch))
 
 
-# Functions of 1.0.0, which third-party stores import.
-
-
-def awaited_key(values: Mapping[str, str], epoch: int) -> str | None:
-    """Return the first of ``awaited_keys``, or None if the task is not suspended."""
-    return next(iter(awaited_keys(values, epoch)), None)
-
-
-def count_message(sent: str | None, data: str) -> str | None:
-    """Return the value of ``sent`` after one more message, or None if the message would exceed a limit."""
-    writes = accept_message(MESSAGE, data, {} if sent is None else {SENT: sent})
-    return None if writes is None else writes[SENT]
+serve_earlier_names(__name__)

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq.policy.window import Window
 from taskmq.queue import Rate
 
@@ -92,10 +93,4 @@ def opens_at(rate: Rate, booked_until: int, now: int, windows: Sequence[Window] 
     return next_token_at(rate, booked_until, now, windows) if tokens(rate, booked_until, now, windows) <= 0 else None
 
 
-def tokens_gained(rate: Rate, booked_until: int, counted_at: int, now: int, windows: Sequence[Window] = ()) -> int:
-    """Return how many tokens have come since ``counted_at``."""
-    return max(0, tokens(rate, booked_until, now, windows)) - max(0, tokens(rate, booked_until, counted_at, windows))
-
-
-# Names of 0.1.0, which third-party stores import.
-came = tokens_gained
+serve_earlier_names(__name__)

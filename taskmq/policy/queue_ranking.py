@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq.policy.claim import CATCH_UP
 
 
@@ -63,5 +64,4 @@ def in_turn(ranks: Iterable[tuple[int, float, str]]) -> list[QueueRank]:
     return sorted(queue_ranks, key=lambda rank: (-rank.band, max(rank.service, rank.top - CATCH_UP), rank.name))
 
 
-# Names of 0.1.0, which third-party stores import.
-Line = QueueRank
+serve_earlier_names(__name__)

@@ -22,6 +22,7 @@ from typing import Literal, NamedTuple, get_args
 import msgspec
 from msgspec.structs import fields, replace
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import Tick
 from taskmq._utils.envelope import decode as decode_envelope
@@ -561,6 +562,4 @@ def same_times(first: Definition, other: Definition, after: int) -> bool:
     return all(first == second for first, second in islice(pairs, _COMPARED_TICKS))
 
 
-# Names of 0.1.0, which third-party stores import.
-MOST = MAX_CATCH_UP
-FORGET = UNDECLARED_RETENTION
+serve_earlier_names(__name__)

@@ -31,6 +31,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq._utils.durations import Moment
 from taskmq.message import Message
 from taskmq.state import UNKNOWN
@@ -295,5 +296,4 @@ class Ledger:
                 follower.waits += 1
 
 
-# Names of 0.1.0, which third-party stores import.
-next_look = next_review
+serve_earlier_names(__name__)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq.state import Attempt
 
 KEEP_FIRST = 5
@@ -31,6 +32,4 @@ def append_attempt(log: list[Attempt], attempt: Attempt) -> None:
         del log[KEEP_FIRST]
 
 
-# Names of 0.1.0, which third-party stores import.
-FIRST = KEEP_FIRST
-LAST = KEEP_LAST
+serve_earlier_names(__name__)

@@ -7,7 +7,7 @@ place at limit keys then apply to the task as to the customer's own tasks, and c
 
 * When the delivery ends, the task returns to its order first, so that retries and holds work as in any order.
 * A lent task that still waits is *recalled* if its order is stopped, or gets a more urgent task before it has started.
-* A task declares its customer's settings when it becomes due, and not again when it is lent (``declared_when_lent``).
+* A task declares its customer's settings when it becomes due, and not again when it is lent.
 * An order that has had a task with a customer gives no followers, because they would bypass the customer.
 
 Stores lend and recall at the end of an operation and before a claim, for the changed orders in the sequence of their

@@ -24,6 +24,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import TaskMQError
 
@@ -179,5 +180,4 @@ def _is_pending(call: GroupCall[T, R]) -> bool:
     return not call.settled and call.error is None
 
 
-# Names of 0.1.0, which third-party stores import.
-Call = GroupCall
+serve_earlier_names(__name__)

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq._utils.validation import MAX_PRIORITY, short
 from taskmq.errors import InvalidArgument
 from taskmq.policy import claim
@@ -199,7 +200,4 @@ def check_samples(slots: Sequence[int], data: str = "") -> None:
         raise InvalidArgument(f"a sample of {len(data.encode())} bytes exceeds the maximum of {MAX_SAMPLE_BYTES}")
 
 
-# Names of 0.1.0, which third-party stores import.
-place_of = decode_cursor
-LONGEST_SAMPLE = MAX_SAMPLE_BYTES
-SAMPLES_AT_ONCE = MAX_SAMPLES_PER_CALL
+serve_earlier_names(__name__)

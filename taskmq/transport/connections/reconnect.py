@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from typing import TypeVar
 
 from taskmq._utils import system
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq._utils.ids import new_id
 from taskmq._utils.randomness import system_random
 from taskmq.errors import ConfigError, OutcomeUnknown, TransportError, TransportUnavailable
@@ -140,10 +141,4 @@ def until_stored(store: Callable[[], list[Receipt]], messages: Sequence[Message]
     return [Receipt(receipt.id, receipt.duplicate and receipt.id not in message_ids) for receipt in receipts]
 
 
-# Names of 0.1.0, which third-party stores import.
-RESTART = RESTART_TIMEOUT
-SILENT = DEAD_HOST_TIMEOUT
-ALIVE = KEEPALIVE_OPTIONS
-ServerAway = ServerUnreachable
-Mendable = RecoverableConfigError
-until_back = retry_while_unreachable
+serve_earlier_names(__name__)

@@ -14,6 +14,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import TypeVar
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq.errors import ConfigError
 from taskmq.transport.connections.reconnect import ServerUnreachable
 
@@ -117,8 +118,4 @@ class ServerProbe:
         return connection
 
 
-# Names of 0.1.0, which third-party stores import.
-LISTENED = PROBE_TIMEOUT
-who_answers = identify_server
-refuse_strangers = reject_wrong_server
-Door = ServerProbe
+serve_earlier_names(__name__)

@@ -413,7 +413,7 @@ class MemoryInspect(MemoryWorkflows):
             held_by=partition.held_by,
             worker=head.worker if head and partition.ordered and (partition.running or is_lent_running) else None,
             customer=head.customer if head and partition.ordered else None,
-            is_configured=partition_settings.is_any_overridden(partition),
+            is_configured=partition_settings.has_overrides(partition),
             head=None if head is None else head.id,
             since=None if head is None else head.finished_at or head.available_at,
         )

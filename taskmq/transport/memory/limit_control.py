@@ -84,13 +84,13 @@ class MemoryLimitControl(MemoryInspect):
         rate: RateSetting = None,
     ) -> bool:
         def override(partition: PartitionRecord) -> bool:
-            partition_settings.override_all(partition, weight, max_running, rate)
+            partition_settings.apply_override(partition, weight, max_running, rate)
             return True
 
         return self._change_settings(queue, code, override, declared)
 
     def reset_partition(self, queue: str, code: str) -> bool:
-        return self._change_settings(queue, code, partition_settings.reset_all)
+        return self._change_settings(queue, code, partition_settings.reset_overrides)
 
     def _change_settings(
         self, queue: str, code: str, change: Callable[[PartitionRecord], bool], declared: Partition | None = None
@@ -105,7 +105,7 @@ class MemoryLimitControl(MemoryInspect):
             partition = record.partitions.get(code)
             if partition is None and declared is not None:
                 partition = record.partition_for(code)
-                partition_settings.declare_all(partition, declared)
+                partition_settings.apply_declaration(partition, declared)
             is_changed = partition is not None and change(partition)
             if partition is not None and is_changed:
                 record.end_idle_block(partition)

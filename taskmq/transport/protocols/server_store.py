@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq.errors import QueueFull
 from taskmq.outcome import Ack, Dead, Defer, Retry
 from taskmq.policy.quota import Allowance
@@ -274,12 +275,4 @@ class ServingStore(Store, Serving, Protocol):
     """A store that supports everything the server needs."""
 
 
-# Names of 0.1.0, which third-party stores import.
-Begin = StartTask
-Begun = StartResult
-End = FinishTask
-Ended = FinishResult
-Keep = RenewLease
-Kept = RenewResult
-Call = NamespaceSteps
-Held = HeldDelivery
+serve_earlier_names(__name__)

@@ -11,6 +11,7 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
+from taskmq._utils.aliases import serve_earlier_names
 from taskmq.message import Message
 from taskmq.state import TaskState
 from taskmq.transport.base import Store
@@ -75,6 +76,4 @@ def tags_of(text: str | None) -> tuple[str, ...]:
     return tuple(msgspec.json.decode(text, type=list[str])) if text else ()
 
 
-# Names of 0.1.0, which third-party stores import.
-WHERE = MOVED_ERROR
-Moving = SupportsTransfer
+serve_earlier_names(__name__)

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from taskmq._utils.clock import Clock
-from taskmq.policy.budget import Charge, Reservation, Spending
+from taskmq.policy.budget import Charge, Spending
 from taskmq.policy.window import Window
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo, TaskState
@@ -438,14 +438,10 @@ def _first_number(text: bytes | None) -> int:
 
 
 def _budget(text: bytes | None) -> tuple[int, Spending]:
-    """Return the end of a key's pause, and its charges and the expiry of its reservations (lua/include/budget.lua)."""
-    head, charges, *reservations = (text or b"0,0\n\n").split(b"\n")[:-1]
+    """Return the end of a key's pause, and its charges (lua/include/budget.lua)."""
+    head, charges, *_ = (text or b"0,0\n\n").split(b"\n")
     paused_until, period = map(int, head.split(b","))
-    return paused_until, Spending(
-        period,
-        [Charge(*map(int, charge.split(b","))) for charge in charges.split()],
-        [Reservation("", int(line.partition(b",")[0])) for line in reservations],
-    )
+    return paused_until, Spending(period, [Charge(*map(int, charge.split(b","))) for charge in charges.split()])
 
 
 def _windows(rated: bytes | None) -> list[Window]:

@@ -41,7 +41,7 @@ def key_parameters(keys: Sequence[str]) -> dict[str, Any]:
 
 
 def read(query: Query, keys: Sequence[str]) -> dict[str, Spending]:
-    """Return the spending by key, for the keys of one page. Raise ConfigError if the table is missing."""
+    """Return the spending by key, for the keys of one page."""
     return {key: _decode(text) for key, text in query(_READ, **key_parameters(keys))} if keys else {}
 
 
@@ -61,7 +61,7 @@ def write(session: Session, key: str, spending: Spending) -> None:
 
 
 def forget(session: Session, keys: Sequence[str]) -> None:
-    """Delete the spending of these keys if its charges and reservations have expired."""
+    """Delete the spending of these keys if its charges have expired."""
     for key in keys:
         session.execute(_DELETE_IF_OVER, key=key, now=session.now())
 

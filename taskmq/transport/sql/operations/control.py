@@ -220,9 +220,9 @@ def change_partition(
         partition = _partition(queue_states[queue], code) if queue in queue_states else None
         if partition is None and declared is not None:
             partition = queue_states[queue].partition_for(code, session.spare_flow_id())
-            partition_settings.declare_all(partition, declared)
+            partition_settings.apply_declaration(partition, declared)
         if partition is not None:
-            partition_settings.override_all(partition, weight, max_running, rate)
+            partition_settings.apply_override(partition, weight, max_running, rate)
             partition.end_idle_block()
             partition.dirty = True
             queue_states[queue].recheck_fronts(partition)
@@ -234,7 +234,7 @@ def reset_partition(session: Session, queue: str, code: str) -> bool:
     """Restore the settings that a partition's tasks have declared. Return False if it has no others."""
     with locked_queues(session, [queue], new=False) as queue_states:
         partition = _partition(queue_states[queue], code) if queue in queue_states else None
-        is_reset = partition is not None and partition_settings.reset_all(partition)
+        is_reset = partition is not None and partition_settings.reset_overrides(partition)
         if partition is not None and is_reset:
             partition.end_idle_block()
             partition.dirty = True

@@ -1,4 +1,4 @@
-"""The token bucket of a queue with the signatures of 0.1.0, for third-party stores. See ``queue_rate.py``."""
+"""The token bucket of a queue with the signatures of 0.1.0, for third-party stores. See policy/queue_rate.py."""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
-"""Keep the import paths of earlier releases working after their modules have moved.
+"""The paths, names and rules that only programs and stores written for earlier releases need.
 
-The table covers the modules that type annotations and third-party stores could name. An old path imports the same
+``MOVED`` covers the modules that type annotations and third-party stores could name. An old path imports the same
 module object as the new one. For type checkers, ``hatch_build.py`` adds a stub for each old path.
+
+``names.py`` lists the earlier names within modules. The other modules have the earlier rules, and are imported only
+when such a name is used. taskmq's own stores use none of them.
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ MOVED = {
     "taskmq.policy.allowance": "taskmq.policy.quota",
     "taskmq.policy.ending": "taskmq.policy.transitions",
     "taskmq.policy.pace": "taskmq.policy.key_rate",
+    "taskmq.policy.rate": "taskmq._compat.queue_rate",
     "taskmq.policy.rivals": "taskmq.policy.queue_ranking",
     "taskmq.policy.steps": "taskmq.policy.workflow",
     "taskmq.policy.turns": "taskmq.policy.partition_fairness",
