@@ -286,8 +286,8 @@ FAULTS = {
     ),
     "postgresql: a partition that an operator has updated is skipped": PlantedFault(
         "transport/sql/postgresql/statements.py",
-        'WHERE {_skips_no_row("updated")}',
-        "",
+        'f.ctid=r.place RETURNING true)\nSELECT WHERE {skips_no_row("updated")}',
+        "f.ctid=r.place RETURNING true)\nSELECT",
         tests("transport/sql/test_manual_updates.py", "partition"),
     ),
     "postgresql: progress is not stored": PlantedFault(

@@ -16,9 +16,9 @@ from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Set
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.constants import READY
 from taskmq.transport.sql.postgresql import old_snapshots, statements
+from taskmq.transport.sql.postgresql.bookmarks import list_reads
 from taskmq.transport.sql.postgresql.deleted_partitions import DELETE_PARTITIONS
-from taskmq.transport.sql.postgresql.variants import Mode, text_in
-from taskmq.transport.sql.statements.fragments import LEASE, TASK, first
+from taskmq.transport.sql.postgresql.variants import Mode, by_mode, text_in
 from tests.sizes import TEST_ALL, extended
 from tests.support.sql_servers import postgres_server
 from tests.transport.sql.bookmark_kit import use_mode
@@ -27,7 +27,9 @@ pytestmark = extended
 
 QUEUES = ["plain", "plain", "partitioned", "aging"]
 CODES = [f"{prefix}{number}" for prefix in ("", "!") for number in range(12)]
-TIMERS = f"SELECT {first(TASK)}, {first(LEASE)} FROM taskmq_queues q ORDER BY queue_id"
+TIMERS = by_mode(
+    lambda mode: f"SELECT {', '.join(list_reads(mode).first_timers)} FROM taskmq_queues q ORDER BY queue_id"
+)
 COUNTS = """SELECT (SELECT coalesce(sum(n), 0) FROM (SELECT kind, n FROM taskmq_counts
   UNION ALL SELECT kind, n FROM taskmq_count_deltas) counts WHERE kind<5), count(*) FROM taskmq_tasks"""
 PLANNER = "-cjit=off -cenable_seqscan=off -cenable_bitmapscan=off -cplan_cache_mode=force_generic_plan"
@@ -169,7 +171,9 @@ def test_partition_is_found_after_a_deletion_of_its_code(new_workload, writer):
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_comparison_finds_a_fault_of_the_reader(new_workload, fault):
-    assert FAULTS[fault][0] in text_in(Mode.VARIANTS, statements.LINE + statements.PARTITIONS_BY_CODE)
+    assert FAULTS[fault][0] in "".join(
+        text_in(Mode.VARIANTS, text) for text in (statements.LINE, statements.PARTITIONS_BY_CODE)
+    )
     assert new_workload(0).first_difference(1000, FAULTS[fault]) is not None
 
 

@@ -15,7 +15,7 @@ from taskmq.errors import ConfigError, TaskMQError
 from taskmq.transport.base import Finding
 from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.mysql import statements
-from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE
+from taskmq.transport.sql.mysql.dialect import DIALECT
 from taskmq.transport.sql.mysql.drivers import MysqlConnection, is_mysqlclient, mysqldb_driver
 from taskmq.transport.sql.mysql.errors import (
     READ_ONLY,
@@ -79,7 +79,6 @@ class MysqlEngine(ServerEngine[MysqlConnection]):
 
     name = "mysql"
     dialect: ClassVar[Dialect] = DIALECT
-    next_due: ClassVar[str] = NEXT_DUE
     clock_text: ClassVar[str] = statements.NOW
 
     def __init__(self, settings: Settings, namespace: str, clock: Clock | None = None) -> None:

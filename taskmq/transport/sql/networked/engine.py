@@ -41,10 +41,11 @@ from taskmq.transport.sql.rows import QueueRanking
 from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import NEVER, START_COUNT, UNFINISHED, claimable
+from taskmq.transport.sql.statements.fragments import NEVER, UNFINISHED, ListQuery, ListReads, claimable, next_due
 from taskmq.transport.sql.statements.queries import Queries
 
 T = TypeVar("T")
+_START_COUNT = "SELECT sum(served) FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names"
 C = TypeVar("C", bound=Closable)
 
 MAX_ATTEMPTS = 8
@@ -84,7 +85,6 @@ class ServerEngine(ABC, Generic[C]):
     publishes_unlocked: ClassVar[bool] = True
     has_fast_statements: ClassVar[bool] = False
     dialect: ClassVar[Dialect]
-    next_due: ClassVar[str]
     clock_text: ClassVar[str]
     """The query for the server's time."""
     error: type[Exception]
@@ -388,9 +388,13 @@ class ServerEngine(ABC, Generic[C]):
 
     def _poll_statement(self, *, without: bool) -> str:
         """Return a query for HAS_WORK or else the queues' next due time, and for their number of starts."""
-        has_work = self.dialect.text(claimable(self.dialect.counts, without=without))
-        starts = self.dialect.text(START_COUNT)
-        return f"SELECT CASE WHEN ({has_work}) IS NOT NULL THEN {HAS_WORK} ELSE ({self.next_due}) END, ({starts})"
+
+        def build(reads: ListReads) -> str:
+            has_work = claimable(self.dialect.counts, reads, without=without)
+            next_time, starts = next_due(self.dialect.least).build(reads), reads.of_named_queues(_START_COUNT)
+            return f"SELECT CASE WHEN ({has_work}) IS NOT NULL THEN {HAS_WORK} ELSE ({next_time}) END, ({starts})"
+
+        return self.dialect.text(ListQuery(build))
 
     def _is_notified(self) -> bool:
         """Return whether notifications from other processes are arriving."""

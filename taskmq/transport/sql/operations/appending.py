@@ -25,7 +25,7 @@ from taskmq.transport.sql.operations.publish import accepts_without_lock, add_un
 from taskmq.transport.sql.operations.queue_state import known_handlers
 from taskmq.transport.sql.rows import QueueRow
 from taskmq.transport.sql.session import Expected, Session
-from taskmq.transport.sql.statements.fragments import APPENDED_AFTER_OFFSET, exists
+from taskmq.transport.sql.statements.fragments import ListQuery, exists
 
 MAX_APPENDED = 100
 """The largest batch that is appended."""
@@ -34,8 +34,12 @@ MAX_UNPROMOTED = SHARED_BATCH // 2
 
 HAS_WORKER = exists("taskmq_workers w WHERE w.namespace=:namespace AND w.expires_at>:now")
 _LAST_WORKER_EXPIRY = "SELECT coalesce(max(expires_at), 0) FROM taskmq_workers WHERE namespace=:namespace"
-_EXPIRY_FOR_BATCH = f"""{_LAST_WORKER_EXPIRY} AND NOT EXISTS (SELECT 1 FROM taskmq_queues q
-  WHERE q.namespace=:namespace AND q.name IN @names AND {APPENDED_AFTER_OFFSET} IS NOT NULL)"""
+_EXPIRY_FOR_BATCH = ListQuery(
+    lambda reads: (
+        f"""{_LAST_WORKER_EXPIRY} AND NOT EXISTS (SELECT 1 FROM taskmq_queues q
+  WHERE q.namespace=:namespace AND q.name IN @names AND {reads.appended_after_offset} IS NOT NULL)"""
+    )
+)
 """The same time, or 0 if one of the queues has too many appended tasks."""
 
 

@@ -13,7 +13,7 @@ from taskmq.transport.sql.constants import DUE, IMMEDIATELY
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.session import Session
-from taskmq.transport.sql.statements.fragments import TASK, first
+from taskmq.transport.sql.statements.fragments import ListQuery
 
 MAX_CLAIM_DELAY = 5_000_000
 """The microseconds for which claims only promote a flood of appended tasks."""
@@ -22,10 +22,15 @@ OVERLOAD_BATCH = 100
 MAX_READ_DELAY, LOCK_POLL_INTERVAL = 1.0, 0.01
 """The seconds for which a listing waits for promotion, and between its attempts to take the lock."""
 
-_NEWEST_APPENDED = f"""
+_NEWEST_APPENDED = ListQuery(
+    lambda reads: (
+        f"""
 SELECT q.name, (SELECT seq FROM taskmq_tasks t ALONG ix_taskmq_tasks_due
   WHERE t.queue_id=q.queue_id AND t.state={DUE} AND t.due_at={IMMEDIATELY} ORDER BY t.due_at DESC, t.seq DESC LIMIT 1)
-FROM taskmq_queues q WHERE q.namespace=:namespace AND {first(TASK)}={IMMEDIATELY}"""
+FROM taskmq_queues q WHERE q.namespace=:namespace AND {reads.first_due_time}={IMMEDIATELY}"""
+    )
+)
+_NEWEST_APPENDED_OF_QUEUES = ListQuery(lambda reads: f"{_NEWEST_APPENDED.build(reads)} AND q.name IN @names")
 _IS_UNPROMOTED = f"SELECT 1 FROM taskmq_tasks WHERE seq=:seq AND due_at+0={IMMEDIATELY}"
 _QUEUE = "SELECT queue_id FROM taskmq_queues WHERE namespace=:namespace AND name=:name"
 
@@ -85,7 +90,7 @@ def promote_before_read(engine: Engine, queues: Sequence[str] = ()) -> None:
     """
     if not engine.publishes_unlocked:
         return
-    statement = _NEWEST_APPENDED + (" AND q.name IN @names" if queues else "")
+    statement = _NEWEST_APPENDED_OF_QUEUES if queues else _NEWEST_APPENDED
     rows = engine.read(lambda queries: queries.query(statement, names=queues), long=True)
     deadline = time.monotonic() + MAX_READ_DELAY
     with suppress(TaskMQError):

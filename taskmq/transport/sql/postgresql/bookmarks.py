@@ -15,14 +15,14 @@ variants.py explains the variants.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import NamedTuple
 
 from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.transport.sql.constants import DUE, IMMEDIATELY, READY, RUNNING
-from taskmq.transport.sql.postgresql.dialect import DIALECT, integers
-from taskmq.transport.sql.postgresql.newest_rows import named_queues
-from taskmq.transport.sql.postgresql.variants import with_variant
-from taskmq.transport.sql.statements import fragments
+from taskmq.transport.sql.postgresql.newest_rows import named_queues, of_named_queues
+from taskmq.transport.sql.postgresql.variants import Mode
+from taskmq.transport.sql.statements.fragments import USUAL_READS, ListReads, exists
 
 MAX_STRAGGLERS = 16
 """How many entries before its range a band may have, so that a retried task does not pull the range back."""
@@ -100,7 +100,7 @@ _LAST_WRITER = "greatest(txid_snapshot_xmax(txid_current_snapshot())-1, txid_cur
 def _entries(kind: ListKind, owner: str, columns: str, limit: str, *, of_each_band: bool = False) -> str:
     """Return a table with at least the first ``limit`` entries of a list or ``of_each_band``, in no order."""
     defaults = zip(("lows", "low_seqs", "highs"), _ALL_BANDS if of_each_band else _ONE_RANGE, strict=True)
-    ranges = ", ".join(f"coalesce({name}, '{integers(default)}')" for name, default in defaults)
+    ranges = ", ".join(f"coalesce({name}, '{{{','.join(map(str, default))}}}')" for name, default in defaults)
     is_no_straggler, stragglers = "true", ""
     if kind is READY_TASKS:
         is_no_straggler = "seq<>ALL(stragglers)"
@@ -122,14 +122,15 @@ def _entries(kind: ListKind, owner: str, columns: str, limit: str, *, of_each_ba
     {stragglers}) entry)"""
 
 
-def first_entries(kind: ListKind, owner: str, columns: str, limit: str, *, until: str | None = None) -> str:
+def first_entries(mode: Mode, kind: ListKind, owner: str, columns: str, limit: str, *, until: str | None = None) -> str:
     """Return a query for these columns of a list's first entries, and only those that are due ``until`` a time."""
     is_due = "" if until is None else f" AND due_at<={until}"
     order = f"ORDER BY {kind.order} LIMIT {limit}"
-    usual = f"SELECT {columns} FROM {kind.table} WHERE {kind.is_member.format(owner=owner)}{is_due} {order}"
+    if mode is not Mode.VARIANTS:
+        return f"SELECT {columns} FROM {kind.table} WHERE {kind.is_member.format(owner=owner)}{is_due} {order}"
     names = (column.partition(" ")[0] for column in f"{kind.order}, {columns}".split(", "))
     entries = _entries(kind, owner, ", ".join(dict.fromkeys(names)), limit)
-    return with_variant(usual, f"SELECT {columns} FROM {entries} entries WHERE true{is_due} {order}")
+    return f"SELECT {columns} FROM {entries} entries WHERE true{is_due} {order}"
 
 
 def _new_bookmark(kind: ListKind, owner: str, owners: str) -> str:
@@ -164,16 +165,23 @@ UNION ALL {_new_bookmark(TURNS, "q.queue_id", "queues q")}) bookmarks
 """Must run in a transaction that writes no tasks, because a snapshot does not list its own transaction."""
 
 
-def _register_shared_fragments() -> None:
-    """Give variants to the fragments that all engines share."""
-    for timer, kind in ((fragments.TASK, DELAYED_TASKS), (fragments.LEASE, RUNNING_TASKS)):
-        first_time = f"(SELECT min(due_at) FROM {_entries(kind, 'q.queue_id', 'due_at', '1')} entries)"
-        with_variant(fragments.first(timer), first_time)
-        with_variant(DIALECT.text(fragments.any_due(timer)), f"coalesce({first_time}<=%(now)s, false)")
-    appended = f"{_entries(DELAYED_TASKS, 'q.queue_id', 'due_at', '%(offset)s+1')} entries WHERE due_at={IMMEDIATELY}"
-    with_variant(DIALECT.text(fragments.APPENDED_AFTER_OFFSET), f"(SELECT 1 FROM {appended} LIMIT 1 OFFSET %(offset)s)")
-    with_variant(fragments.IN_LINE, fragments.exists(f"{_entries(READY_TASKS, '-h.handler_id', 'seq', '1')} entries"))
-    with_variant(fragments.has_turn(), fragments.exists(f"{_entries(TURNS, 'q.queue_id', 'flow_id', '1')} entries"))
+def _first_time(kind: ListKind) -> str:
+    return f"(SELECT min(due_at) FROM {_entries(kind, 'q.queue_id', 'due_at', '1')} entries)"
 
 
-_register_shared_fragments()
+_BOOKMARK_READS = ListReads(
+    first_due_time=_first_time(DELAYED_TASKS),
+    first_lease_end=_first_time(RUNNING_TASKS),
+    has_due_task=f"coalesce({_first_time(DELAYED_TASKS)}<=:now, false)",
+    has_ended_lease=f"coalesce({_first_time(RUNNING_TASKS)}<=:now, false)",
+    has_ready_task=exists(f"{_entries(READY_TASKS, '-h.handler_id', 'seq', '1')} entries"),
+    has_turn=exists(f"{_entries(TURNS, 'q.queue_id', 'flow_id', '1')} entries"),
+    appended_after_offset=f"""(SELECT 1 FROM {_entries(DELAYED_TASKS, "q.queue_id", "due_at", ":offset+1")} entries
+  WHERE due_at={IMMEDIATELY} LIMIT 1 OFFSET :offset)""",
+    of_named_queues=partial(of_named_queues, Mode.VARIANTS),
+)
+
+
+def list_reads(mode: Mode) -> ListReads:
+    """Return this mode's form of the fragments that all engines share."""
+    return _BOOKMARK_READS if mode is Mode.VARIANTS else USUAL_READS

@@ -12,16 +12,25 @@ from taskmq.transport.sql.networked.large_bodies import claimed_columns
 from taskmq.transport.sql.networked.read_ahead import ReadAhead
 from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
-from taskmq.transport.sql.postgresql.statements import given_tasks, records, update_all
-from taskmq.transport.sql.postgresql.variants import STAMP
+from taskmq.transport.sql.postgresql.statements import records, skips_no_row
+from taskmq.transport.sql.postgresql.variants import by_mode, stamp
 from taskmq.transport.sql.rows import Assignment, CallKey, ClaimedTask
 
 TRY_GROUP_LOCK = "SELECT pg_try_advisory_xact_lock(%s)"
 AWAIT_RESPONSE = "SELECT taskmq_await_response(%s, %s, %s)"
-ASSIGN = update_all(
-    given_tasks(records(Assignment), f" AND g.state+0={READY}"),
-    f"""UPDATE taskmq_tasks t SET {STAMP} state={RUNNING}, due_at=r.due_at, epoch=epoch+1, worker=r.worker, batch=NULL,
-  position=r.position, started=0, run_lane=NULL, progress=NULL FROM r WHERE t.ctid=r.place""",
+ASSIGN = by_mode(
+    lambda mode: (
+        f"""
+WITH r AS MATERIALIZED (
+    SELECT r.*, (SELECT g.ctid FROM taskmq_tasks g WHERE g.seq=r.seq AND g.state+0={READY}) AS place
+    FROM {records(Assignment)}),
+  updated AS (UPDATE taskmq_tasks t
+    SET {stamp(mode)} state={RUNNING}, due_at=r.due_at, epoch=epoch+1, worker=r.worker, batch=NULL,
+      position=r.position, started=0, run_lane=NULL, progress=NULL
+    FROM r WHERE t.ctid=r.place RETURNING true)
+SELECT WHERE {skips_no_row("updated")}
+"""
+    )
 )
 CONFIRM = f"""
 UPDATE taskmq_tasks t SET batch=%s

@@ -27,7 +27,7 @@ from taskmq.transport.sql.networked.user_connection import separate_transactions
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.caller_drivers import caller_connection
 from taskmq.transport.sql.postgresql.commit_watcher import CommitWatcher
-from taskmq.transport.sql.postgresql.dialect import DIALECT, NEXT_DUE
+from taskmq.transport.sql.postgresql.dialect import DIALECT
 from taskmq.transport.sql.postgresql.errors import (
     REPLICA_ERRORS,
     connection_error,
@@ -83,7 +83,6 @@ class PgEngine(ServerEngine[PipelineConnection]):
     name = "postgresql"
     has_fast_statements: ClassVar[bool] = True
     dialect: ClassVar[Dialect] = DIALECT
-    next_due: ClassVar[str] = NEXT_DUE
     clock_text: ClassVar[str] = statements.NOW
     error: type[Exception] = psycopg.Error
 

@@ -6,7 +6,7 @@ removed. A backward scan with LIMIT 1 therefore meets the current version first.
 
 from __future__ import annotations
 
-from taskmq.transport.sql.postgresql.variants import with_variant
+from taskmq.transport.sql.postgresql.variants import Mode
 
 
 def newest(table: str, columns: str, key: dict[str, str], suffix: str = "") -> str:
@@ -21,17 +21,17 @@ def newest(table: str, columns: str, key: dict[str, str], suffix: str = "") -> s
   ORDER BY newest.{last} DESC LIMIT 1{suffix})"""
 
 
-def row_of(table: str, columns: str, key: dict[str, str]) -> str:
-    """Return a subquery for the row with these values of a key, whose variant is ``newest``."""
+def row_of(mode: Mode, table: str, columns: str, key: dict[str, str]) -> str:
+    """Return a subquery for the row with these values of a key."""
+    if mode is Mode.VARIANTS:
+        return newest(table, columns, key)
     conditions = " AND ".join(f"newest.{name}={value}" for name, value in key.items())
-    return with_variant(
-        f"(SELECT {columns} FROM {table} newest WHERE {conditions} LIMIT 1)", newest(table, columns, key)
-    )
+    return f"(SELECT {columns} FROM {table} newest WHERE {conditions} LIMIT 1)"
 
 
-def partition_by_id(flow_id: str, columns: str = "*") -> str:
+def partition_by_id(mode: Mode, flow_id: str, columns: str = "*") -> str:
     """Return a subquery for the partition with this id."""
-    return row_of("taskmq_flows", columns, {"flow_id": flow_id})
+    return row_of(mode, "taskmq_flows", columns, {"flow_id": flow_id})
 
 
 def named_queues(names: str) -> str:
@@ -42,30 +42,34 @@ def named_queues(names: str) -> str:
     )
 
 
-def of_named_queues(statement: str, names: str = "%(names)s::text[]") -> str:
-    """Register the variant of a statement that reads only these queues, and return the statement.
+def of_named_queues(mode: Mode, statement: str, names: str = "%(names)s::text[]") -> str:
+    """Return the form of a statement that reads only these queues.
 
     The variant hides the table behind a CTE of the same name. An UPDATE still changes the table.
     """
+    if mode is not Mode.VARIANTS:
+        return statement
     queues = f"WITH taskmq_queues AS MATERIALIZED ({named_queues(names)})"
     text = statement.lstrip()
-    return with_variant(statement, f"{queues}, {text[4:]}" if text.startswith("WITH") else f"{queues} {text}")
+    return f"{queues}, {text[4:]}" if text.startswith("WITH") else f"{queues} {text}"
 
 
-def namespace_of(queue_id: str) -> str:
+def namespace_of(mode: Mode, queue_id: str) -> str:
     """Return a subquery for the namespace of a queue."""
-    usual = f"(SELECT namespace FROM taskmq_queues q WHERE q.queue_id={queue_id})"
-    return with_variant(usual, newest("taskmq_queues", "namespace", {"queue_id": queue_id}))
+    if mode is Mode.VARIANTS:
+        return newest("taskmq_queues", "namespace", {"queue_id": queue_id})
+    return f"(SELECT namespace FROM taskmq_queues q WHERE q.queue_id={queue_id})"
 
 
-def is_locked_queue(queue_id: str) -> str:
+def is_locked_queue(mode: Mode, queue_id: str) -> str:
     """Return the condition with which an UPDATE selects a queue that this transaction has locked."""
+    if mode is not Mode.VARIANTS:
+        return f"queue_id={queue_id}"
     ctid_query = newest("taskmq_queues", "ctid", {"queue_id": "wanted.id"})
-    variant = f"ctid=(SELECT {ctid_query} FROM (SELECT {queue_id} AS id OFFSET 0) wanted)"
-    return with_variant(f"/* locked */ queue_id={queue_id}", variant)
+    return f"ctid=(SELECT {ctid_query} FROM (SELECT {queue_id} AS id OFFSET 0) wanted)"
 
 
-def add_to_counts(table: str, key: tuple[str, ...], rows: str) -> str:
+def add_to_counts(mode: Mode, table: str, key: tuple[str, ...], rows: str) -> str:
     """Return a CTE ``counted`` that adds to counts. ``rows`` is a query for the columns of ``key`` and then ``n``.
 
     An upsert checks every version of its key. The variant therefore first updates the current versions, and upserts
@@ -77,10 +81,11 @@ def add_to_counts(table: str, key: tuple[str, ...], rows: str) -> str:
         return f"""counted AS (INSERT INTO {table} AS c({columns}, n) {source}
     ON CONFLICT ({columns}) DO UPDATE SET n=c.n+excluded.n)"""
 
+    if mode is not Mode.VARIANTS:
+        return upsert(rows)
     ctid_query = newest(table, "ctid", {name: f"added.{name}" for name in key})
     is_same_key = " AND ".join(f"updated.{name}=added.{name}" for name in key)
-    variant = f"""added({columns}, n) AS MATERIALIZED ({rows}),
+    return f"""added({columns}, n) AS MATERIALIZED ({rows}),
   updated AS (UPDATE {table} c SET n=c.n+located.n FROM (SELECT *, {ctid_query} AS place FROM added OFFSET 0) located
     WHERE c.ctid=located.place RETURNING located.*),
   {upsert(f"SELECT * FROM added WHERE (SELECT 1 FROM updated WHERE {is_same_key} LIMIT 1) IS NULL")}"""
-    return with_variant(upsert(rows), variant)

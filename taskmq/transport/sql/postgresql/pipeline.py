@@ -63,7 +63,7 @@ Run = Callable[[Sequence[Sent]], object]
 """Runs statements in one implicit transaction."""
 
 
-@lru_cache(1024)
+@lru_cache(1024, typed=True)
 def _compile(statement: str, mode: Mode = Mode.UNSTAMPED) -> tuple[bytes, tuple[str, ...]]:
     """Return the statement with ``$n`` placeholders, and its parameter names in order (empty if positional)."""
     names: list[str] = []

@@ -9,12 +9,15 @@ In the tables, a partition is a *flow*, a task's ``lane`` is its ready list, ``s
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from taskmq.transport.sql.constants import KEYS_PER_READ, PARKED, READY
 from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS, TURNS, first_entries
 from taskmq.transport.sql.postgresql.deleted_partitions import partition_by_code
 from taskmq.transport.sql.postgresql.dialect import DIALECT
 from taskmq.transport.sql.postgresql.newest_rows import of_named_queues, partition_by_id
 from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW, columns
+from taskmq.transport.sql.postgresql.variants import Mode, by_mode
 from taskmq.transport.sql.rows import DueTask
 from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, PARTITION_ROW, TASK_ROW
 
@@ -24,6 +27,11 @@ _PARTITION_COLUMNS = columns(*PARTITION_ROW.split(", "), prefix="flow.")
 _PAIRS_WITH_QUEUES = """unnest(%(queues)s::text[], %(values)s::text[]) pair(name, value) CROSS JOIN LATERAL (
   SELECT queue_id FROM taskmq_queues q WHERE namespace=%(namespace)s AND q.name=pair.name LIMIT 1) q"""
 """Pairs of a queue's name and a partition code or idempotency key, each with its queue."""
+
+
+def _of_named_queues(build: Callable[[Mode], str]) -> str:
+    """Return a statement that reads only the queues in ``names``."""
+    return by_mode(lambda mode: of_named_queues(mode, build(mode)))
 
 
 def _partition_with_keys(queue_id: str, depth: str) -> str:
@@ -50,96 +58,158 @@ _SERVING_DEPTH = _depth(
 """The depth for a partition in the serving order. Even with a fair share of the claim, its next head is known."""
 
 # The first keys of each handler's unpartitioned tasks, whose lane is the negated id of the handler.
-READY_LISTS = of_named_queues(f"""
+READY_LISTS = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT first_keys.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)}
-CROSS JOIN LATERAL ({first_entries(READY_TASKS, "-h.handler_id", f"lane, {_KEY_COLUMNS}", "%(max_keys)s")}) first_keys
+CROSS JOIN LATERAL (
+  {first_entries(mode, READY_TASKS, "-h.handler_id", f"lane, {_KEY_COLUMNS}", "%(max_keys)s")}) first_keys
 WHERE {_IS_NAMED_QUEUE}
-""")
-_SERVING_ORDER = first_entries(TURNS, "q.queue_id", PARTITION_ROW, "%(max_partitions)s")
-"""The first eligible partitions of a queue, in the order of their turns."""
-PARTITIONS_IN_TURN = of_named_queues(f"""
+"""
+    )
+)
+# The first eligible partitions of each queue, in the order of their turns.
+PARTITIONS_IN_TURN = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT {_partition_with_keys("q.queue_id", _SERVING_DEPTH)} FROM taskmq_queues q
-CROSS JOIN LATERAL (SELECT *, count(*) OVER () AS partition_count FROM ({_SERVING_ORDER}) serving_order) flow
+CROSS JOIN LATERAL (SELECT *, count(*) OVER () AS partition_count
+  FROM ({first_entries(mode, TURNS, "q.queue_id", PARTITION_ROW, "%(max_partitions)s")}) serving_order) flow
 WHERE {_IS_NAMED_QUEUE} AND q.flows>0
-""")
-PARTITIONS_OF_TASKS = f"""
+"""
+    )
+)
+PARTITIONS_OF_TASKS = by_mode(
+    lambda mode: (
+        f"""
 SELECT {_partition_with_keys("flow.queue_id", _JOINING_DEPTH)} FROM unnest(%(seqs)s::bigint[]) settled(seq)
 CROSS JOIN LATERAL (SELECT lane FROM taskmq_tasks WHERE seq=settled.seq LIMIT 1) task
-CROSS JOIN LATERAL {partition_by_id("task.lane")} flow
+CROSS JOIN LATERAL {partition_by_id(mode, "task.lane")} flow
 """
-_ORDERS_OF_TASKS = f"""unnest(%(seqs)s::bigint[]) settled(seq)
+    )
+)
+
+
+def _orders_of_tasks(mode: Mode) -> str:
+    return f"""unnest(%(seqs)s::bigint[]) settled(seq)
 CROSS JOIN LATERAL (SELECT queue_id, code FROM taskmq_tasks WHERE seq=settled.seq AND customer IS NOT NULL LIMIT 1) lent
-CROSS JOIN LATERAL {partition_by_code("lent.queue_id", "lent.code")} flow"""
+CROSS JOIN LATERAL {partition_by_code(mode, "lent.queue_id", "lent.code")} flow"""
+
+
 # The orders of those of the tasks that have customers, and the next task of each order.
-ORDERS_OF_TASKS = f"SELECT {_partition_with_keys('flow.queue_id', '1')} FROM {_ORDERS_OF_TASKS}"
-ORDER_HEADS = f"""
-SELECT head.* FROM {_ORDERS_OF_TASKS} CROSS JOIN LATERAL (SELECT {TASK_ROW} FROM taskmq_tasks t
+ORDERS_OF_TASKS = by_mode(
+    lambda mode: f"SELECT {_partition_with_keys('flow.queue_id', '1')} FROM {_orders_of_tasks(mode)}"
+)
+ORDER_HEADS = by_mode(
+    lambda mode: (
+        f"""
+SELECT head.* FROM {_orders_of_tasks(mode)} CROSS JOIN LATERAL (SELECT {TASK_ROW} FROM taskmq_tasks t
   WHERE t.lane=flow.flow_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT 1) head
 """
+    )
+)
 # The tasks that were claimed together with these from the same ordered partitions.
 RUN_MATES = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE run_lane IS NOT NULL
   AND run_lane = ANY(ARRAY(SELECT run_lane FROM taskmq_tasks WHERE seq = ANY(%(seqs)s::bigint[])))
 ORDER BY run_lane, s1, s2, seq FOR UPDATE OF t
 """
-_FIRST_DUE = first_entries(DELAYED_TASKS, "q.queue_id", columns(*DueTask._fields), "%(max_due)s", until=FAST_PATH_NOW)
-DUE_TASKS = of_named_queues(f"""
+
+
+def _first_due(mode: Mode) -> str:
+    due_columns = columns(*DueTask._fields)
+    return first_entries(mode, DELAYED_TASKS, "q.queue_id", due_columns, "%(max_due)s", until=FAST_PATH_NOW)
+
+
+DUE_TASKS = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT due_task.*, {_partition_with_keys("q.queue_id", _JOINING_DEPTH)}
-FROM taskmq_queues q CROSS JOIN LATERAL ({_FIRST_DUE}) due_task
-LEFT JOIN LATERAL {partition_by_code("q.queue_id", "due_task.code")} flow ON true
+FROM taskmq_queues q CROSS JOIN LATERAL ({_first_due(mode)}) due_task
+LEFT JOIN LATERAL {partition_by_code(mode, "q.queue_id", "due_task.code")} flow ON true
 WHERE {_IS_NAMED_QUEUE}
-""")
-CUSTOMERS_OF_DUE_TASKS = of_named_queues(f"""
+"""
+    )
+)
+CUSTOMERS_OF_DUE_TASKS = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT due_task.customer, {_partition_with_keys("q.queue_id", _JOINING_DEPTH)} FROM taskmq_queues q
-CROSS JOIN LATERAL (SELECT DISTINCT customer FROM ({_FIRST_DUE}) due_tasks WHERE customer IS NOT NULL) due_task
-LEFT JOIN LATERAL {partition_by_code("q.queue_id", "due_task.customer")} flow ON true
+CROSS JOIN LATERAL (SELECT DISTINCT customer FROM ({_first_due(mode)}) due_tasks WHERE customer IS NOT NULL) due_task
+LEFT JOIN LATERAL {partition_by_code(mode, "q.queue_id", "due_task.customer")} flow ON true
 WHERE {_IS_NAMED_QUEUE}
-""")
-DUE_PARTITIONS = of_named_queues(f"""
+"""
+    )
+)
+DUE_PARTITIONS = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT {_partition_with_keys("q.queue_id", _JOINING_DEPTH)}
 FROM taskmq_queues q CROSS JOIN LATERAL (SELECT * FROM taskmq_flows
   WHERE queue_id=q.queue_id AND blocked_until IS NOT NULL AND blocked_until<={FAST_PATH_NOW}
   ORDER BY blocked_until, blocked_seq LIMIT %(max_due)s) flow
 WHERE {_IS_NAMED_QUEUE}
-""")
+"""
+    )
+)
 
 # ── enqueueing ──
 
-PARTITIONS_BY_CODE = of_named_queues(f"""
+PARTITIONS_BY_CODE = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT q.queue_id, pair.value, flow.* FROM {_PAIRS_WITH_QUEUES}
-LEFT JOIN LATERAL {partition_by_code("q.queue_id", "pair.value", PARTITION_ROW)} flow ON true
-""")
-IDEMPOTENCY_KEYS = of_named_queues(f"""
+LEFT JOIN LATERAL {partition_by_code(mode, "q.queue_id", "pair.value", PARTITION_ROW)} flow ON true
+"""
+    )
+)
+IDEMPOTENCY_KEYS = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT q.queue_id, pair.value, stored_key.* FROM {_PAIRS_WITH_QUEUES}
 LEFT JOIN LATERAL (SELECT task_id, digest, expires_at FROM taskmq_keys
   WHERE queue_id=q.queue_id AND idem_key=pair.value LIMIT 1) stored_key ON true
-""")
-NEXT_SEQS = of_named_queues(f"""
+"""
+    )
+)
+NEXT_SEQS = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT nextval('taskmq_seq') FROM generate_series(1, %(count)s)
 WHERE NOT EXISTS (SELECT FROM taskmq_tasks WHERE id = ANY(%(ids)s))
   AND NOT EXISTS (SELECT FROM taskmq_history WHERE id = ANY(%(ids)s))
   AND (SELECT count(*) FROM taskmq_queues q WHERE {_IS_NAMED_QUEUE} AND max_queued IS NULL)=cardinality(%(names)s)
   AND NOT EXISTS (SELECT FROM {_PAIRS_WITH_QUEUES}
     CROSS JOIN LATERAL (SELECT FROM taskmq_keys WHERE queue_id=q.queue_id AND idem_key=pair.value LIMIT 1) stored_key)
-""")
+"""
+    )
+)
 """Draws numbers only if every message will be stored, so that they are the same as on other stores."""
 
 # ── limits. A parked list has the tasks of one handler that wait for one limit. ──
 
 # The first due lists of each handler.
-DUE_LISTS = of_named_queues(f"""
+DUE_LISTS = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT q.queue_id, parked_list.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT due_rank, limit_key, handler_id, n, owed FROM taskmq_parked WHERE handler_id=h.handler_id AND owed>0
   ORDER BY due_rank, limit_key LIMIT %(max_due_keys)s) parked_list
 WHERE {_IS_NAMED_QUEUE} AND q.limited>0
-""")
+"""
+    )
+)
 # The parked lists whose next rate token is available.
-LISTS_WITH_TOKENS = of_named_queues(f"""
+LISTS_WITH_TOKENS = _of_named_queues(
+    lambda mode: (
+        f"""
 SELECT q.queue_id, h.handler_id, parked_list.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT limit_key, terms FROM taskmq_rates WHERE handler_id=h.handler_id AND opens_at<={FAST_PATH_NOW}
   ORDER BY opens_at LIMIT %(max_lists)s) parked_list
 WHERE {_IS_NAMED_QUEUE}
-""")
+"""
+    )
+)
 
 
 def _parked_lists(number_column: str) -> str:
@@ -155,15 +225,19 @@ PARKED_TURNS = f"""
 SELECT request.position-1, turn.* FROM {_parked_lists("max_turns")} CROSS JOIN LATERAL ({_FIRST_TURNS}) turn
 """
 # For each partition among a list's first turns, its first tasks (``ParkedFront.lane_depths``), and the partition.
-PARKED_TASKS = f"""
+PARKED_TASKS = by_mode(
+    lambda mode: (
+        f"""
 SELECT request.position-1, t.*, {_partition_with_keys("flow.queue_id", _JOINING_DEPTH)}
 FROM {_parked_lists("max_turns")}
 CROSS JOIN LATERAL (SELECT lane, count(*)+request.max_turns/count(*) OVER () AS depth
   FROM ({_FIRST_TURNS}) turn GROUP BY lane) by_lane
 CROSS JOIN LATERAL (SELECT {TASK_ROW} FROM taskmq_tasks t WHERE t.lane=by_lane.lane AND {_IS_IN_LIST}
   ORDER BY s1, s2, seq LIMIT by_lane.depth) t
-LEFT JOIN LATERAL {partition_by_id("by_lane.lane")} flow ON true
+LEFT JOIN LATERAL {partition_by_id(mode, "by_lane.lane")} flow ON true
 """
+    )
+)
 # The first task of one partition in each list.
 FIRSTS_OF_LANES = f"""
 SELECT first_task.* FROM {_parked_lists("lane_id")} LEFT JOIN LATERAL (SELECT s1, seq, rtag, batch FROM taskmq_tasks

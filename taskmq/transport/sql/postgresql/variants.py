@@ -1,19 +1,17 @@
-"""Switch statements to the variants that stay fast while an old snapshot keeps dead rows.
+"""The forms of a statement, one of which stays fast while an old snapshot keeps dead rows.
 
 A backup or a long report keeps PostgreSQL from removing dead rows, over which the usual statements then step. Fragments
-of these statements therefore have a *variant* (bookmarks.py and newest_rows.py), which returns the same rows at a
-higher but constant cost. Choosing the wrong one costs only time.
+of these statements therefore have a *variant* (bookmarks.py, newest_rows.py and deleted_partitions.py), which returns
+the same rows at a higher but constant cost. Choosing the wrong one costs only time.
+
+A statement with such fragments is a function of the ``Mode``, wrapped in ``by_mode``. The connection calls it once for
+each mode (pipeline.py).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import StrEnum
-
-STAMP = "/* stamp */"
-"""Begins the assignments of an UPDATE of tasks, and sets ``tx`` if that column exists. This saves a trigger's write."""
-
-_variants: dict[str, str] = {}
-_stamps = {STAMP: "tx=txid_current(),"}
 
 
 class Mode(StrEnum):
@@ -24,24 +22,25 @@ class Mode(StrEnum):
     VARIANTS = "a snapshot is old"
 
 
-def with_variant(fragment: str, variant: str) -> str:
-    """Register the variant of a fragment, and return the fragment. Both must mean the same wherever it occurs."""
-    _variants[fragment] = variant
-    return fragment
+class _Statement(str):
+    """The ``UNSTAMPED`` text of a statement, which every connection accepts, and the function for its other forms."""
+
+    __slots__ = ("build",)
+    build: Callable[[Mode], str]
 
 
-def with_stamp(marker: str, assignment: str) -> str:
-    """Register another marker like ``STAMP``, and return it."""
-    _stamps[marker] = assignment
-    return marker
+def by_mode(build: Callable[[Mode], str]) -> str:
+    """Return a statement whose text depends on the mode. A string that is derived from the result does not."""
+    statement = _Statement(build(Mode.UNSTAMPED))
+    statement.build = build
+    return statement
 
 
 def text_in(mode: Mode, statement: str) -> str:
     """Return the text of a statement in this mode."""
-    if mode is Mode.VARIANTS:
-        for fragment in sorted(_variants, key=len, reverse=True):  # a variant may contain shorter fragments
-            statement = statement.replace(fragment, _variants[fragment])
-    if mode is not Mode.UNSTAMPED:
-        for marker, assignment in _stamps.items():
-            statement = statement.replace(marker, assignment)
-    return statement
+    return statement.build(mode) if isinstance(statement, _Statement) else statement
+
+
+def stamp(mode: Mode, value: str = "txid_current()") -> str:
+    """Return an assignment of ``tx`` with its comma, if that column exists. This saves a trigger's write."""
+    return "" if mode is Mode.UNSTAMPED else f"tx={value},"

@@ -9,6 +9,9 @@ A *timer* is a time at which a queue needs work, such as the end of a delay or l
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import NamedTuple, Self
+
 from taskmq.transport.sql.constants import COUNT_RUNNING, DUE, IMMEDIATELY, READY, RUNNING
 from taskmq.transport.sql.rows import TaskRow
 
@@ -66,15 +69,6 @@ def exists(rows: str) -> str:
     return f"(SELECT 1 FROM {rows} LIMIT 1) IS NOT NULL"
 
 
-IN_LINE = exists(f"taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}")
-"""The condition that a handler ``h`` has a ready unpartitioned task."""
-
-
-APPENDED_AFTER_OFFSET = f"""(SELECT 1 FROM taskmq_tasks d ALONG ix_taskmq_tasks_due
-  WHERE d.queue_id=q.queue_id AND state={DUE} AND due_at={IMMEDIATELY} ORDER BY due_at, seq LIMIT 1 OFFSET :offset)"""
-"""A subquery that is NULL unless the queue has more than ``:offset`` appended tasks (operations/appending.py)."""
-
-
 def has_turn(condition: str = "") -> str:
     """Return the condition that the queue has an eligible partition, for which ``condition`` also holds."""
     return exists(f"taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {condition}")
@@ -88,6 +82,44 @@ def any_due(*kinds: Kind) -> str:
     )
 
 
+class ListReads(NamedTuple):
+    """The fragments that read the start of a list. PostgreSQL has a second form of them (postgresql/bookmarks.py)."""
+
+    first_due_time: str = first(TASK)
+    first_lease_end: str = first(LEASE)
+    has_due_task: str = any_due(TASK)
+    has_ended_lease: str = any_due(LEASE)
+    has_ready_task: str = exists(f"taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}")
+    """The condition that a handler ``h`` has a ready unpartitioned task."""
+    has_turn: str = has_turn()
+    appended_after_offset: str = f"""(SELECT 1 FROM taskmq_tasks d ALONG ix_taskmq_tasks_due
+  WHERE d.queue_id=q.queue_id AND state={DUE} AND due_at={IMMEDIATELY} ORDER BY due_at, seq LIMIT 1 OFFSET :offset)"""
+    """A subquery that is NULL unless the queue has more than ``:offset`` appended tasks (operations/appending.py)."""
+    of_named_queues: Callable[[str], str] = lambda query: query
+    """Wraps a query that reads only the queues ``@names``."""
+
+    @property
+    def first_timers(self) -> tuple[str, str, str]:
+        """The subqueries for the first due time, the first end of a lease and the first end of a block."""
+        return self.first_due_time, self.first_lease_end, first(BLOCK)
+
+
+USUAL_READS = ListReads()
+
+
+class ListQuery(str):
+    """A portable query that is built from ``ListReads``. A string that is derived from it has only the usual form."""
+
+    __slots__ = ("build",)
+    build: Callable[[ListReads], str]
+
+    def __new__(cls, build: Callable[[ListReads], str]) -> Self:
+        """Return the usual text, which keeps ``build`` for the dialect."""
+        query = super().__new__(cls, build(USUAL_READS))
+        query.build = build
+        return query
+
+
 def count_expression(*kinds: int, tables: tuple[str, ...] = ("taskmq_counts",)) -> str:
     """Return an expression for the queue's number of tasks of these kinds. ``tables`` are the count tables."""
     kind_list = ", ".join(map(str, kinds))
@@ -99,43 +131,47 @@ def count_expression(*kinds: int, tables: tuple[str, ...] = ("taskmq_counts",)) 
     return sums[0] if len(sums) == 1 else f"({'+'.join(sums)})"
 
 
-def claimable(counts: tuple[str, ...], *, without: bool = False) -> str:
+def claimable(counts: tuple[str, ...], reads: ListReads = USUAL_READS, *, without: bool = False) -> str:
     """Return a query that yields a row if these queues have something to claim. ``counts`` are the count tables.
 
     With ``without``, the handlers whose ids are in ``#without`` are ignored.
     """
     # A queue qualifies if it is not paused and is below ``max_running``, and either a timer is due, or its rate allows
     # a start and it has a ready unpartitioned task, an eligible partition or a parked task that is owed a slot.
-    line, partition = ("AND NOT h.handler_id IN #without", "AND NOT hhandler IN #without") if without else ("", "")
-    return f"""
+    is_included = "AND NOT h.handler_id IN #without" if without else ""
+    query = f"""
 SELECT 1 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
   AND paused=0 AND (max_running IS NULL OR {count_expression(COUNT_RUNNING, tables=counts)}<max_running)
   AND ((open_at IS NULL OR open_at<=:now) AND (
-      {exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id {line} AND {IN_LINE}")}
-      OR {has_turn(partition)}
+      {exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id {is_included} AND {reads.has_ready_task}")}
+      OR {has_turn("AND NOT hhandler IN #without") if without else reads.has_turn}
       OR EXISTS (SELECT 1 FROM taskmq_handlers h CROSS JOIN taskmq_parked p
         WHERE p.handler_id=h.handler_id AND owed>0 AND h.queue_id=q.queue_id))
-    OR {any_due(TASK, LEASE, BLOCK)})
+    OR {reads.has_due_task} OR {reads.has_ended_lease} OR {any_due(BLOCK)})
 LIMIT 1
 """
+    return query if without else reads.of_named_queues(query)
 
 
 JOIN_HANDLERS = "JOIN taskmq_handlers h LOOKUP h.queue_id=q.queue_id"
 """Joins the handlers of each queue ``q``."""
-START_COUNT = "SELECT sum(served) FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names"
 UNFINISHED = f"SELECT 1 FROM taskmq_tasks t WHERE t.id=:id AND {in_namespace('t')}"
 
 
-def next_due(least: str) -> str:
+def next_due(least: str) -> ListQuery:
     """Return a query for when these queues' next timer is due or a rate next allows a start, or NEVER.
 
     ``least`` is the engine's function for the smallest of several values.
     """
-    times = [f"coalesce({first(kind)}, {NEVER})" for kind in (TASK, LEASE, BLOCK)]
-    return f"""
-SELECT coalesce(min({least}({", ".join(times)}, CASE WHEN open_at>:now THEN open_at ELSE {NEVER} END)), {NEVER})
+
+    def build(reads: ListReads) -> str:
+        times = ", ".join(f"coalesce({timer}, {NEVER})" for timer in reads.first_timers)
+        return reads.of_named_queues(f"""
+SELECT coalesce(min({least}({times}, CASE WHEN open_at>:now THEN open_at ELSE {NEVER} END)), {NEVER})
 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
-"""
+""")
+
+    return ListQuery(build)
 
 
 WRITE_BODY = "UPDATE taskmq_tasks SET body=:body WHERE seq=:seq"

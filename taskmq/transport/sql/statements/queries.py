@@ -11,7 +11,7 @@ from taskmq.transport.protocols.server_store import Keyed
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.rows import Row
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import IN_LINE, JOIN_HANDLERS, TASK, any_due
+from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, ListQuery
 from taskmq.transport.sql.statements.listing import Listings
 from taskmq.transport.sql.statements.search import BY_ID, HISTORY, TASKS, as_rows, find
 
@@ -34,10 +34,14 @@ _LISTED = {
 
 
 QUEUE_NAMES = "SELECT name FROM taskmq_queues WHERE namespace=:namespace ORDER BY name"
-QUEUES_WITH = f"""
+QUEUES_WITH = ListQuery(
+    lambda reads: (
+        f"""
 SELECT q.name FROM taskmq_queues q {JOIN_HANDLERS}
-WHERE q.namespace=:namespace AND h.name=:handler AND ({IN_LINE} OR {any_due(TASK)})
+WHERE q.namespace=:namespace AND h.name=:handler AND ({reads.has_ready_task} OR {reads.has_due_task})
 """
+    )
+)
 KEYED = """
 SELECT idem_key, task_id, digest FROM taskmq_keys k JOIN taskmq_queues q USING (queue_id)
 WHERE q.namespace=:namespace AND q.name=:queue AND idem_key IN @keys AND (expires_at IS NULL OR expires_at>:now)

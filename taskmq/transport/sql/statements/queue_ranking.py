@@ -38,12 +38,10 @@ from taskmq.transport.sql.rows import QueueRanking
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import (
     ANY_EXPIRY,
-    BLOCK,
     JOIN_HANDLERS,
-    LEASE,
     NEVER,
-    TASK,
-    first,
+    ListQuery,
+    ListReads,
     first_expiry,
 )
 from taskmq.transport.sql.statements.skip_scan import SKIP_SCANS, between, skip_scan
@@ -205,10 +203,10 @@ def heads_query(dialect: Dialect, lines: str) -> str:
 
 def ranking_query(dialect: Dialect, lines: str, *, first_only: bool) -> str:
     """Return a query for the ``RankingRow`` values of ``lines`` (handlers ``n``, queues ``x``) and of ``:queues``."""
-    earliest_timer = (
-        f"{dialect.least}({', '.join(f'coalesce({first(kind)}, {NEVER})' for kind in (TASK, LEASE, BLOCK))})"
-    )
-    return f"""{_with_heads(dialect, lines)}
+
+    def build(reads: ListReads) -> str:
+        earliest_timer = f"{dialect.least}({', '.join(f'coalesce({timer}, {NEVER})' for timer in reads.first_timers)})"
+        return f"""{_with_heads(dialect, lines)}
 SELECT * FROM (SELECT name,
     CASE WHEN {_HAS_PARKED_TASKS} OR set_aside IS NOT NULL THEN 0 ELSE {earliest_timer} END AS moment,
     coalesce({first_expiry(partial=dialect.supports_skip_scan)}, {NEVER}) AS expiry,
@@ -216,6 +214,8 @@ SELECT * FROM (SELECT name,
   FROM rare {_JOIN_QUEUE} {_COMPUTE_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
 UNION ALL {_FIRST if first_only else _ALL}
 """
+
+    return ListQuery(build)
 
 
 def build_ranking(first: Iterable[QueueRank], timer_rows: Sequence[RankingRow], maximum: int) -> QueueRanking:
