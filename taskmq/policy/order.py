@@ -32,6 +32,20 @@ def sort_key(aging_us: int, priority: int, available_at: int, seq: int) -> tuple
     return (MAX_PRIORITY - priority, 0, seq)
 
 
+ServingKey = tuple[int, int, int, str]
+
+
+def serving_key(head: Key, tag: int, code: str, ages: bool, takes_turns: bool) -> ServingKey:
+    """Return a partition's position in the serving order of its queue, in which the smallest key goes first.
+
+    A strict queue serves by the head's priority and then by tag. A queue that ``ages`` serves by tag if its partitions
+    take turns, and otherwise in the order of their heads.
+    """
+    if not ages:
+        return (head[0], tag, 0, code)
+    return (MAX_PRIORITY, tag, 0, code) if takes_turns else (head[0], head[1], head[2], code)
+
+
 def band_of(key: Key) -> int:
     """Return the priority with which a task competes for turns and for a budget: its own, or 0 in an aging queue."""
     return 0 if is_aging(key[0]) else MAX_PRIORITY - key[0]

@@ -15,26 +15,25 @@ from taskmq.policy.order import SEQ
 from taskmq.queue import Limit
 from taskmq.transport.common.limit_encoding import join
 from taskmq.transport.sql.constants import PARKED
-from taskmq.transport.sql.rows import (
+from taskmq.transport.sql.rows.columns import column_list
+from taskmq.transport.sql.rows.limits import (
     DueList,
-    Entry,
     FirstOfLane,
-    InsertTarget,
     LimitRow,
-    Loan,
     ParkedFront,
     ParkedLane,
     ParkedList,
     ParkedRow,
     ParkedTurn,
     RateRow,
-    ReadyPrefix,
-    TaskRow,
     at_first_keys,
 )
+from taskmq.transport.sql.rows.partitions import ReadyPrefix
+from taskmq.transport.sql.rows.queues import InsertTarget
+from taskmq.transport.sql.rows.tasks import Entry, Loan, TaskRow
 from taskmq.transport.sql.session import Expected
 from taskmq.transport.sql.statements.dialect import Dialect
-from taskmq.transport.sql.statements.fragments import TASK_ROW
+from taskmq.transport.sql.statements.fragments import PARKED_ROW, RATE_ROW, TASK_ROW
 
 LIMIT_RULES = "SELECT rules FROM taskmq_limit_settings WHERE namespace=:namespace"
 FREE_KEYS = "DELETE FROM taskmq_keys WHERE queue_id=:queue AND idem_key=:key AND task_id=:task"
@@ -54,9 +53,8 @@ DELETE_LIMITS = tuple(
 INSERT_LIMIT = """
 INSERT INTO taskmq_limits(namespace, limit_key, running, line) VALUES (:namespace, :key, :running, :line)
 """
-INSERT_PARKED = """
-INSERT INTO taskmq_parked(namespace, limit_key, handler_id, n, parked, owed, v, j, due_rank)
-VALUES (:namespace, :limit_key, :handler_id, :n, :parked, :owed, :v, :j, :due_rank)
+INSERT_PARKED = f"""
+INSERT INTO taskmq_parked(namespace, {PARKED_ROW}) VALUES (:namespace, {column_list(ParkedRow._fields, ":")})
 """
 DUE_LISTS = """
 SELECT due_rank, limit_key, handler_id, n, owed FROM taskmq_parked WHERE handler_id=:handler AND owed>0 AND due_rank>=0
@@ -73,15 +71,11 @@ FIRST_TURN_OF_LANE = f"""
 SELECT s1, seq, rtag, batch FROM taskmq_tasks WHERE lane=:lane AND {_OF_LIST} ORDER BY s1, s2, seq LIMIT 1
 """
 
-LOAD_RATES = """
-SELECT limit_key, n, moment, handler_id, terms, opens_at FROM taskmq_rates
-WHERE namespace=:namespace AND limit_key IN @keys
-"""
+LOAD_RATES = f"SELECT {RATE_ROW} FROM taskmq_rates WHERE namespace=:namespace AND limit_key IN @keys"
 DELETE_RATES = "DELETE FROM taskmq_rates WHERE namespace=:namespace AND limit_key=:key"
-INSERT_RATE = """
-INSERT INTO taskmq_rates(namespace, limit_key, n, moment, handler_id, terms, opens_at)
-VALUES (:namespace, :limit_key, :n, :moment, :handler_id, :terms, :opens_at)
-"""
+INSERT_RATE = (
+    f"INSERT INTO taskmq_rates(namespace, {RATE_ROW}) VALUES (:namespace, {column_list(RateRow._fields, ':')})"
+)
 ENDED_TIMERS = """
 SELECT opens_at, limit_key FROM taskmq_rates WHERE handler_id=:handler AND opens_at<=:now ORDER BY opens_at LIMIT :limit
 """

@@ -14,9 +14,7 @@ from taskmq.transport.base import (
     Wait,
 )
 from taskmq.transport.sql.fast_session import Notice
-from taskmq.transport.sql.rows import (
-    QueueRanking,
-)
+from taskmq.transport.sql.rows.queues import QueueRanking
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import Queries
 

@@ -11,18 +11,8 @@ from typing import Protocol, TypeVar
 
 from taskmq.message import Message
 from taskmq.transport.base import Renewal, Renewed, Reserve
-from taskmq.transport.sql.rows import (
-    Assignment,
-    CallKey,
-    ClaimedTask,
-    CountRow,
-    DeltaRow,
-    NewTask,
-    PlainClaim,
-    PlainSuccess,
-    QueueRow,
-    StageCount,
-)
+from taskmq.transport.sql.rows.queues import CallKey, CountRow, DeltaRow, QueueRow
+from taskmq.transport.sql.rows.tasks import Assignment, ClaimedTask, NewTask, PlainClaim, PlainSuccess, StageCount
 
 T = TypeVar("T")
 Promise = Callable[[], T]

@@ -39,7 +39,7 @@ from taskmq.transport.sql.operations.shared_calls import SharedCalls
 from taskmq.transport.sql.operations.stats import read_stats
 from taskmq.transport.sql.operations.transfer import SqlTransfer
 from taskmq.transport.sql.operations.workers import SqlWorkers
-from taskmq.transport.sql.rows import stored_limit
+from taskmq.transport.sql.rows.tasks import stored_limit
 
 T = TypeVar("T")
 _decode_tags = msgspec.json.Decoder(list[str]).decode

@@ -63,7 +63,7 @@ from taskmq.transport.sql.operations.queue_state import QueueState, locked_queue
 from taskmq.transport.sql.operations.reserve import divide_claim, reserve
 from taskmq.transport.sql.operations.settle import SettleBatch
 from taskmq.transport.sql.operations.workflows import count_again, promote_opened
-from taskmq.transport.sql.rows import DeadLetter, Position, Renewal, TaskRow, TaskUpdate
+from taskmq.transport.sql.rows.tasks import DeadLetter, Position, Renewal, TaskRow, TaskUpdate
 from taskmq.transport.sql.session import Session
 
 LOST = Refusal("lost")

@@ -1,11 +1,11 @@
 """The statements of one transaction whose SQL or round trips differ between engines.
 
 The operations (operations/publish.py, operations/reserve.py, operations/settle.py, operations/leases.py) are written
-once against ``Session``. Statements take and return simple values and the records in rows.py. Each engine chooses its
+once against ``Session``. Statements take and return simple values and the records in rows/. Each engine chooses its
 own SQL and number of round trips. Portable SQL is not declared here: an operation keeps it in its own module, and runs
 it with ``query`` or ``execute``. Every read that a decision depends on happens under the lock from ``lock_queues``.
 
-``rows.py`` defines the terms *lane*, *head*, *run*, *plain*, *parked* and *serving order*.
+``rows/`` defines the terms *lane*, *head*, *run*, *plain*, *parked* and *serving order*.
 
 To prevent deadlocks, locks are always taken in this order: quotas, schedules, ``guard_names``, queues by id,
 ``load_limits``, everything else. A queue's tasks, partitions and counts change only under its lock. The exceptions
@@ -22,28 +22,26 @@ from taskmq.policy.order import Key
 from taskmq.queue import Limit
 from taskmq.transport.base import Settlement
 from taskmq.transport.sql.fast_session import CallStatements, FastStatements, Promise, UnlockedStatements
-from taskmq.transport.sql.rows import (
-    ClaimedTask,
-    CountRow,
-    DeltaRow,
+from taskmq.transport.sql.rows.limits import (
     DueList,
-    DueTask,
-    Ending,
-    Entry,
     FirstOfLane,
-    InsertTarget,
-    KeyRow,
     LimitRow,
-    Loan,
-    NewTask,
     ParkedFront,
     ParkedLane,
     ParkedList,
     ParkedRow,
-    PartitionRow,
-    QueueRow,
     RateRow,
-    ReadyPrefix,
+)
+from taskmq.transport.sql.rows.partitions import PartitionRow, ReadyPrefix
+from taskmq.transport.sql.rows.queues import CountRow, DeltaRow, InsertTarget, QueueRow
+from taskmq.transport.sql.rows.tasks import (
+    ClaimedTask,
+    DueTask,
+    Ending,
+    Entry,
+    KeyRow,
+    Loan,
+    NewTask,
     Renewal,
     Success,
     TaskRow,

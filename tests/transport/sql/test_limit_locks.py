@@ -11,7 +11,7 @@ import pytest
 
 from taskmq import Limit
 from taskmq.testing.conformance.kit import Kit
-from taskmq.transport.sql.rows import LimitRow
+from taskmq.transport.sql.rows.limits import LimitRow
 from tests.sizes import extended
 from tests.stores import STORES
 

@@ -24,7 +24,8 @@ from taskmq.transport.sql.mysql.dialect import numbers
 from taskmq.transport.sql.mysql.packet import Sent
 from taskmq.transport.sql.networked.read_ahead import ReadAhead, Row
 from taskmq.transport.sql.operations.queue_state import known_handlers
-from taskmq.transport.sql.rows import DueTask, QueueRow
+from taskmq.transport.sql.rows.queues import QueueRow
+from taskmq.transport.sql.rows.tasks import DueTask
 
 SPARE_PARTITIONS = 2
 """How many more partitions are read than a claim and its settlements can use, to allow for due tasks."""

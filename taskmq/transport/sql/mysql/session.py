@@ -39,31 +39,22 @@ from taskmq.transport.sql.networked.session import NetworkedSession, Statements
 from taskmq.transport.sql.operations.checkpoint_values import read_values
 from taskmq.transport.sql.operations.publish import handler_of, new_task
 from taskmq.transport.sql.operations.queue_state import known_handlers, limited_ids
-from taskmq.transport.sql.rows import (
+from taskmq.transport.sql.rows.limits import DueList, LimitRow, ParkedFront, ParkedList, ParkedRow
+from taskmq.transport.sql.rows.partitions import PartitionRow, partition_changes
+from taskmq.transport.sql.rows.queues import CallKey, CountRow, DeltaRow, InsertTarget, QueueRow
+from taskmq.transport.sql.rows.tasks import (
     RARELY_SET,
     Assignment,
-    CallKey,
     ClaimedTask,
-    CountRow,
-    DeltaRow,
-    DueList,
     Ending,
     Entry,
-    InsertTarget,
     KeyRow,
-    LimitRow,
     NewTask,
-    ParkedFront,
-    ParkedList,
-    ParkedRow,
-    PartitionRow,
     Position,
-    QueueRow,
     Renewal,
     Success,
     TaskRow,
     TaskUpdate,
-    partition_changes,
 )
 from taskmq.transport.sql.session import OwnTransactions, Session
 from taskmq.transport.sql.statements.dialect import Dialect

@@ -27,7 +27,8 @@ from taskmq.transport.sql.mysql.settings import MODE, Settings
 from taskmq.transport.sql.networked.identity import DatabaseIdentity, OtherDatabase
 from taskmq.transport.sql.networked.session import LONG_SLOTS
 from taskmq.transport.sql.networked.user_connection import RecentConnections
-from taskmq.transport.sql.rows import CountRow, DeltaRow, KeyRow, NewTask
+from taskmq.transport.sql.rows.queues import CountRow, DeltaRow
+from taskmq.transport.sql.rows.tasks import KeyRow, NewTask
 from taskmq.transport.sql.session import InsertAll, OwnTransactions, Session
 
 IDENTITY = "CONCAT_WS(' ', @@hostname, @@port, @@datadir, @@server_id)"

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Protocol
 
-from taskmq.transport.sql.rows import QueueRow
+from taskmq.transport.sql.rows.queues import QueueRow
 
 SYNC_INTERVAL = 5.0
 """Seconds between readings of the server's clock. A change of that clock is noticed within this time."""

@@ -37,7 +37,7 @@ from taskmq.transport.sql.networked.pool import Closable, Pool
 from taskmq.transport.sql.networked.shortlist import ShortlistRanker
 from taskmq.transport.sql.networked.timeouts import IDLE_BEFORE_PING, LONG_TIMEOUT_FACTOR, PING_TIMEOUT
 from taskmq.transport.sql.networked.wakeup import HAS_WORK, Waiters
-from taskmq.transport.sql.rows import QueueRanking
+from taskmq.transport.sql.rows.queues import QueueRanking
 from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.dialect import Dialect

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from taskmq.errors import OutcomeUnknown
-from taskmq.transport.sql.rows import ClaimedTask
+from taskmq.transport.sql.rows.tasks import ClaimedTask
 
 MAX_LOCKED_BYTES, SMALL_BODY_BYTES = 256 * 1024, 512
 """The size of the bodies that a claim returns while it holds locks, and the size of a body that it always returns."""

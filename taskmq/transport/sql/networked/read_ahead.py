@@ -14,17 +14,9 @@ import msgspec
 
 from taskmq.policy.order import SEQ, Key, is_aging
 from taskmq.transport.sql.constants import PARKED, READY, RUNNING
-from taskmq.transport.sql.rows import (
-    DueTask,
-    FirstOfLane,
-    ParkedFront,
-    ParkedLane,
-    ParkedList,
-    PartitionRow,
-    ReadyPrefix,
-    TaskRow,
-    TaskUpdate,
-)
+from taskmq.transport.sql.rows.limits import FirstOfLane, ParkedFront, ParkedLane, ParkedList
+from taskmq.transport.sql.rows.partitions import PartitionRow, ReadyPrefix
+from taskmq.transport.sql.rows.tasks import DueTask, TaskRow, TaskUpdate
 
 Row = tuple[Any, ...]
 _KEYS = msgspec.json.Decoder(list[tuple[int, int, int, int, str | None, int | None]])
@@ -89,7 +81,7 @@ class ReadAhead:
     def add_due_task(self, queue_id: int, task: DueTask) -> None:
         """Store the next of a queue's due tasks."""
         self.due.setdefault(queue_id, []).append(task)
-        self.sort_keys[task.seq] = (task.s1, task.s2, task.seq, task.handler_id)
+        self.sort_keys[task.seq] = (task.sort_rank, task.sort_tiebreak, task.seq, task.handler_id)
         if task.limit_key is not None:
             self.limits[task.seq] = (task.limit_key, task.limit_n)
 
@@ -149,8 +141,8 @@ class ReadAhead:
                 self.clear()
                 return
             # In an aging queue, the first part of the sort key moves with ``available_at``.
-            s1 = task.s1 + (update.available_at - task.available_at if is_aging(task.s1) else 0)
-            self.enter(task.seq, task.lane, update.state, (s1, task.s2, task.seq, task.handler_id))
+            rank = task.sort_rank + (update.available_at - task.available_at if is_aging(task.sort_rank) else 0)
+            self.enter(task.seq, task.lane, update.state, (rank, task.sort_tiebreak, task.seq, task.handler_id))
 
     def remove(self, seqs: Iterable[int]) -> None:
         """Record that tasks have been deleted. Only running tasks can be followed."""

@@ -18,17 +18,10 @@ from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.networked.clock import DeferredResult, ServerTime
 from taskmq.transport.sql.networked.limit_locks import LimitLocks
 from taskmq.transport.sql.networked.read_ahead import ReadAhead, Row
-from taskmq.transport.sql.rows import (
-    DueTask,
-    LimitRow,
-    Loan,
-    ParkedRow,
-    PartitionRow,
-    QueueRow,
-    RateRow,
-    ReadyPrefix,
-    TaskRow,
-)
+from taskmq.transport.sql.rows.limits import LimitRow, ParkedRow, RateRow
+from taskmq.transport.sql.rows.partitions import PartitionRow, ReadyPrefix
+from taskmq.transport.sql.rows.queues import QueueRow, written_queue_values
+from taskmq.transport.sql.rows.tasks import DueTask, Loan, TaskRow
 from taskmq.transport.sql.session import CallerTransaction, Expected
 from taskmq.transport.sql.statements.fragments import NEVER
 
@@ -160,7 +153,7 @@ class NetworkedSession(ServerTime, LimitLocks, BaseSession):
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
         for row in rows:
-            self._defer(self.statements.WRITE_QUEUE, row.written_values())
+            self._defer(self.statements.WRITE_QUEUE, written_queue_values(row))
 
     def partitions_due(self, queue_id: int, now: int, limit: int) -> list[PartitionRow]:
         return self._partitions(self.statements.PARTITIONS_DUE, (queue_id, now, limit))

@@ -24,7 +24,7 @@ from taskmq.transport.protocols.backlogs import (
 )
 from taskmq.transport.sql.constants import DUE, PARKED, READY, RUNNING, STOPPED
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.rows import stored_limit
+from taskmq.transport.sql.rows.tasks import stored_limit
 from taskmq.transport.sql.statements.fragments import NEVER
 from taskmq.transport.sql.statements.queries import Queries
 

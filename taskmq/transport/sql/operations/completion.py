@@ -19,7 +19,7 @@ from taskmq.outcome import Ack
 from taskmq.policy.checkpoints import COMPLETED
 from taskmq.transport.sql.constants import COMPLETING, RUNNING
 from taskmq.transport.sql.operations.checkpoint_values import add_value, read_values
-from taskmq.transport.sql.rows import TaskRow
+from taskmq.transport.sql.rows.tasks import TaskRow
 from taskmq.transport.sql.session import Session
 
 MARK_COMPLETING = f"UPDATE taskmq_tasks SET started_at=coalesce(started_at, :now), started={COMPLETING} WHERE seq=:seq"

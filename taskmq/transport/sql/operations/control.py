@@ -25,9 +25,14 @@ from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
 from taskmq.transport.sql.operations.retention import DELETE_RECORDS, delete_records
 from taskmq.transport.sql.operations.workflows import count_again
-from taskmq.transport.sql.rows import DeadLetter, KeyRow, PartitionRow, Position, QueueRow, TaskRow, declared_by
+from taskmq.transport.sql.rows.columns import HISTORY_COLUMNS, column_list, columns_of
+from taskmq.transport.sql.rows.partitions import PartitionRow
+from taskmq.transport.sql.rows.queues import QueueRow
+from taskmq.transport.sql.rows.tasks import DeadLetter, KeyRow, Position, TaskRow, declared_by
 from taskmq.transport.sql.session import Session
-from taskmq.transport.sql.statements.fragments import in_namespace
+from taskmq.transport.sql.statements.fragments import (
+    in_namespace,
+)
 
 REQUEST_CANCEL = "UPDATE taskmq_tasks SET cancel_requested=1 WHERE seq=:seq"
 DEAD_QUEUES = f"""
@@ -35,18 +40,23 @@ SELECT DISTINCT q.name FROM taskmq_history h JOIN taskmq_queues q USING (queue_i
 WHERE h.id IN @ids AND h.state={FAILED} AND {in_namespace("h")}
 """
 DEAD_LETTER = f"""
-SELECT seq, available_at, q.name, h.queue_id, code, pweight, pmax, priority, handler_id, handler, version,
-  limit_key, limit_n, idem_key, key_mode, digest, state, replays, customer, prate
+SELECT {column_list(columns_of(DeadLetter), queue="q.name", queue_id="h.queue_id")}
 FROM taskmq_history h JOIN taskmq_queues q USING (queue_id) WHERE h.id=:id AND h.state<>{SUCCEEDED}
   AND {in_namespace("h")}
 """
-REVIVE = """
-INSERT INTO taskmq_tasks(seq, id, queue_id, state, lane, priority, aging_us, available_at, code, pweight, pmax, epoch,
-  max_attempts, replays, created_at, retention, handler, handler_id, version, limit_key, limit_n, idem_key, key_mode,
-  digest, tags, attempt_log, body, customer, prate)
-SELECT :seq, id, :queue, :state, :lane, priority, :aging, :available_at, code, pweight, pmax, epoch, max_attempts,
-  replays+1, created_at, retention, handler, :handler, version, limit_key, limit_n, idem_key, key_mode, digest,
-  tags, attempt_log, body, customer, prate FROM taskmq_history WHERE id=:id
+_REVIVED_COLUMNS = (*(name for name in HISTORY_COLUMNS if name not in ("progress", "worker")), "attempt_log")
+_REVIVED_VALUES = column_list(
+    _REVIVED_COLUMNS,
+    seq=":seq",
+    queue_id=":queue",
+    aging_us=":aging",
+    available_at=":available_at",
+    replays="replays+1",
+    handler_id=":handler",
+)
+REVIVE = f"""
+INSERT INTO taskmq_tasks(state, lane, {column_list(_REVIVED_COLUMNS)})
+SELECT :state, :lane, {_REVIVED_VALUES} FROM taskmq_history WHERE id=:id
 """
 HELD_PARTITIONS = f"""
 SELECT held_by, q.name, f.code FROM taskmq_history h JOIN taskmq_flows f ON f.queue_id=h.queue_id AND f.code=h.code

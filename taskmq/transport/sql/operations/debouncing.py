@@ -15,7 +15,7 @@ from taskmq.transport.sql.operations.idempotency import At
 from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.removal import remove_from_queue
-from taskmq.transport.sql.rows import Ending, KeyRow, TaskRow
+from taskmq.transport.sql.rows.tasks import Ending, KeyRow, TaskRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import WRITE_BODY
 from taskmq.transport.sql.statements.queries import tasks_by_id

@@ -18,7 +18,7 @@ from taskmq.transport.base import Reserve
 from taskmq.transport.sql.constants import READY
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.ready_lists import ReadyLists
-from taskmq.transport.sql.rows import PartitionRow
+from taskmq.transport.sql.rows.partitions import PartitionRow
 
 
 def own_lists(gates: Mapping[str, SqlGate]) -> IsOwn:

@@ -9,7 +9,7 @@ from taskmq.message import Message
 from taskmq.transport.base import Receipt
 from taskmq.transport.common.debouncing import claim_releases, key_expiry
 from taskmq.transport.common.idempotency import refusal
-from taskmq.transport.sql.rows import KeyRow
+from taskmq.transport.sql.rows.tasks import KeyRow
 
 At = tuple[int, str]
 """Identifies an idempotency key: (queue_id, key)."""

@@ -22,7 +22,7 @@ from taskmq.policy.limits import list_limit
 from taskmq.policy.parked_lists import LineState, ListId, ParkedList
 from taskmq.queue import Limit, Rate
 from taskmq.transport.common.limit_encoding import part, short_terms, terms, with_terms
-from taskmq.transport.sql.rows import LimitRow, ParkedRow, RateRow
+from taskmq.transport.sql.rows.limits import LimitRow, ParkedRow, RateRow
 
 TIMER_TERMS = terms(Limit("timer", rate=Rate(count=1, per=0.001, burst=1)))
 """The terms in the timer row of a list whose limit has none. Older workers parse them but find no such list."""
@@ -81,7 +81,7 @@ def add_lists(line: KeyLine, parked_rows: Sequence[ParkedRow], rate_rows: Sequen
         )
         if waiter := line.state.waiters.get(list_id.name):
             list_id = list_id._replace(queue=waiter.queue)
-        line.add_stored_list(ParkedList(list_id, row.parked, row.owed > 0, row.v, row.due_rank or UNRANKED))
+        line.add_stored_list(ParkedList(list_id, row.parked, row.owed > 0, row.last_tag, row.due_rank or UNRANKED))
     line.prune()
 
 

@@ -46,7 +46,8 @@ from taskmq.transport.sql.operations.idempotency import check_batch, holders_of,
 from taskmq.transport.sql.operations.queue_state import QueueState, known_handlers, locked_queues
 from taskmq.transport.sql.operations.quotas import Quota
 from taskmq.transport.sql.operations.reservations import check_queue_room
-from taskmq.transport.sql.rows import CountRow, InsertTarget, NewTask, Position, QueueRow
+from taskmq.transport.sql.rows.queues import CountRow, InsertTarget, QueueRow
+from taskmq.transport.sql.rows.tasks import NewTask, Position
 from taskmq.transport.sql.session import Expected, Session
 
 REJECTIONS = (IdempotencyConflict, QueueFull)
@@ -110,8 +111,8 @@ def accepts_without_lock(row: QueueRow, now: int) -> bool:
     """
     return (
         row.max_queued is None
-        # ``flows`` counts the partitions, and ``ulive`` means that the unpartitioned tasks are in the serving order.
-        and (row.flows == 0 or bool(row.ulive))
+        # ``flows`` counts the partitions.
+        and (row.flows == 0 or bool(row.unpartitioned_live))
         and (row.due_at is None or row.due_at > now)
         and (row.unblock_at is None or row.unblock_at > now)
     )

@@ -36,7 +36,8 @@ from taskmq.transport.sql.operations.idempotency import (
 from taskmq.transport.sql.operations.publish import REJECTIONS, add_unlocked, handler_of, unlocked_rows
 from taskmq.transport.sql.operations.queue_state import known_handlers
 from taskmq.transport.sql.operations.reservations import reserve_room
-from taskmq.transport.sql.rows import KeyRow, QueueRow
+from taskmq.transport.sql.rows.queues import QueueRow
+from taskmq.transport.sql.rows.tasks import KeyRow
 from taskmq.transport.sql.session import CallerTransaction, Expected, Session
 
 

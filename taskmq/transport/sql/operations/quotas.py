@@ -24,7 +24,7 @@ from taskmq.policy.quota import STARTS, SUBMITS, Allowance
 from taskmq.queue import Rate
 from taskmq.transport.protocols.server_store import QuotaReached
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING
-from taskmq.transport.sql.rows import QuotaRow
+from taskmq.transport.sql.rows.queues import QuotaRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS
 from taskmq.transport.sql.statements.queries import Queries

@@ -6,7 +6,7 @@ from itertools import islice
 
 from taskmq.policy.order import Key
 from taskmq.transport.sql.constants import KEYS_PER_READ
-from taskmq.transport.sql.rows import PartitionRow, ReadyPrefix
+from taskmq.transport.sql.rows.partitions import PartitionRow, ReadyPrefix
 from taskmq.transport.sql.session import Session
 
 MAX_KEYS_PER_READ = 4096

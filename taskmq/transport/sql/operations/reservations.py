@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 
 from taskmq.transport.protocols.queue_config import check_room
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_SCHEDULED
-from taskmq.transport.sql.rows import DeltaRow, QueueRow
+from taskmq.transport.sql.rows.queues import DeltaRow, QueueRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import count_expression
 

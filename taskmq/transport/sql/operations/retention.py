@@ -9,7 +9,8 @@ from typing import Any
 
 from taskmq.transport.protocols.aborted import HOLD_RECHECK_DELAY
 from taskmq.transport.sql.constants import COUNT_DEAD, FAILED, KEY_WITH_TTL
-from taskmq.transport.sql.rows import CountRow, Record
+from taskmq.transport.sql.rows.queues import CountRow
+from taskmq.transport.sql.rows.tasks import Record
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import in_namespace
 

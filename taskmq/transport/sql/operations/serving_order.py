@@ -7,7 +7,8 @@ separate index sorts them by tag.
 from __future__ import annotations
 
 from taskmq.transport.sql.constants import ELIGIBLE_IN_AGING
-from taskmq.transport.sql.rows import PartitionRow, QueueRow
+from taskmq.transport.sql.rows.partitions import PartitionRow
+from taskmq.transport.sql.rows.queues import QueueRow
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import PARTITION_ROW
 

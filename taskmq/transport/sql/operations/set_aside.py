@@ -13,7 +13,8 @@ from taskmq.transport.base import Reserve
 from taskmq.transport.sql.constants import COUNT_RETRYING, DUE
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.removal import remove_from_queue
-from taskmq.transport.sql.rows import PartitionRow, TaskRow, json_or_null
+from taskmq.transport.sql.rows.partitions import PartitionRow, json_or_null
+from taskmq.transport.sql.rows.tasks import TaskRow
 
 DELAY_TASKS = f"UPDATE taskmq_tasks SET state={DUE}, due_at=:until, retry_at=:until WHERE seq IN #seqs"
 DELAYED_SEQS = f"""

@@ -36,7 +36,7 @@ from taskmq.transport.connections.reconnect import LockTimeout, ServerUnreachabl
 from taskmq.transport.sql.engine import Engine, Writer
 from taskmq.transport.sql.fast_session import CallStatements, Promise
 from taskmq.transport.sql.operations.reserve import Followers, Share, delivery, read_next_due
-from taskmq.transport.sql.rows import CallKey
+from taskmq.transport.sql.rows.queues import CallKey
 from taskmq.transport.sql.schema.calls import TABLE
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import Queries

@@ -14,7 +14,8 @@ from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.postgresql.statements import records, skips_no_row
 from taskmq.transport.sql.postgresql.variants import by_mode, stamp
-from taskmq.transport.sql.rows import Assignment, CallKey, ClaimedTask
+from taskmq.transport.sql.rows.queues import CallKey
+from taskmq.transport.sql.rows.tasks import Assignment, ClaimedTask
 
 TRY_GROUP_LOCK = "SELECT pg_try_advisory_xact_lock(%s)"
 AWAIT_RESPONSE = "SELECT taskmq_await_response(%s, %s, %s)"

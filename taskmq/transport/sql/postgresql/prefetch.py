@@ -6,7 +6,7 @@ affect only speed: the session reads any row that is missing when it is needed.
 
 ``PgSession.lock_queues`` calls ``ask_with_lock`` and ``fill`` for the first round trip, and ``limit_keys``,
 ``ask_for_parked`` and ``fill_parked`` for the second. The queries are in prefetch_statements.py.
-rows.py defines the terms *lane*, *run*, *parked* and *turn*.
+rows/ defines the terms *lane*, *run*, *parked* and *turn*.
 """
 
 from __future__ import annotations
@@ -34,18 +34,17 @@ from taskmq.transport.sql.postgresql import prefetch_statements as queries
 from taskmq.transport.sql.postgresql import statements
 from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
-from taskmq.transport.sql.rows import (
+from taskmq.transport.sql.rows.limits import (
     DueList,
-    DueTask,
     FirstOfLane,
     ParkedFront,
     ParkedLane,
     ParkedList,
     ParkedTurn,
-    QueueRow,
-    TaskRow,
     at_first_keys,
 )
+from taskmq.transport.sql.rows.queues import QueueRow
+from taskmq.transport.sql.rows.tasks import DueTask, TaskRow
 from taskmq.transport.sql.session import Expected
 
 TIMER_HORIZON = 2.0

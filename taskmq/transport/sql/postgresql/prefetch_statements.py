@@ -16,14 +16,20 @@ from taskmq.transport.sql.postgresql.bookmarks import DELAYED_TASKS, READY_TASKS
 from taskmq.transport.sql.postgresql.deleted_partitions import partition_by_code
 from taskmq.transport.sql.postgresql.dialect import DIALECT
 from taskmq.transport.sql.postgresql.newest_rows import of_named_queues, partition_by_id
-from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW, columns
+from taskmq.transport.sql.postgresql.statements import FAST_PATH_NOW
 from taskmq.transport.sql.postgresql.variants import Mode, by_mode
-from taskmq.transport.sql.rows import DueTask
-from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, PARTITION_ROW, TASK_ROW
+from taskmq.transport.sql.rows.columns import column_list, columns_of
+from taskmq.transport.sql.rows.tasks import DueTask
+from taskmq.transport.sql.statements.fragments import (
+    JOIN_HANDLERS,
+    PARTITION_COLUMNS,
+    PARTITION_ROW,
+    TASK_ROW,
+)
 
 _IS_NAMED_QUEUE = "q.namespace=%(namespace)s AND q.name = ANY(%(names)s)"
 _KEY_COLUMNS = "s1, s2, seq, handler_id, limit_key, limit_n"
-_PARTITION_COLUMNS = columns(*PARTITION_ROW.split(", "), prefix="flow.")
+_PARTITION_COLUMNS = column_list(PARTITION_COLUMNS, "flow.")
 _PAIRS_WITH_QUEUES = """unnest(%(queues)s::text[], %(values)s::text[]) pair(name, value) CROSS JOIN LATERAL (
   SELECT queue_id FROM taskmq_queues q WHERE namespace=%(namespace)s AND q.name=pair.name LIMIT 1) q"""
 """Pairs of a queue's name and a partition code or idempotency key, each with its queue."""
@@ -117,7 +123,7 @@ ORDER BY run_lane, s1, s2, seq FOR UPDATE OF t
 
 
 def _first_due(mode: Mode) -> str:
-    due_columns = columns(*DueTask._fields)
+    due_columns = column_list(columns_of(DueTask))
     return first_entries(mode, DELAYED_TASKS, "q.queue_id", due_columns, "%(max_due)s", until=FAST_PATH_NOW)
 
 

@@ -57,29 +57,28 @@ from taskmq.transport.sql.postgresql.large_values import BODIES_PER_STATEMENT, R
 from taskmq.transport.sql.postgresql.old_snapshots import SnapshotMonitor
 from taskmq.transport.sql.postgresql.pipeline import NotSent, Parameters, PipelineConnection, Sent
 from taskmq.transport.sql.postgresql.prefetch import Prefetch, QueueHints
-from taskmq.transport.sql.rows import (
-    ClaimedTask,
-    CountRow,
-    DeltaRow,
+from taskmq.transport.sql.rows.limits import (
     DueList,
-    Ending,
-    Entry,
     FirstOfLane,
-    KeyRow,
     LimitRow,
-    NewTask,
     ParkedFront,
     ParkedLane,
     ParkedList,
     ParkedRow,
-    PartitionRow,
-    QueueRow,
     RateRow,
+)
+from taskmq.transport.sql.rows.partitions import PartitionRow, partition_changes
+from taskmq.transport.sql.rows.queues import CountRow, DeltaRow, QueueRow
+from taskmq.transport.sql.rows.tasks import (
+    ClaimedTask,
+    Ending,
+    Entry,
+    KeyRow,
+    NewTask,
     Renewal,
     Success,
     TaskRow,
     TaskUpdate,
-    partition_changes,
 )
 from taskmq.transport.sql.statements.dialect import Dialect
 

@@ -31,7 +31,8 @@ from taskmq.transport.sql.postgresql.caller_drivers import CallerConnection
 from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.pipeline import Sent
 from taskmq.transport.sql.postgresql.session import PgSession, key_columns
-from taskmq.transport.sql.rows import CountRow, DeltaRow, KeyRow, NewTask
+from taskmq.transport.sql.rows.queues import CountRow, DeltaRow
+from taskmq.transport.sql.rows.tasks import KeyRow, NewTask
 from taskmq.transport.sql.session import InsertAll, OwnTransactions
 
 MAX_SAVEPOINTS = 32

@@ -34,7 +34,7 @@ from taskmq.transport.sql.constants import (
 from taskmq.transport.sql.fast_session import Notice
 from taskmq.transport.sql.networked.identity import OtherDatabase
 from taskmq.transport.sql.networked.user_connection import Awaited, connection_lock, driver_connection, no_transaction
-from taskmq.transport.sql.rows import QueueRanking
+from taskmq.transport.sql.rows.queues import QueueRanking
 from taskmq.transport.sql.schema.version import is_older
 from taskmq.transport.sql.sqlite.dialect import DIALECT, query_runner
 from taskmq.transport.sql.sqlite.errors import map_errors, translate

@@ -22,7 +22,7 @@ from operator import itemgetter
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.policy.claim import CATCH_UP
 from taskmq.policy.queue_ranking import in_turn
-from taskmq.transport.sql.rows import QueueRanking
+from taskmq.transport.sql.rows.queues import QueueRanking
 from taskmq.transport.sql.sqlite.dialect import DIALECT, as_json_list
 from taskmq.transport.sql.statements.queue_ranking import (
     MAX_SUBSCRIPTIONS,

@@ -26,24 +26,20 @@ from taskmq.transport.common.limit_encoding import part
 from taskmq.transport.sql.base_session import BaseSession
 from taskmq.transport.sql.constants import BATCH
 from taskmq.transport.sql.fast_session import CallStatements, FastStatements, Promise, UnlockedStatements
-from taskmq.transport.sql.rows import (
+from taskmq.transport.sql.rows.limits import LimitRow, ParkedRow
+from taskmq.transport.sql.rows.partitions import PartitionRow, partition_changes
+from taskmq.transport.sql.rows.queues import CountRow, InsertTarget, QueueRow, written_queue_values
+from taskmq.transport.sql.rows.tasks import (
     ClaimedTask,
-    CountRow,
     DueTask,
     Ending,
     Entry,
-    InsertTarget,
     KeyRow,
-    LimitRow,
     NewTask,
-    ParkedRow,
-    PartitionRow,
-    QueueRow,
     Renewal,
     Success,
     TaskRow,
     TaskUpdate,
-    partition_changes,
 )
 from taskmq.transport.sql.session import CallerTransaction
 from taskmq.transport.sql.sqlite import statements
@@ -139,7 +135,7 @@ class SqliteSession(BaseSession):
 
     def write_queues(self, rows: Sequence[QueueRow]) -> None:
         for row in rows:
-            self._run(statements.WRITE_QUEUE, row.written_values())
+            self._run(statements.WRITE_QUEUE, written_queue_values(row))
 
     def add_handler(self, queue_id: int, name: str, version: str, keyed: bool) -> int:
         return int(self._run(statements.ADD_HANDLER, (queue_id, name, version, keyed)).fetchone()[0])

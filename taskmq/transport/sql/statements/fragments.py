@@ -13,7 +13,11 @@ from collections.abc import Callable
 from typing import NamedTuple, Self
 
 from taskmq.transport.sql.constants import COUNT_RUNNING, DUE, IMMEDIATELY, READY, RUNNING
-from taskmq.transport.sql.rows import TaskRow
+from taskmq.transport.sql.rows.columns import column_list, column_of, columns_of
+from taskmq.transport.sql.rows.limits import ParkedRow, RateRow
+from taskmq.transport.sql.rows.partitions import PartitionRow
+from taskmq.transport.sql.rows.queues import WRITTEN_QUEUE_FIELDS, QueueRow
+from taskmq.transport.sql.rows.tasks import TaskRow
 
 NEVER = 1 << 62
 """A time later than any real one, which stands for "no timer"."""
@@ -26,21 +30,22 @@ BLOCK = ("blocked_until", "taskmq_flows", "blocked_until IS NOT NULL")
 EXPIRY = ("expires_at", "taskmq_tasks", f"expires_at IS NOT NULL AND state<>{RUNNING}")
 """The timer for the time by which a waiting task must start."""
 
-PARTITION_ROW = (
-    "flow_id, code, weight, tag, h1, h2, hseq, hhandler, elig, n_run, n_wait, blocked_until, blocked_seq, held_by, "
-    "paused, max_running, p1, p2, pseq, started_seq, declared_weight, declared_max_running, has_customers, lent_seq, "
-    "places, granted, durations, rate, declared_rate, rate_usage"
-)
-"""The columns of ``rows.PartitionRow``."""
-QUEUE_TURNS = "share, durations, granted, set_aside"
-"""The columns of ``rows.QueueRow`` that follow ``open_at``."""
-TASK_ROW = ", ".join(
-    f"coalesce(t.{name}, 0) AS {name}" if name in ("lane", "due_at") else f"t.{name}"
-    for name in TaskRow.__struct_fields__
+PARTITION_COLUMNS = columns_of(PartitionRow, before="new")
+PARTITION_ROW = column_list(PARTITION_COLUMNS)
+PARKED_ROW, RATE_ROW = column_list(columns_of(ParkedRow)), column_list(columns_of(RateRow))
+QUEUE_COLUMNS = columns_of(QueueRow, before="read_at")
+"""Each engine supplies the expressions for the counts, the handlers and the timers among these."""
+TASK_ROW = column_list(
+    columns_of(TaskRow), "t.", lane="coalesce(t.lane, 0) AS lane", due_at="coalesce(t.due_at, 0) AS due_at"
 )
 """The TaskRow columns of a task ``t``."""
 
 Kind = tuple[str, str, str]
+
+
+def queue_assignments(placeholder: str) -> str:
+    """Return the assignments of an UPDATE whose parameters are ``written_queue_values``."""
+    return ", ".join(f"{column_of(field)}={placeholder}" for field in WRITTEN_QUEUE_FIELDS)
 
 
 def in_namespace(table: str) -> str:
@@ -102,6 +107,13 @@ class ListReads(NamedTuple):
     def first_timers(self) -> tuple[str, str, str]:
         """The subqueries for the first due time, the first end of a lease and the first end of a block."""
         return self.first_due_time, self.first_lease_end, first(BLOCK)
+
+    @property
+    def queue_timers(self) -> dict[str, str]:
+        """The subqueries for the timers in a ``QueueRow``."""
+        return dict(
+            zip(("due_at", "lease_end", "unblock_at", "expire_at"), (*self.first_timers, first(EXPIRY)), strict=True)
+        )
 
 
 USUAL_READS = ListReads()

@@ -17,12 +17,12 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy import claim
+from taskmq.policy.order import SEQ, serving_key
 from taskmq.policy.partition_fairness import IDLE_BLOCK
+from taskmq.policy.partition_settings import has_overrides
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import MAX_COUNTED, Line, Order, PartitionInfo
-from taskmq.transport.common.limit_encoding import rate_in
 from taskmq.transport.common.listing import (
     Moment,
     Place,
@@ -35,8 +35,10 @@ from taskmq.transport.common.listing import (
     page,
 )
 from taskmq.transport.sql.constants import DUE, ELIGIBLE_IN_AGING, FAILED, READY, RUNNING, STOPPED
-from taskmq.transport.sql.rows import stored_clocks
+from taskmq.transport.sql.rows.partitions import PartitionRow
+from taskmq.transport.sql.rows.queues import stored_clocks
 from taskmq.transport.sql.statements.dialect import Dialect
+from taskmq.transport.sql.statements.fragments import PARTITION_ROW
 
 Query = Callable[..., Sequence[Sequence[Any]]]
 
@@ -81,11 +83,8 @@ WHERE f.queue_id=:queue_id AND f.blocked_until IS NOT NULL AND f.blocked_until<:
   AND f.held_by IS NULL AND f.paused=0"""
 _OF_SEQS = f"SELECT {_ENTRY} FROM taskmq_tasks WHERE seq IN #seqs"
 
-# A partition that is kept only for its past has an idle block and no head.
-_PARTITIONS = f"""SELECT code, flow_id, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, h1, k2, k3,
-  hseq, pseq, p1, p2, h2, started_seq, rate, blocked_seq,
-  coalesce(declared_weight, declared_max_running, length(declared_rate)), lent_seq
-FROM taskmq_flows WHERE queue_id=:queue_id
+# Scans sort by the first two columns. A partition that is kept only for its past has an idle block and no head.
+_PARTITIONS = f"""SELECT code, flow_id, {PARTITION_ROW} FROM taskmq_flows WHERE queue_id=:queue_id
   AND (blocked_seq IS NULL OR blocked_seq<>{IDLE_BLOCK} OR hseq IS NOT NULL)"""
 _STOPPED = f" AND elig=0 AND ({STOPPED})"
 # The running tasks of these partitions, in descending order so that each partition's first task is read last.
@@ -180,17 +179,17 @@ class Listings:
 
     def _partition_line(self, code: str, start: Place) -> Iterator[tuple[Place, Entry]]:
         for _, lane, *_ in self._partition(code):
-            for s1, s2, *entry in self._scan(_READY, ("s1", "s2", "seq"), start.plain, lane=lane):
-                yield Place((s1, s2, entry[0])), Entry(*entry)
+            for rank, tiebreak, *entry in self._scan(_READY, ("s1", "s2", "seq"), start.plain, lane=lane):
+                yield Place((rank, tiebreak, entry[0])), Entry(*entry)
 
     def _in_turn(self, start: Place) -> Iterator[tuple[Place, Entry]]:
         entries: dict[int, Entry] = {}
         aging = self._aging_us > 0
 
         def lane(handler_id: int) -> Iterator[tuple[int, int, int]]:
-            for s1, s2, *entry in self._scan(_READY, ("s1", "s2", "seq"), start.plain, lane=-handler_id):
+            for rank, tiebreak, *entry in self._scan(_READY, ("s1", "s2", "seq"), start.plain, lane=-handler_id):
                 entries[entry[0]] = Entry(*entry)
-                yield s1, s2, entry[0]
+                yield rank, tiebreak, entry[0]
 
         line = merge(*(lane(row[0]) for row in self._query(_LANES, queue_id=self._queue_id)))
 
@@ -200,9 +199,9 @@ class Listings:
             while turn_rows := list(islice(turns, chunk)):
                 rows = self._query(_OF_SEQS, seqs=[row[3] for _, row in turn_rows])
                 entries.update((row[0], Entry(*row)) for row in rows)
-                for turn, (_, h1, h2, seq) in turn_rows:
+                for turn, (_, rank, tiebreak, seq) in turn_rows:
                     if seq in entries:  # otherwise the task has finished in the meantime
-                        yield head_of(turn, (h1, h2, seq), aging and self._clocks is None)
+                        yield head_of(turn, (rank, tiebreak, seq), aging and self._clocks is None)
                 chunk = min(2 * chunk, MAX_CHUNK)
 
         for position, key in in_turn(start, heads(), line, aging=aging, clocks=self._clocks):
@@ -213,7 +212,7 @@ class Listings:
         if self._aging_us and self._clocks is not None:
             text = f"SELECT tag, {statement.removeprefix('SELECT ')} AND {ELIGIBLE_IN_AGING}"
             for row in self._scan(text, ("tag", "code"), None if after is None else (after.second, after.code)):
-                yield Turn(MAX_PRIORITY, row[0], 0, row[1]), row[1:]
+                yield Turn(*serving_key((), row[0], row[1], ages=True, takes_turns=True)), row[1:]
         else:
             text = f"SELECT h1, k2, k3, {statement.removeprefix('SELECT ')} AND elig=1"
             start = None if after is None else (after.first, after.second, after.third, after.code)
@@ -287,67 +286,57 @@ class Listings:
 
     def _infos(self, rows: Sequence[Sequence[Any]], maximum: int, turns: dict[str, Turn]) -> Iterator[PartitionInfo]:
         """Yield the details for rows of ``_PARTITIONS``, counting at most ``maximum`` waiting tasks in each."""
-        lanes = [row[1] for row in rows]
+        partitions = [PartitionRow(*row[2:]) for row in rows]
+        lanes = [partition.flow_id for partition in partitions]
         waiting: dict[int, int] = {}
         for start in range(0, len(lanes), COUNTS):
             chunk = lanes[start : start + COUNTS]
             chunk += [0] * (COUNTS - len(chunk))  # pad with an unused id so that the statement text is constant
             lane_parameters = {f"lane{i}": lane for i, lane in enumerate(chunk)}
             waiting.update((int(lane), n) for lane, n in self._query(_COUNT, most=maximum, **lane_parameters))
-        # The ids of ordered partitions (their codes start with "!") that have a running task (``n_run``).
-        running_lanes = [row[1] for row in rows if row[0].startswith("!") and row[3]]
+        running_lanes = [partition.flow_id for partition in partitions if partition.ordered and partition.running_count]
         running_rows = (
             self._query(_RUNNING_OF_PARTITIONS, queue_id=self._queue_id, lanes=running_lanes) if running_lanes else ()
         )
         running_by_lane = {lane: (worker, task_id, since) for lane, _, worker, task_id, since in running_rows}
-        head_seqs = [seq for row in rows if (seq := _first_waiting_seq(row)) is not None]
+        head_seqs = [key[SEQ] for partition in partitions if (key := partition.first_waiting())]
         waiting_by_seq = {row[0]: row[1:] for row in (self._query(_HEADS, seqs=head_seqs) if head_seqs else ())}
-        lent_seqs = [row[-1] for row in rows if row[-1] is not None]
+        lent_seqs = [partition.lent_seq for partition in partitions if partition.lent_seq is not None]
         lent_by_seq = {row[0]: row[1:] for row in (self._query(_LENT, seqs=lent_seqs) if lent_seqs else ())}
-        blocking_ids = [row[7] for row in rows if row[7] is not None]  # held_by
+        blocking_ids = [partition.held_by for partition in partitions if partition.held_by is not None]
         failed_by_id = {row[0]: row for row in (self._query(_FINISH_TIMES, ids=blocking_ids) if blocking_ids else ())}
-        for row in rows:
-            code, lane, weight, n_run, n_wait, max_running, blocked_until, held_by, paused, *_ = row
+        for partition in partitions:
+            running_count, other_count = partition.running_count, partition.retrying_or_parked
             # The head is the dead task that holds the partition, or else its first running or first waiting task.
-            worker = customer = None
-            if row[-1] in lent_by_seq:
-                state, worker, head_id, head_since, customer = lent_by_seq[row[-1]]
-                n_run, n_wait = int(state == RUNNING), n_wait + (state != RUNNING)
-            elif lane in running_by_lane:
-                worker, head_id, head_since = running_by_lane[lane]
-            else:
-                head_id, head_since, customer = waiting_by_seq.get(_first_waiting_seq(row) or 0, (None, None, None))
-            if row[-1] is not None and row[-1] not in lent_by_seq:  # a worker of version 1.1 has finished the lent task
+            worker = customer = head_id = head_since = None
+            if partition.lent_seq in lent_by_seq:
+                state, worker, head_id, head_since, customer = lent_by_seq[partition.lent_seq]
+                running_count, other_count = int(state == RUNNING), other_count + (state != RUNNING)
+            elif partition.flow_id in running_by_lane:
+                worker, head_id, head_since = running_by_lane[partition.flow_id]
+            elif key := partition.first_waiting():
+                head_id, head_since, customer = waiting_by_seq.get(key[SEQ], (None, None, None))
+            if partition.lent_seq is not None and partition.lent_seq not in lent_by_seq:  # see QueueState.recall
                 head_id = head_since = None
-            if held_by is not None:
-                head_id, head_since, customer = failed_by_id.get(held_by, (None, None, None))
+            if partition.held_by is not None:
+                head_id, head_since, customer = failed_by_id.get(partition.held_by, (None, None, None))
             yield PartitionInfo(
                 queue=self._name,
-                code=code,
-                ordered=code.startswith("!"),
-                weight=weight,
-                waiting=min(waiting[lane] + n_wait, maximum),
-                running=n_run,
-                max_running=max_running,
-                blocked_until=blocked_until,
-                paused=bool(paused),
-                held_by=held_by,
+                code=partition.code,
+                ordered=partition.ordered,
+                weight=partition.weight,
+                waiting=min(waiting[partition.flow_id] + other_count, maximum),
+                running=running_count,
+                max_running=partition.max_running,
+                blocked_until=partition.blocked_until,
+                paused=bool(partition.paused),
+                held_by=partition.held_by,
                 worker=worker,
-                customer=customer if code.startswith("!") else None,
-                rate=rate_in(row[-4]),
-                waits_for_rate=row[-4] is not None and row[-3] == IDLE_BLOCK,
-                is_configured=row[-2] is not None,
+                customer=customer if partition.ordered else None,
+                rate=partition.rate,
+                waits_for_rate=partition.rate is not None and partition.blocked_seq == IDLE_BLOCK,
+                is_configured=has_overrides(partition),
                 head=head_id,
                 since=head_since,
-                turn=cursor(turns[code]) if turns else None,
+                turn=cursor(turns[partition.code]) if turns else None,
             )
-
-
-def _first_waiting_seq(row: Sequence[Any]) -> int | None:
-    """Return the seq of a partition's first ready or parked task."""
-    h1, hseq, pseq, p1, p2, h2, started_seq = row[9], *row[12:18]
-    if started_seq is not None and started_seq in (hseq, pseq):
-        return int(started_seq)
-    if pseq is not None and (hseq is None or (p1, p2, pseq) < (h1, h2, hseq)):
-        return int(pseq)
-    return None if hseq is None else int(hseq)

@@ -9,7 +9,7 @@ from taskmq.state import TaskState
 from taskmq.transport.base import Find, Line, Order, PartitionInfo
 from taskmq.transport.protocols.server_store import Keyed
 from taskmq.transport.sql.constants import RUNNING
-from taskmq.transport.sql.rows import Row
+from taskmq.transport.sql.rows.tasks import Row
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import JOIN_HANDLERS, ListQuery
 from taskmq.transport.sql.statements.listing import Listings

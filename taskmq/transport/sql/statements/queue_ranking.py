@@ -34,7 +34,7 @@ from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.policy.claim import CATCH_UP
 from taskmq.policy.queue_ranking import QueueRank, in_turn
 from taskmq.transport.sql.constants import PARKED, READY
-from taskmq.transport.sql.rows import QueueRanking
+from taskmq.transport.sql.rows.queues import QueueRanking
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import (
     ANY_EXPIRY,
