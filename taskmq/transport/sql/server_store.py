@@ -57,9 +57,10 @@ from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.inspect import SqlInspect
 from taskmq.transport.sql.operations import control, leases, queue_admin, quotas
 from taskmq.transport.sql.operations.due import namespaces_with_due_work
+from taskmq.transport.sql.operations.locking import locked_queues
 from taskmq.transport.sql.operations.lookup import locate_unfinished
 from taskmq.transport.sql.operations.promotion import Floods
-from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
+from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.reserve import divide_claim, reserve
 from taskmq.transport.sql.operations.settle import SettleBatch
 from taskmq.transport.sql.operations.workflows import count_again, promote_opened

@@ -1,7 +1,7 @@
 """Enqueue on a database server without the queue lock, so that producers never wait for claims.
 
 A task with a partition or a limit changes more than its own row. It is therefore *appended*: it is stored as due, and
-the next holder of the lock promotes it before anything else (queue_state.py). promotion.py keeps that delay from
+the next holder of the lock promotes it before anything else (locking.py). promotion.py keeps that delay from
 affecting claims and listings.
 
 Tasks are appended only while the namespace has a live worker, whose maintenance promotes them within about a second.

@@ -23,7 +23,7 @@ from taskmq.transport.protocols.cancel_intents import Action, IntentState
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.checkpoint_values import DELETE_VALUE, add_value, read_values
-from taskmq.transport.sql.operations.queue_state import locked_queues
+from taskmq.transport.sql.operations.locking import locked_queues
 from taskmq.transport.sql.session import Session
 
 LOCK_COUNT = 64

@@ -21,8 +21,9 @@ from taskmq.transport.protocols.aborted import SKIPPED
 from taskmq.transport.sql.constants import CANCELLED, COUNT_DEAD, COUNT_READY, FAILED, KEY_WITH_TTL, RUNNING, SUCCEEDED
 from taskmq.transport.sql.operations.idempotency import expired_keys, holders_of
 from taskmq.transport.sql.operations.leases import drop
+from taskmq.transport.sql.operations.locking import locked_queues
 from taskmq.transport.sql.operations.lookup import locate_unfinished
-from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
+from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.retention import DELETE_RECORDS, delete_records
 from taskmq.transport.sql.operations.workflows import count_again
 from taskmq.transport.sql.rows.columns import HISTORY_COLUMNS, column_list, columns_of

@@ -11,7 +11,8 @@ from typing import NamedTuple
 from taskmq.errors import TaskMQError
 from taskmq.transport.sql.constants import DUE, IMMEDIATELY
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.operations.queue_state import QueueState, locked_queues
+from taskmq.transport.sql.operations.locking import locked_queues
+from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import ListQuery
 

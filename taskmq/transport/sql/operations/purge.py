@@ -15,7 +15,7 @@ from functools import partial
 from taskmq.transport.sql.constants import DUE, PARKED, READY, RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.control import drop_waiting
-from taskmq.transport.sql.operations.queue_state import locked_queues
+from taskmq.transport.sql.operations.locking import locked_queues
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import Queries
 

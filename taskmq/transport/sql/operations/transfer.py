@@ -13,8 +13,8 @@ from taskmq.transport.protocols.transfer import BATCH, MOVED, MOVED_ERROR, key_f
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.control import drop_waiting
+from taskmq.transport.sql.operations.locking import locked_queues
 from taskmq.transport.sql.operations.lookup import locate_unfinished
-from taskmq.transport.sql.operations.queue_state import locked_queues
 from taskmq.transport.sql.rows.tasks import Row, stored_limit
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import Queries
