@@ -20,6 +20,7 @@ from taskmq.cli.target import load_app
 from taskmq.cli.terminal import echo
 from taskmq.errors import TaskMQError
 from taskmq.transport.registry import open_broker_migrator, open_store
+from taskmq.transport.traits import traits_of
 
 namespace_option = click.option(
     "--namespace", metavar="NAME", help="Namespace to migrate, on RabbitMQ or Redis. [default: default]"
@@ -74,7 +75,7 @@ def command() -> None:
 def up(database: str | None, to: int | None, namespace: str | None, as_json: bool) -> None:
     """Apply pending migrations.
 
-    Warns if a worker of a version before 1.2 is running, because such a worker cannot run beside this version.
+    Warns if a worker of a version before 1.2 is running. It cannot run alongside this version.
     """
     with protocol_exits():
         if broker := _broker(database, namespace):
@@ -95,19 +96,17 @@ def up(database: str | None, to: int | None, namespace: str | None, as_json: boo
 
 def _warn_about_old_workers(url: str, namespace: str | None = None) -> None:
     """Name the live workers of versions before 1.2, in a broker's namespace or in a whole database."""
-    from taskmq.transport.sql.operations.workers import SqlWorkers
-
     try:
         with closing(open_store(url, namespace=namespace or "default")) as store:
-            workers = store.workers_of_all_namespaces() if isinstance(store, SqlWorkers) else store.workers()
+            workers = (traits_of(store).workers_of_all_namespaces or store.workers)()
     except TaskMQError as error:  # the migration itself has succeeded
         echo(f"taskmq: cannot check the versions of the workers: {error}", err=True)
         return
     for worker in workers:
         if not worker.fairness:
             echo(
-                f"taskmq: worker {worker.id} runs taskmq {worker.version}, and only 1.2 or later can run beside this "
-                "version: stop it before you start new workers or producers",
+                f"taskmq: worker {worker.id} runs taskmq {worker.version}, which cannot run alongside this version: "
+                "stop it before you start new workers or producers",
                 err=True,
             )
 

@@ -39,8 +39,6 @@ from taskmq.errors import TaskMQError
 
 T = TypeVar("T")
 Duration = float | timedelta
-ResponseParts = tuple[dict[str, Any], Mapping[str, str]]
-"""A response's data and its headers, with lowercase names."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ ROOT = Path(__file__).parents[2]
 RELEASES = ("6114b79", "a19ad39", "4f55eea9", "388bc299", "a4d504f4")
 """The commits of 0.1.0 (the first two), 1.0.0, 1.1.0 and 1.2.0."""
 ROLLING_RELEASE = RELEASES[-1]
-"""The release whose workers can run beside those of this checkout."""
+"""The release whose workers can run alongside those of this checkout."""
 ROLLBACK_RELEASES = RELEASES[-2:]
 """The releases for which the manual describes a rollback."""
 TIMEOUT = 120.0
