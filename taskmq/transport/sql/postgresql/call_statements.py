@@ -13,15 +13,17 @@ from taskmq.transport.sql.networked.read_ahead import ReadAhead
 from taskmq.transport.sql.postgresql.dialect import integers
 from taskmq.transport.sql.postgresql.pipeline import Parameters, Sent
 from taskmq.transport.sql.postgresql.statements import records, skips_no_row
-from taskmq.transport.sql.postgresql.variants import by_mode, stamp
+from taskmq.transport.sql.postgresql.variants import Mode, by_mode, stamp
 from taskmq.transport.sql.rows.queues import CallKey
 from taskmq.transport.sql.rows.tasks import Assignment, ClaimedTask
 
 TRY_GROUP_LOCK = "SELECT pg_try_advisory_xact_lock(%s)"
 AWAIT_RESPONSE = "SELECT taskmq_await_response(%s, %s, %s)"
-ASSIGN = by_mode(
-    lambda mode: (
-        f"""
+
+
+@by_mode
+def ASSIGN(mode: Mode) -> str:
+    return f"""
 WITH r AS MATERIALIZED (
     SELECT r.*, (SELECT g.ctid FROM taskmq_tasks g WHERE g.seq=r.seq AND g.state+0={READY}) AS place
     FROM {records(Assignment)}),
@@ -31,8 +33,8 @@ WITH r AS MATERIALIZED (
     FROM r WHERE t.ctid=r.place RETURNING true)
 SELECT WHERE {skips_no_row("updated")}
 """
-    )
-)
+
+
 CONFIRM = f"""
 UPDATE taskmq_tasks t SET batch=%s
 WHERE seq = ANY(%s::bigint[]) AND state+0={RUNNING} AND batch IS NULL AND worker=%s AND due_at+0 = ANY(%s::bigint[])

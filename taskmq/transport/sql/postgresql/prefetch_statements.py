@@ -63,37 +63,36 @@ _SERVING_DEPTH = _depth(
 )
 """The depth for a partition in the serving order. Even with a fair share of the claim, its next head is known."""
 
+
 # The first keys of each handler's unpartitioned tasks, whose lane is the negated id of the handler.
-READY_LISTS = _of_named_queues(
-    lambda mode: (
-        f"""
+@_of_named_queues
+def READY_LISTS(mode: Mode) -> str:
+    return f"""
 SELECT first_keys.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)}
 CROSS JOIN LATERAL (
   {first_entries(mode, READY_TASKS, "-h.handler_id", f"lane, {_KEY_COLUMNS}", "%(max_keys)s")}) first_keys
 WHERE {_IS_NAMED_QUEUE}
 """
-    )
-)
+
+
 # The first eligible partitions of each queue, in the order of their turns.
-PARTITIONS_IN_TURN = _of_named_queues(
-    lambda mode: (
-        f"""
+@_of_named_queues
+def PARTITIONS_IN_TURN(mode: Mode) -> str:
+    return f"""
 SELECT {_partition_with_keys("q.queue_id", _SERVING_DEPTH)} FROM taskmq_queues q
 CROSS JOIN LATERAL (SELECT *, count(*) OVER () AS partition_count
   FROM ({first_entries(mode, TURNS, "q.queue_id", PARTITION_ROW, "%(max_partitions)s")}) serving_order) flow
 WHERE {_IS_NAMED_QUEUE} AND q.flows>0
 """
-    )
-)
-PARTITIONS_OF_TASKS = by_mode(
-    lambda mode: (
-        f"""
+
+
+@by_mode
+def PARTITIONS_OF_TASKS(mode: Mode) -> str:
+    return f"""
 SELECT {_partition_with_keys("flow.queue_id", _JOINING_DEPTH)} FROM unnest(%(seqs)s::bigint[]) settled(seq)
 CROSS JOIN LATERAL (SELECT lane FROM taskmq_tasks WHERE seq=settled.seq LIMIT 1) task
 CROSS JOIN LATERAL {partition_by_id(mode, "task.lane")} flow
 """
-    )
-)
 
 
 def _orders_of_tasks(mode: Mode) -> str:
@@ -106,14 +105,16 @@ CROSS JOIN LATERAL {partition_by_code(mode, "lent.queue_id", "lent.code")} flow"
 ORDERS_OF_TASKS = by_mode(
     lambda mode: f"SELECT {_partition_with_keys('flow.queue_id', '1')} FROM {_orders_of_tasks(mode)}"
 )
-ORDER_HEADS = by_mode(
-    lambda mode: (
-        f"""
+
+
+@by_mode
+def ORDER_HEADS(mode: Mode) -> str:
+    return f"""
 SELECT head.* FROM {_orders_of_tasks(mode)} CROSS JOIN LATERAL (SELECT {TASK_ROW} FROM taskmq_tasks t
   WHERE t.lane=flow.flow_id AND t.state={READY} ORDER BY s1, s2, seq LIMIT 1) head
 """
-    )
-)
+
+
 # The tasks that were claimed together with these from the same ordered partitions.
 RUN_MATES = f"""
 SELECT {TASK_ROW} FROM taskmq_tasks t WHERE run_lane IS NOT NULL
@@ -127,60 +128,61 @@ def _first_due(mode: Mode) -> str:
     return first_entries(mode, DELAYED_TASKS, "q.queue_id", due_columns, "%(max_due)s", until=FAST_PATH_NOW)
 
 
-DUE_TASKS = _of_named_queues(
-    lambda mode: (
-        f"""
+@_of_named_queues
+def DUE_TASKS(mode: Mode) -> str:
+    return f"""
 SELECT due_task.*, {_partition_with_keys("q.queue_id", _JOINING_DEPTH)}
 FROM taskmq_queues q CROSS JOIN LATERAL ({_first_due(mode)}) due_task
 LEFT JOIN LATERAL {partition_by_code(mode, "q.queue_id", "due_task.code")} flow ON true
 WHERE {_IS_NAMED_QUEUE}
 """
-    )
-)
-CUSTOMERS_OF_DUE_TASKS = _of_named_queues(
-    lambda mode: (
-        f"""
+
+
+@_of_named_queues
+def CUSTOMERS_OF_DUE_TASKS(mode: Mode) -> str:
+    return f"""
 SELECT due_task.customer, {_partition_with_keys("q.queue_id", _JOINING_DEPTH)} FROM taskmq_queues q
 CROSS JOIN LATERAL (SELECT DISTINCT customer FROM ({_first_due(mode)}) due_tasks WHERE customer IS NOT NULL) due_task
 LEFT JOIN LATERAL {partition_by_code(mode, "q.queue_id", "due_task.customer")} flow ON true
 WHERE {_IS_NAMED_QUEUE}
 """
-    )
-)
-DUE_PARTITIONS = _of_named_queues(
-    lambda mode: (
-        f"""
+
+
+@_of_named_queues
+def DUE_PARTITIONS(mode: Mode) -> str:
+    return f"""
 SELECT {_partition_with_keys("q.queue_id", _JOINING_DEPTH)}
 FROM taskmq_queues q CROSS JOIN LATERAL (SELECT * FROM taskmq_flows
   WHERE queue_id=q.queue_id AND blocked_until IS NOT NULL AND blocked_until<={FAST_PATH_NOW}
   ORDER BY blocked_until, blocked_seq LIMIT %(max_due)s) flow
 WHERE {_IS_NAMED_QUEUE}
 """
-    )
-)
+
 
 # ── enqueueing ──
 
-PARTITIONS_BY_CODE = _of_named_queues(
-    lambda mode: (
-        f"""
+
+@_of_named_queues
+def PARTITIONS_BY_CODE(mode: Mode) -> str:
+    return f"""
 SELECT q.queue_id, pair.value, flow.* FROM {_PAIRS_WITH_QUEUES}
 LEFT JOIN LATERAL {partition_by_code(mode, "q.queue_id", "pair.value", PARTITION_ROW)} flow ON true
 """
-    )
-)
-IDEMPOTENCY_KEYS = _of_named_queues(
-    lambda mode: (
-        f"""
+
+
+@_of_named_queues
+def IDEMPOTENCY_KEYS(mode: Mode) -> str:
+    return f"""
 SELECT q.queue_id, pair.value, stored_key.* FROM {_PAIRS_WITH_QUEUES}
 LEFT JOIN LATERAL (SELECT task_id, digest, expires_at FROM taskmq_keys
   WHERE queue_id=q.queue_id AND idem_key=pair.value LIMIT 1) stored_key ON true
 """
-    )
-)
-NEXT_SEQS = _of_named_queues(
-    lambda mode: (
-        f"""
+
+
+@_of_named_queues
+def NEXT_SEQS(mode: Mode) -> str:
+    """Draws numbers only if every message will be stored, so that they are the same as on other stores."""
+    return f"""
 SELECT nextval('taskmq_seq') FROM generate_series(1, %(count)s)
 WHERE NOT EXISTS (SELECT FROM taskmq_tasks WHERE id = ANY(%(ids)s))
   AND NOT EXISTS (SELECT FROM taskmq_history WHERE id = ANY(%(ids)s))
@@ -188,34 +190,31 @@ WHERE NOT EXISTS (SELECT FROM taskmq_tasks WHERE id = ANY(%(ids)s))
   AND NOT EXISTS (SELECT FROM {_PAIRS_WITH_QUEUES}
     CROSS JOIN LATERAL (SELECT FROM taskmq_keys WHERE queue_id=q.queue_id AND idem_key=pair.value LIMIT 1) stored_key)
 """
-    )
-)
-"""Draws numbers only if every message will be stored, so that they are the same as on other stores."""
+
 
 # ── limits. A parked list has the tasks of one handler that wait for one limit. ──
 
+
 # The first due lists of each handler.
-DUE_LISTS = _of_named_queues(
-    lambda mode: (
-        f"""
+@_of_named_queues
+def DUE_LISTS(mode: Mode) -> str:
+    return f"""
 SELECT q.queue_id, parked_list.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT due_rank, limit_key, handler_id, n, owed FROM taskmq_parked WHERE handler_id=h.handler_id AND owed>0
   ORDER BY due_rank, limit_key LIMIT %(max_due_keys)s) parked_list
 WHERE {_IS_NAMED_QUEUE} AND q.limited>0
 """
-    )
-)
+
+
 # The parked lists whose next rate token is available.
-LISTS_WITH_TOKENS = _of_named_queues(
-    lambda mode: (
-        f"""
+@_of_named_queues
+def LISTS_WITH_TOKENS(mode: Mode) -> str:
+    return f"""
 SELECT q.queue_id, h.handler_id, parked_list.* FROM taskmq_queues q {DIALECT.text(JOIN_HANDLERS)} CROSS JOIN LATERAL (
   SELECT limit_key, terms FROM taskmq_rates WHERE handler_id=h.handler_id AND opens_at<={FAST_PATH_NOW}
   ORDER BY opens_at LIMIT %(max_lists)s) parked_list
 WHERE {_IS_NAMED_QUEUE}
 """
-    )
-)
 
 
 def _parked_lists(number_column: str) -> str:
@@ -230,10 +229,12 @@ _FIRST_TURNS = f"""SELECT s1, s2, rtag, seq, lane FROM taskmq_tasks WHERE {_IS_I
 PARKED_TURNS = f"""
 SELECT request.position-1, turn.* FROM {_parked_lists("max_turns")} CROSS JOIN LATERAL ({_FIRST_TURNS}) turn
 """
+
+
 # For each partition among a list's first turns, its first tasks (``ParkedFront.lane_depths``), and the partition.
-PARKED_TASKS = by_mode(
-    lambda mode: (
-        f"""
+@by_mode
+def PARKED_TASKS(mode: Mode) -> str:
+    return f"""
 SELECT request.position-1, t.*, {_partition_with_keys("flow.queue_id", _JOINING_DEPTH)}
 FROM {_parked_lists("max_turns")}
 CROSS JOIN LATERAL (SELECT lane, count(*)+request.max_turns/count(*) OVER () AS depth
@@ -242,8 +243,8 @@ CROSS JOIN LATERAL (SELECT {TASK_ROW} FROM taskmq_tasks t WHERE t.lane=by_lane.l
   ORDER BY s1, s2, seq LIMIT by_lane.depth) t
 LEFT JOIN LATERAL {partition_by_id(mode, "by_lane.lane")} flow ON true
 """
-    )
-)
+
+
 # The first task of one partition in each list.
 FIRSTS_OF_LANES = f"""
 SELECT first_task.* FROM {_parked_lists("lane_id")} LEFT JOIN LATERAL (SELECT s1, seq, rtag, batch FROM taskmq_tasks
