@@ -74,7 +74,7 @@ def exists(rows: str) -> str:
     return f"(SELECT 1 FROM {rows} LIMIT 1) IS NOT NULL"
 
 
-def has_turn(condition: str = "") -> str:
+def _has_turn(condition: str = "") -> str:
     """Return the condition that the queue has an eligible partition, for which ``condition`` also holds."""
     return exists(f"taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 {condition}")
 
@@ -96,7 +96,7 @@ class ListReads(NamedTuple):
     has_ended_lease: str = any_due(LEASE)
     has_ready_task: str = exists(f"taskmq_tasks t WHERE t.lane=-h.handler_id AND t.state={READY}")
     """The condition that a handler ``h`` has a ready unpartitioned task."""
-    has_turn: str = has_turn()
+    has_turn: str = _has_turn()
     appended_after_offset: str = f"""(SELECT 1 FROM taskmq_tasks d ALONG ix_taskmq_tasks_due
   WHERE d.queue_id=q.queue_id AND state={DUE} AND due_at={IMMEDIATELY} ORDER BY due_at, seq LIMIT 1 OFFSET :offset)"""
     """A subquery that is NULL unless the queue has more than ``:offset`` appended tasks (operations/appending.py)."""
@@ -156,7 +156,7 @@ SELECT 1 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
   AND paused=0 AND (max_running IS NULL OR {count_expression(COUNT_RUNNING, tables=counts)}<max_running)
   AND ((open_at IS NULL OR open_at<=:now) AND (
       {exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id {is_included} AND {reads.has_ready_task}")}
-      OR {has_turn("AND NOT hhandler IN #without") if without else reads.has_turn}
+      OR {_has_turn("AND NOT hhandler IN #without") if without else reads.has_turn}
       OR EXISTS (SELECT 1 FROM taskmq_handlers h CROSS JOIN taskmq_parked p
         WHERE p.handler_id=h.handler_id AND owed>0 AND h.queue_id=q.queue_id))
     OR {reads.has_due_task} OR {reads.has_ended_lease} OR {any_due(BLOCK)})
