@@ -180,11 +180,11 @@ def urgent_task_passes_a_started_one(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("limit_control")
 def tasks_overwrite_an_operator_s_setting(patch: pytest.MonkeyPatch) -> None:
-    def declare(original, partition, weight, max_running):
+    def declare(original, partition, declaration):
         partition.declared_weight = partition.declared_max_running = None
-        return original(partition, weight, max_running)
+        return original(partition, declaration)
 
-    wrap(patch, partition_settings, "declare", declare)
+    wrap(patch, partition_settings, "apply_declaration", declare)
 
 
 @mutant("limit_control")
