@@ -29,6 +29,8 @@ from taskmq.policy.quota import Allowance
 from taskmq.queue import Limit, Rate
 from taskmq.state import UNKNOWN, Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Line, PartitionInfo, QueueStats, Store, WorkerInfo
+from taskmq.transport.markers import supports
+from taskmq.transport.protocols.limit_control import ControlsLimits
 from taskmq.transport.protocols.limit_rules import stored_rules
 from taskmq.transport.traits import traits_of
 
@@ -341,10 +343,11 @@ def _partition_state(store: Store, task: TaskInfo, partition: PartitionInfo | No
         text = f"{subject} waits for the steps that its first task has returned{_holder(store, partition)}"
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)
     elif partition.waits_for_rate:
+        command = f"taskmq partition configure {task.queue} {shlex.quote(partition.code)} --rate"
+        remedy = command if supports(store, ControlsLimits) else "a task with another Partition(rate=…)"
         text = (
             f"{subject} has reached its rate of {partition.rate}; the next task may start at "
-            f"{_time(partition.blocked_until)}: taskmq partition configure {task.queue} "
-            f"{shlex.quote(partition.code)} --rate changes the rate"
+            f"{_time(partition.blocked_until)}: {remedy} changes the rate"
         )
         yield Reason("partition", text, "partition_blocked", partition.blocked_until)
     elif partition.blocked_until is not None:

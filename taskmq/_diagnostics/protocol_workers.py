@@ -10,13 +10,20 @@ from taskmq.transport.base import WorkerInfo
 
 
 def can_claim(worker: WorkerInfo, task: TaskInfo) -> bool:
-    """Return whether a worker that has a task's handler also takes its version and its arguments."""
+    """Return whether a worker that has a task's handler also takes its version, its arguments and its limit."""
+    return _takes_version(worker, task) and (task.limit is None or worker.takes_limited_tasks)
+
+
+def _takes_version(worker: WorkerInfo, task: TaskInfo) -> bool:
     version = task.version or ("" if fits_payload(task.args, task.kwargs, task.attachment) else NEEDS_ARGUMENTS)
     return not worker.handler_versions or (task.handler, version) in worker.handler_versions
 
 
 def why_unclaimable(task: TaskInfo, workers: Sequence[WorkerInfo]) -> tuple[str, str]:
     """Return the explanation and the rule for a task that none of these workers can claim."""
+    if any(_takes_version(worker, task) for worker in workers):
+        advice = 'start one with "resource_keys": true, or taskmq worker'
+        return f"the workers of {task.handler} take no task that has a limit: {advice}", "no_resource_keys"
     version = api_version(task.version)
     if any((task.handler, version) in worker.handler_versions for worker in workers):
         advice = 'start one whose capability has "arguments": true, or taskmq worker'

@@ -119,7 +119,7 @@ def handlers(facts: Facts) -> Iterator[Finding]:
 
 
 def unclaimable_tasks(facts: Facts) -> Iterator[Finding]:
-    """Report tasks whose version or arguments none of the server's workers with their handler takes."""
+    """Report tasks whose version, arguments or limit none of the server's workers with their handler takes."""
     tasks_by_reason: dict[str, TaskInfo] = {}
     for task in facts.waiting:
         workers = [

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from taskmq import App, Dead, InvalidArgument, Partition, Retry, TaskFailed
+from taskmq import App, Dead, InvalidArgument, Limit, Partition, Retry, TaskFailed
 from taskmq._protocol import store_api
 from taskmq.server.permissions import Grant
 from taskmq.server.store_api import inspect
@@ -66,6 +66,24 @@ def test_payload_worker_never_gets_a_part_of_the_arguments(
     )
     (task,) = poll(tenant, "other", arguments=True)
     assert (task["task_id"], task["args"], task["kwargs"], task["payload"]) == (task_id, [7], {"cents": 512}, None)
+
+
+def test_why_and_doctor_name_the_missing_resource_keys(tenant: Running, app: App) -> None:
+    task_id = app.ref("h", queue="initial", limit=Limit("erp", 1)).enqueue(7).id
+    assert poll(tenant, "without") == []
+    assert holds(tenant, task_id) == ["handler_unknown"]
+    until(lambda: '"resource_keys": true' in app.why(task_id))
+    assert any('"resource_keys": true' in finding.text for finding in app.doctor())
+
+
+def test_step_by_name_gets_the_limit_that_its_handler_computes(tenant: Running, app: App) -> None:
+    app.task(name="h", queue="initial", limit=lambda user: Limit(f"user:{user}", 1))(lambda user: user)
+    step = {"name": "only", "task": {"queue": "initial", "handler": "h", "payload": 7}}
+    body = {"steps": [step], "value": "only"}
+    root_id = tenant.http.post("/v1/workflows", json=body, headers={"Idempotency-Key": "k"}).json()["data"]["task_id"]
+    with app.worker():
+        assert app.handle(root_id).result(30) == 7
+    assert [task.limit for task in app.tasks(handler="h")] == [Limit("user:7", 1)]
 
 
 def test_task_that_a_worker_cannot_take_keeps_its_position_in_its_order(tenant: Running, app: App) -> None:

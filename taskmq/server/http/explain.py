@@ -47,6 +47,7 @@ RULES = {
         "handler_unknown",
         'one payload cannot hold its arguments: start taskmq worker, or one with "arguments": true',
     ),
+    "no_resource_keys": ("handler_unknown", 'it has a resource key: start a worker with "resource_keys": true'),
     "arguments": ("arguments", "its arguments do not match the handler of the worker that has claimed it"),
 }
 """The API name and text of each rule, in response order."""
@@ -88,7 +89,7 @@ def _as_worker(session: SessionRecord) -> WorkerInfo:
     return WorkerInfo(
         id=session.worker_id, host="", pid=0, queues=["*"], pool="server", concurrency=session.info["capacity"],
         version="", started_at=session.connected_at, handlers=[name for name, _ in pairs],
-        handler_versions=tuple(versions),
+        handler_versions=tuple(versions), takes_limited_tasks=session.info["resource_keys"],
     )  # fmt: skip
 
 

@@ -490,6 +490,7 @@ class Hub:
             handlers=sorted(handlers | {ROOT}) if handlers else [],  # the server advances its workers' workflows
             excluded=None if handlers else (),  # push delivery claims every task
             handler_versions=tuple(sorted({version for session in sessions for version in session.capabilities})),
+            takes_limited_tasks=any(session.keys for session in sessions),
             running=sum(claimed_task.started for session in sessions for claimed_task in session.held.values()),
             held=sum(len(session.held) for session in sessions),
             clock=time.time_ns() // 1000,

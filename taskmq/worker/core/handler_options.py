@@ -20,7 +20,6 @@ from taskmq._handlers.partition_options import POSITION_OPTIONS
 from taskmq._handlers.precedence import max_attempts_for
 from taskmq._utils import envelope
 from taskmq._utils.handler_versions import is_from_http
-from taskmq._utils.ids import is_step
 from taskmq._utils.text import counted
 from taskmq.errors import InvalidArgument, TaskMQError
 from taskmq.message import Delivery
@@ -141,10 +140,10 @@ def with_new_attempts(job: Job, outcome: Retry) -> Rerun:
 
 
 def _with_limit(task: Task[..., Any], delivery: Delivery) -> WithLimit | None:
-    """Attach the handler's constant limit, or compute it. A step's has been computed when its workflow was started."""
+    """Attach the handler's constant limit, or compute it from the task's arguments."""
     if (limit := task._handler_fields.get("limit")) is not None:
         return WithLimit(limit, delivery.body)
-    if "limit" not in task._handler_functions or is_step(delivery.id):
+    if "limit" not in task._handler_functions:
         return None
     stored = envelope.decode(delivery.body)
     limit = compute_limit(task, stored)
