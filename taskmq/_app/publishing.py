@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from taskmq._handlers.hooks import Hooks
 from taskmq._handlers.inheritance import running_customer, with_customer
+from taskmq._handlers.named_options import reject_named_connection
 from taskmq._handlers.running import current_context
 from taskmq._utils.envelope import may_have_external_id
 from taskmq._utils.validation import short
@@ -47,6 +48,8 @@ def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) ->
     for message in batch:
         if not isinstance(message, Message):
             raise InvalidArgument(f"{short(message)} is not a message: pass the result of task.message(…)")
+        if connection is None and type(message) is not Message:
+            reject_named_connection(message, "enqueue_many")
         if message.debounce is not None or message.key_until == "started":
             needs_debouncing = True
         if message.limit is not None and message.limit.budget is not None:

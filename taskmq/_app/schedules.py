@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from taskmq._app.registry import Registry, wrapped_options
 from taskmq._handlers.hooks import Hooks
+from taskmq._handlers.named_options import reject_named_connection
 from taskmq._scheduling.schedule_options import with_inherited
 from taskmq._utils.validation import check_name
 from taskmq.errors import InvalidArgument
@@ -40,6 +41,8 @@ def store_schedule(
     app: SchedulingApp, name: str, message: Message | None, options: dict[str, Any], connection: Any
 ) -> None:
     """Create or update a schedule in the store. Remember a recurring one that a module creates when it is imported."""
+    if connection is None:
+        reject_named_connection(message, "app.schedule")
     trigger = take_trigger(options)
     definition = _with_aborted_tag(app, make_definition(app._registry.without_handler_key(message), trigger, options))
     definition = with_inherited(definition, app._registry.handlers)

@@ -196,7 +196,8 @@ def _block_cause(store: Store, partition: PartitionInfo) -> str:
         return f"by task {head.id}: {cause}"
     if head is not None and head.limit is not None and (text := _cost_above_budget(rules.current(head.limit))):
         return f"by task {head.id}, because {text}"
-    return f"until {_time(partition.blocked_until)} by a retry or defer"
+    text = f"until {_time(partition.blocked_until)} by a retry or defer"
+    return f"{text} of task {head.id}, whose last error was {head.error}" if head and head.error else text
 
 
 def _with_busy_workers(reason: Reason, workers: Sequence[WorkerInfo]) -> Reason:

@@ -5,12 +5,13 @@ The record is the class of the message. A field would be encoded, and sent to se
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
 from msgspec.structs import asdict, astuple
 
+from taskmq.errors import InvalidArgument
 from taskmq.message import Message
 
 _FIELD_BY_OPTION = {
@@ -21,14 +22,24 @@ _FIELD_BY_OPTION = {
 _OPTIONS = frozenset(_FIELD_BY_OPTION)
 
 
-def message_class(base: type[Message], options: Iterable[str]) -> Any:
+def message_class(base: type[Message], options: Mapping[str, Any]) -> Any:
     """Return the class for the messages of a call that names these options."""
-    return _subclass(base, _OPTIONS.intersection(options))
+    names = _OPTIONS.intersection(options)
+    return _subclass(base, names if options.get("connection") is None else names | {"connection"})
 
 
 def named_fields(message: Message | None) -> set[str]:
     """Return the fields of a message that its call has set."""
-    return {_FIELD_BY_OPTION[option] for option in getattr(message, "_named_options", ())}
+    return {_FIELD_BY_OPTION[option] for option in _OPTIONS.intersection(getattr(message, "_named_options", ()))}
+
+
+def reject_named_connection(message: Message | None, call: str) -> None:
+    """Raise InvalidArgument if a message comes from ``using(connection=…)``, for a ``call`` without a connection."""
+    if "connection" in getattr(message, "_named_options", ()):
+        raise InvalidArgument(
+            f"a message does not keep the connection of using(), so it would be stored outside your transaction: "
+            f"pass connection= to {call}"
+        )
 
 
 def removes_customer(message: Message) -> bool:

@@ -16,6 +16,7 @@ from django.db.transaction import atomic
 from taskmq._actions.endings import cancel_tasks
 from taskmq._config.sources import configured_value
 from taskmq._handlers.inheritance import running_customer
+from taskmq._handlers.named_options import reject_named_connection
 from taskmq._long_tasks.transactions import ConnectionTransaction, Transaction
 from taskmq._utils.commands import DJANGO_PROGRAM
 from taskmq._utils.ids import new_workflow
@@ -327,6 +328,8 @@ class DjangoApp(App):
         return follower
 
     def _defer_messages(self, messages: list[Message], *, may_reject: bool = True) -> list[Handle[Any]]:
+        for message in messages:  # now, and not after the commit
+            reject_named_connection(message, "enqueue_many")
         enqueue = super().enqueue_many
         originals = self._find_duplicates(messages, lambda message: enqueue([message])[0].id) if may_reject else {}
         new_messages = [message for message in messages if message.id not in originals]

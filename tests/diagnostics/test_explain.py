@@ -100,6 +100,12 @@ def partition_blocked(app: App) -> str:
     return put(app, partition="!x")
 
 
+def partition_retries(app: App) -> str:
+    put(app, partition="!x")
+    end(app, Retry(60_000_000, "ConnectionError: down"))
+    return put(app, partition="!x")
+
+
 def partition_busy(app: App) -> str:
     put(app, partition="!x")
     claim(app)
@@ -169,6 +175,7 @@ def behind_others(app: App) -> str:
         (partition_paused, "partition !x is paused"),
         (partition_held, "held by the failed task"),
         (partition_blocked, "partition !x is blocked until"),
+        (partition_retries, r"by a retry or defer of task \w+, whose last error was ConnectionError: down"),
         (partition_busy, "ordered and held by worker w1"),
         (retrying, "attempt 1 failed; it will be retried at"),
         (queue_full, r"queue q is at its limit of 1 running task \(max_running=1\)"),

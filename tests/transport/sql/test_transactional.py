@@ -517,3 +517,18 @@ def test_doctor_does_not_take_a_task_from_a_transaction_for_overdue(shared_db):
         shared_db.send.using(ordered_by="a", connection=connection).enqueue()
         connection.commit()
     assert [finding.text for finding in store.checkup() if finding.check == "housekeeping"] == []
+
+
+def test_message_with_a_connection_is_never_stored_outside_the_transaction(tmp_path: Path) -> None:
+    with App(f"sqlite:///{tmp_path}/shop.db") as app, closing(sqlite3.connect(tmp_path / "shop.db")) as connection:
+        assert list(app.tasks()) == []
+        bound = app.ref("confirm").using(connection=connection)
+        with pytest.raises(InvalidArgument, match="pass connection= to enqueue_many"):
+            app.enqueue_many([bound.message(1)])
+        with pytest.raises(InvalidArgument, match=r"pass connection= to app\.schedule"):
+            app.schedule("daily", bound.message(2), every="1d")
+        connection.execute("BEGIN")
+        app.enqueue_many([bound.message(3)], connection=connection)
+        connection.rollback()
+        app.enqueue_many([bound.using(connection=None).message(4)])
+        assert [task.args for task in app.tasks()] == [[4]]
