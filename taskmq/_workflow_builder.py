@@ -632,7 +632,7 @@ class Plan:
 
 def _send(store: Store, piece: Start, connection: Any, messages: Sequence[Message]) -> list[Receipt]:
     piece = msgspec.structs.replace(piece, messages=messages)
-    return workflows_in(store).start_steps(customers.without_unsupported_customers(store, piece), connection)
+    return workflows_in(store).start_steps(customers.drop_customers_if_unsupported(store, piece), connection)
 
 
 def _with_all_before(calls: Sequence[Call]) -> list[Call]:

@@ -1,7 +1,7 @@
 """The names that modules had in earlier releases, and that third-party stores import.
 
 Each maps to the current name in the same module, or to ``module.name`` in this package. A module that is listed here
-calls ``serve_earlier_names`` (_utils/aliases.py).
+calls ``install_earlier_names`` (_utils/aliases.py).
 """
 
 EARLIER_NAMES = {

@@ -22,7 +22,7 @@ def _takes_version(worker: WorkerInfo, task: TaskInfo) -> bool:
 def why_unclaimable(task: TaskInfo, workers: Sequence[WorkerInfo]) -> tuple[str, str]:
     """Return the explanation and the rule for a task that none of these workers can claim."""
     if any(_takes_version(worker, task) for worker in workers):
-        advice = 'start one with "resource_keys": true, or taskmq worker'
+        advice = 'start a worker that sends "resource_keys": true, or run taskmq worker'
         return f"the workers of {task.handler} take no task that has a limit: {advice}", "no_resource_keys"
     version = api_version(task.version)
     if any((task.handler, version) in worker.handler_versions for worker in workers):

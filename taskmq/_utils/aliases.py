@@ -6,7 +6,7 @@ import sys
 from importlib import import_module
 
 
-def serve_earlier_names(module_name: str) -> None:
+def install_earlier_names(module_name: str) -> None:
     """Make a module resolve its earlier names when they are used."""
 
     def find_attribute(name: str) -> object:

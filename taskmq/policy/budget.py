@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import msgspec
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.policy.window import MAX_MARGIN
 from taskmq.queue import Budget
 
@@ -103,4 +103,4 @@ class Spending(msgspec.Struct, array_like=True):
         self.charge(budget, max(0, cost - estimate), now)
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

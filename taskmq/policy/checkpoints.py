@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 
 MESSAGE = "message:"
 REJECTED = "rejected:"
@@ -141,4 +141,4 @@ def wakes(writes: Mapping[str, str], values: Mapping[str, str], epoch: int) -> b
     return any(key in writes for key in suspended_on(values, epoch))
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.policy.window import Window
 from taskmq.queue import Rate
 
@@ -93,4 +93,4 @@ def opens_at(rate: Rate, booked_until: int, now: int, windows: Sequence[Window] 
     return next_token_at(rate, booked_until, now, windows) if tokens(rate, booked_until, now, windows) <= 0 else None
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.queue import Limit
 
 MAX_SCANNED = 100
@@ -39,4 +39,4 @@ class Parking:
         return self._parked <= MAX_PARKED
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple, Protocol
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.queue import Partition, Rate
 
 NO_MAXIMUM: Final = 0
@@ -117,4 +117,4 @@ def declaration_when_lent(customer: PartitionSettings | None, declaration: Parti
     )
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

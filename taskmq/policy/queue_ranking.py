@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.policy.claim import CATCH_UP
 
 
@@ -64,4 +64,4 @@ def in_turn(ranks: Iterable[tuple[int, float, str]]) -> list[QueueRank]:
     return sorted(queue_ranks, key=lambda rank: (-rank.band, max(rank.service, rank.top - CATCH_UP), rank.name))
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

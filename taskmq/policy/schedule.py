@@ -22,7 +22,7 @@ from typing import Literal, NamedTuple, get_args
 import msgspec
 from msgspec.structs import fields, replace
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import Tick
 from taskmq._utils.envelope import decode as decode_envelope
@@ -562,4 +562,4 @@ def same_times(first: Definition, other: Definition, after: int) -> bool:
     return all(first == second for first, second in islice(pairs, _COMPARED_TICKS))
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

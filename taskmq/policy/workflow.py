@@ -31,7 +31,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq._utils.durations import Moment
 from taskmq.message import Message
 from taskmq.state import UNKNOWN
@@ -296,4 +296,4 @@ class Ledger:
                 follower.waits += 1
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

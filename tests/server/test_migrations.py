@@ -40,6 +40,13 @@ def test_every_way_up_and_down_leads_to_the_same_tables(url: str) -> None:
     assert shape(url).keys() <= {"sqlite_sequence"}
 
 
+def test_server_needs_no_optional_table(url: str) -> None:
+    """On MySQL, a table on which the user has no privileges is missing from its view too."""
+    migrations.up(url)
+    run_by_hand(url, ["DROP TABLE IF EXISTS taskmq_calls"])
+    assert migrations.status(url).ready
+
+
 def test_unversioned_table_is_added(url: str) -> None:
     migrations.up(url)
     new = shape(url)

@@ -15,6 +15,7 @@ from taskmq._utils.clock import SystemClock
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Schema, SchemaStatus
 from taskmq.transport.registry import open_schema
+from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.schema.contents import read_contents
 from taskmq.transport.sql.schema.migrations import ADD_COLUMN, ADD_TABLE, Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
@@ -82,8 +83,10 @@ class Status(NamedTuple):
 
     @property
     def ready(self) -> bool:
-        """Whether this release can use the database, which may still lack indexes."""
-        is_incomplete = any(step.startswith((ADD_TABLE, ADD_COLUMN)) for step in (*self.store.steps, *self.steps.steps))
+        """Whether this release can use the database, which may still lack indexes and optional tables."""
+        required_steps = {f"{ADD_TABLE} {name}" for name in (*ADDED_TABLES, *ADDED)}
+        steps = (*self.store.steps, *self.steps.steps)
+        is_incomplete = any(step in required_steps or step.startswith(ADD_COLUMN) for step in steps)
         return self.current == LATEST and self.store.found == self.store.needed and not is_incomplete
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.state import Attempt
 
 KEEP_FIRST = 5
@@ -32,4 +32,4 @@ def append_attempt(log: list[Attempt], attempt: Attempt) -> None:
         del log[KEEP_FIRST]
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

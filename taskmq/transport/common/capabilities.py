@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.transport.base import Capabilities
 
 SUPPORTED_STORES = "redis://, postgresql://, mysql:// and sqlite://"
@@ -26,4 +26,4 @@ def current_capabilities(*, durable: bool, shared: bool) -> Capabilities:
     )
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

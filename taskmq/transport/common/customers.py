@@ -76,10 +76,10 @@ def keep_partition_settings(store: Store, ticks: Sequence[Message]) -> Sequence[
     return [replace(tick, **{field: missing_settings}) if getattr(tick, field) == declared else tick for tick in ticks]
 
 
-def without_unsupported_customers(store: Store, piece: Start) -> Start:
+def drop_customers_if_unsupported(store: Store, piece: Start) -> Start:
     """Return the steps of a workflow, with their orders alone if the store does not support customers."""
     if store.capabilities.customers:
         return piece
     messages = [replace(step, customer=None, same=step.same + step.customer_digests()) for step in piece.messages]
-    further_pieces = [without_unsupported_customers(store, other) for other in piece.more]
+    further_pieces = [drop_customers_if_unsupported(store, other) for other in piece.more]
     return replace(piece, messages=messages, more=further_pieces or ())

@@ -24,7 +24,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import TaskMQError
 
@@ -180,4 +180,4 @@ def _is_pending(call: GroupCall[T, R]) -> bool:
     return not call.settled and call.error is None
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

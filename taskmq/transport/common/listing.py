@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq._utils.validation import MAX_PRIORITY, short
 from taskmq.errors import InvalidArgument
 from taskmq.policy import claim
@@ -200,4 +200,4 @@ def check_samples(slots: Sequence[int], data: str = "") -> None:
         raise InvalidArgument(f"a sample of {len(data.encode())} bytes exceeds the maximum of {MAX_SAMPLE_BYTES}")
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import TypeVar
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.errors import ConfigError
 from taskmq.transport.connections.reconnect import ServerUnreachable
 
@@ -118,4 +118,4 @@ class ServerProbe:
         return connection
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

@@ -14,7 +14,7 @@ from typing import Protocol, runtime_checkable
 from msgspec.structs import replace
 
 from taskmq._utils import envelope
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.message import Message
 from taskmq.policy.lease import DIED
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
@@ -66,4 +66,4 @@ def with_report_tag(message: Message) -> Message:
     return replace(message, tags=tags, body=envelope.encode(replace(envelope.decode(message.body), tags=list(tags))))
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

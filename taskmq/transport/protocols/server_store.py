@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.errors import QueueFull
 from taskmq.outcome import Ack, Dead, Defer, Retry
 from taskmq.policy.quota import Allowance
@@ -275,4 +275,4 @@ class ServingStore(Store, Serving, Protocol):
     """A store that supports everything the server needs."""
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

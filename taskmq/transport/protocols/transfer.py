@@ -11,7 +11,7 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
-from taskmq._utils.aliases import serve_earlier_names
+from taskmq._utils.aliases import install_earlier_names
 from taskmq.message import Message
 from taskmq.state import TaskState
 from taskmq.transport.base import Store
@@ -76,4 +76,4 @@ def tags_of(text: str | None) -> tuple[str, ...]:
     return tuple(msgspec.json.decode(text, type=list[str])) if text else ()
 
 
-serve_earlier_names(__name__)
+install_earlier_names(__name__)

@@ -48,7 +48,7 @@ from taskmq.outcome import Ack, Await, Dead, Defer
 from taskmq.policy.workflow import recheck_delay, skipped_with
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Store, Unblocking
-from taskmq.transport.common.customers import without_unsupported_customers
+from taskmq.transport.common.customers import drop_customers_if_unsupported
 from taskmq.transport.common.limit_encoding import join
 from taskmq.transport.markers import supports
 from taskmq.transport.protocols.checkpoints import stored_values
@@ -242,7 +242,7 @@ def publish(
         first_steps = [call.message(workflow, gated=True) for call in plan.calls[:1]] if carriers else []
         with carried(carriers if first_steps else (), first_steps) as headers:
             for piece in plan.pieces(workflow, delivery.id, gated=True, headers=headers, guards=guards):
-                workflows.start_steps(without_unsupported_customers(store, piece))
+                workflows.start_steps(drop_customers_if_unsupported(store, piece))
     except QueueFull:
         withdraw(store, workflow, with_root=False)
         raise

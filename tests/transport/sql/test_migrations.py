@@ -115,6 +115,13 @@ def test_added_tables_get_the_privileges_of_the_tasks(server: Server, empty: str
     expected = [(reader, "SELECT"), *((writer.strip('"'), name) for name in ("SELECT", "INSERT", "UPDATE", "DELETE"))]
     assert set(privileges) == {(table, *privilege) for table in tables for privilege in expected}
 
+    # In a database of 1.2, the roles may have no privileges on taskmq_endings.
+    server.execute(f"REVOKE ALL ON taskmq_endings FROM {writer}; DROP TABLE taskmq_calls", empty)
+    schema.up()
+    assert server.execute(f"SELECT has_table_privilege('{empty} Writer', 'taskmq_endings', 'INSERT')", empty) == [
+        (True,)
+    ]
+
 
 @pytest.mark.parametrize("side", ["postgresql"], indirect=True)
 def test_index_build_is_retried_after_a_deadlock(server: Server, empty: str) -> None:

@@ -115,7 +115,7 @@ class ServerEngine(ABC, Generic[C]):
             raise
 
     def _check_schema(self) -> None:
-        """Raise ConfigError unless the database has this version's schema, so that no operation has to check it."""
+        """Raise ConfigError unless the database has this schema version and all added tables."""
         version, table_names = self._read_schema()
         if is_older(self._server_name, version):
             raise RecoverableConfigError(

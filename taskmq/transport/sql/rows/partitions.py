@@ -178,8 +178,8 @@ class PartitionValues(msgspec.Struct, omit_defaults=True, rename=COLUMNS_BY_FIEL
     head_tiebreak: int | None
     head_seq: int | None
     head_handler_id: int | None
-    turn_second: int | None
-    turn_third: int | None
+    serving_rank: int | None
+    serving_tiebreak: int | None
     tag: int
     weight: int
     live: int
@@ -228,7 +228,7 @@ def partition_values(partition: PartitionRow, queue_id: int, aging: bool) -> Par
     """Return the stored form of a partition. An aging queue with turns has another index (serving_order.py)."""
     head: Any = partition.head or (None, None, None, None)
     head_rank, head_tiebreak, head_seq, head_handler_id = head
-    _, turn_second, turn_third, _ = serving_key(head, partition.tag, partition.code, aging, takes_turns=False)
+    _, serving_rank, serving_tiebreak, _ = serving_key(head, partition.tag, partition.code, aging, takes_turns=False)
     parked_rank, parked_tiebreak, parked_seq = (None, None, None) if partition.parked is None else partition.parked[:3]
     return PartitionValues(
         flow_id=partition.flow_id,
@@ -238,8 +238,8 @@ def partition_values(partition: PartitionRow, queue_id: int, aging: bool) -> Par
         head_tiebreak=head_tiebreak,
         head_seq=head_seq,
         head_handler_id=head_handler_id,
-        turn_second=turn_second,
-        turn_third=turn_third,
+        serving_rank=serving_rank,
+        serving_tiebreak=serving_tiebreak,
         tag=partition.tag,
         weight=partition.weight,
         live=partition.live,

@@ -58,11 +58,14 @@ def _for_postgresql(plan: Plan) -> Plan:
     added = (*plan.added, *postgresql_bookmarks.TABLES)
     names, statements = postgresql_bookmarks.REPAIR  # this repair also creates the tables of the bookmarks
     repairs += [Repair(names, (*statements, *map(_copy_privileges, postgresql_bookmarks.TABLES))), calls.REPAIR]
+    grants: dict[str, tuple[str, ...]] = {name: (_copy_privileges(name),) for name in added}
+    # Version 1.2 lacks taskmq_calls. It has added taskmq_endings without privileges, and could run without them.
+    grants["taskmq_calls"] += grants["taskmq_endings"]
     return replace(
         plan,
         tables=tables,
         added=added,
-        grants={name: (_copy_privileges(name),) for name in added},
+        grants=grants,
         begun=(*(f"CREATE INDEX IF NOT EXISTS {name} {text}" for name, text in indexes), *plan.begun),
         indexes={**plan.indexes, **{name: create_index("postgresql", name, text) for name, text in indexes}},
         contents=replace(contents, repairs=repairs),

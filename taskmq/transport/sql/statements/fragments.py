@@ -150,12 +150,12 @@ def claimable(counts: tuple[str, ...], reads: ListReads = USUAL_READS, *, withou
     """
     # A queue qualifies if it is not paused and is below ``max_running``, and either a timer is due, or its rate allows
     # a start and it has a ready unpartitioned task, an eligible partition or a parked task that is owed a slot.
-    is_included = "AND NOT h.handler_id IN #without" if without else ""
+    handler_filter = "AND NOT h.handler_id IN #without" if without else ""
     query = f"""
 SELECT 1 FROM taskmq_queues q WHERE namespace=:namespace AND name IN @names
   AND paused=0 AND (max_running IS NULL OR {count_expression(COUNT_RUNNING, tables=counts)}<max_running)
   AND ((open_at IS NULL OR open_at<=:now) AND (
-      {exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id {is_included} AND {reads.has_ready_task}")}
+      {exists(f"taskmq_handlers h WHERE h.queue_id=q.queue_id {handler_filter} AND {reads.has_ready_task}")}
       OR {_has_turn("AND NOT hhandler IN #without") if without else reads.has_turn}
       OR EXISTS (SELECT 1 FROM taskmq_handlers h CROSS JOIN taskmq_parked p
         WHERE p.handler_id=h.handler_id AND owed>0 AND h.queue_id=q.queue_id))
