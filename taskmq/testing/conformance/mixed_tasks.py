@@ -132,6 +132,16 @@ def order_whose_head_is_set_aside_continues_after_a_change(kit: Kit) -> None:
 
 
 @needs("shares")
+def order_whose_head_is_set_aside_is_unaffected_by_a_delayed_task(kit: Kit) -> None:
+    """Cancelling a task that has not entered its order yet leaves the head for a worker that can run it (§8)."""
+    kit.publish("new", handler="new", partition="!order")
+    kit.publish("later", partition="!order", delay=DAY)
+    assert _run_without_new_handler(kit) == []
+    kit.cancel("later")
+    assert kit.work_off() == ["new"]
+
+
+@needs("shares")
 def tasks_that_are_set_aside_cause_no_work_for_a_day(kit: Kit) -> None:
     """Claims do not examine a task again after it has been set aside, and the task keeps its expiry (§8)."""
     kit.publish(*names("new", 3), handler="new", partition="a", expires=2 * DAY)

@@ -152,10 +152,8 @@ function drop(queue, task, partition)
     limits.advance_lane(queue, task, time_share.weight_at_key(queue, partition, task.texts), removed)
   end
   if task.numbers.lent then customers.end_loan(queue, task) end
-  -- the block was its delay
-  if partition.ordered and (partition.blocked_seq == task.seq or partition.blocked_seq == Clocks.IDLE_BLOCK) then
-    unblock(queue, partition)
-  end
+  local is_its_block = partition.blocked_seq == task.seq or partition.blocked_seq == Clocks.IDLE_BLOCK
+  if partition.ordered and state ~= 'D' and is_its_block then unblock(queue, partition) end
 end
 
 -- At the end of a call, give up the limit slots counted for the first ready tasks of the partitions that the call
