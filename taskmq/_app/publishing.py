@@ -63,7 +63,7 @@ def prepare(app: PublishingApp, messages: Iterable[Message], connection: Any) ->
         debouncing.require_support(app._enqueue_store, batch, in_transaction=connection is not None)
         needs_partition_checks = needs_partition_checks or any(message.customer is not None for message in batch)
     if needs_partition_checks:
-        customers.require_customers(app._enqueue_store, batch)
+        customers.require_partition_features(app._enqueue_store, batch)
     if app.hooks.aborted:
         batch = [aborted.with_report_tag(message) for message in batch]
     if app.hooks.before_enqueue:

@@ -31,7 +31,7 @@ from taskmq.policy.schedule import Decision, Definition, State, Version
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Store, WorkerInfo
 from taskmq.transport.common import batching
-from taskmq.transport.common.customers import keep_partition_settings, require_customers
+from taskmq.transport.common.customers import keep_partition_settings, require_partition_features
 from taskmq.transport.markers import supports
 from taskmq.transport.protocols.named_leases import record_deletion
 from taskmq.transport.protocols.scheduling import (
@@ -169,7 +169,7 @@ def change(store: Store, name: str, apply_change: Change, connection: Any = None
             return schedule
         definition = changed.versions[-1].definition
         if definition.overlap == "queue":
-            require_customers(store, [replace(definition.task, customer=definition.task.partition)])
+            require_partition_features(store, [replace(definition.task, customer=definition.task.partition)])
         if schedules.write_schedules([build_write(stored, name, changed, now, ())]) == [True]:
             return changed
     raise TransportUnavailable(f"schedule {name} keeps being changed by other processes; nothing was stored, try again")

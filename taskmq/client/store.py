@@ -80,7 +80,7 @@ from taskmq.transport.base import (
     Wait,
     WorkerInfo,
 )
-from taskmq.transport.common.customers import require_customers
+from taskmq.transport.common.customers import require_partition_features
 from taskmq.transport.common.reordering import ORDER_SETTINGS
 from taskmq.transport.connections.reconnect import RESTART_TIMEOUT, ServerUnreachable, until_stored
 from taskmq.transport.protocols.limit_control import require_budgets
@@ -232,7 +232,7 @@ class ServerStore(ServerEndings):
             return []
         if any(message.limit and message.limit.budget for message in messages):
             require_budgets(self)
-        require_customers(self, messages)
+        require_partition_features(self, messages)
         call = _call("publish", _encode(store_api.Publish(messages)), list[Receipt])
         return until_stored(lambda: self._into_queues(call), messages, RESTART_TIMEOUT)
 

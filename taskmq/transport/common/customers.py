@@ -35,7 +35,7 @@ def require_partition_rates(store: Transport, partitions: Iterable[Partition | N
         raise InvalidArgument(f"the store {store.name} does not support the rate of a partition; {SUPPORTED_STORES} do")
 
 
-def require_customers(store: Transport, messages: Sequence[Message]) -> None:
+def require_partition_features(store: Transport, messages: Sequence[Message]) -> None:
     """Raise InvalidArgument if a message has a customer, or a partition's rate, that the store would ignore."""
     require_partition_rates(store, (message.customer or message.partition for message in messages))
     if not store.capabilities.customers and any(message.customer is not None for message in messages):

@@ -72,8 +72,8 @@ function customers.declare(queue, task)
   update_eligibility(queue, customer)
 end
 
--- Port of declared_when_lent in policy/partition_settings.py.
-local function declared_when_lent(customer, task)
+-- Port of declaration_when_lent in policy/partition_settings.py.
+local function declaration_when_lent(customer, task)
   if not customer.exists then return nil end
   local declared = customer.declared or NONE
   return {
@@ -88,7 +88,7 @@ local function lend(queue, order)
   leave(queue, task, order)
   ordered.add_running(order, ready_score(queue, task), ready_member(task))
   set(task, 'lent', 1)
-  enter(queue, task, declared_when_lent(get_partition(queue, task.texts.customer), task))
+  enter(queue, task, declaration_when_lent(get_partition(queue, task.texts.customer), task))
 end
 
 -- Lend and recall the heads of the orders that this call has changed.

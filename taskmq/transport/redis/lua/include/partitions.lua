@@ -18,7 +18,7 @@
 --                           parked         if ordered, its first parked task; no task behind that may start
 --                           running, run   the number of running tasks and, if ordered, their members in order
 -- overrides:<q>           HASH code → the settings that the tasks have declared (format.lua), only for a partition
---                         whose weight or max_running an operator has set. This is a partition's `declared`
+--                         that an operator has configured. This is a partition's `declared`
 -- heads:<len>:<q>:<code>  ZSET of an ordered partition's parked tasks, with their ready-list scores
 -- blocks:<q>              ZSET of blocked partitions (blocked_seq and code), by the end of the block
 --
