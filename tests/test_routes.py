@@ -176,11 +176,15 @@ def schedule_body(task: dict[str, Any]) -> dict[str, Any]:
 
 def django(setting: Setting) -> tuple[App, Send]:
     setting.request.getfixturevalue("site")
+    from django import VERSION
     from django.conf import settings
     from django.test import override_settings
 
     from taskmq.django import get_app
     from taskmq.django.framework import task
+
+    if VERSION[:2] == (6, 0):
+        pytest.skip("the decorator of Django 6.0 rejects all options of taskmq")
 
     backend = {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": {"url": setting.url, "test_url": setting.url}}
     setting.stack.enter_context(override_settings(TASKS={**settings.TASKS, "routes": backend}))

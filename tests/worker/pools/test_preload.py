@@ -236,7 +236,8 @@ def test_forked_child_runs_after_fork_hooks_and_exit_functions_but_deletes_no_sh
 def test_child_cleans_up_after_itself_and_only_the_worker_after_the_import(app, tmp_path):
     (tmp_path / "certificate").touch()
     with run_worker(tmp_path, "--concurrency", "1", "--max-tasks-per-child", "1"):
-        until((tmp_path / f"exit-{call(app, 'create_own_folders')}").exists, timeout=60)
+        child_pid = call(app, "create_own_folders")
+        until(lambda: (tmp_path / f"exit-{child_pid}").exists() and not is_running(child_pid), timeout=60)
         tunnel_pid = int(next(tmp_path.glob("tunnel-*")).name.removeprefix("tunnel-"))
         assert list(tmp_path.glob("own-*")) == []
         assert (tmp_path / "certificate").exists()
