@@ -17,6 +17,7 @@ needs nginx command -v nginx
 needs chromium command -v chromium
 needs prometheus command -v promtool
 needs python3-mysqldb test -d /usr/lib/python3/dist-packages/MySQLdb
+needs lua5.1 command -v luac5.1
 needs curl command -v curl
 needs openssl command -v openssl
 needs nodejs command -v node

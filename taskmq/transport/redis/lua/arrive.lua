@@ -6,8 +6,6 @@
 -- moved:<id>  the replay count of the last arrival. It is kept as long as the source record may exist, and has no
 --             TTL so that the server never evicts it
 -- moved       ZSET of these ids by the time when they can be deleted (maintain.lua, delete_queue.lua)
---
--- includes  base, format, queue, task, partitions, ready_lists, ending, commit, requeue
 
 local queue_name, task_id, record_text, log_text = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
 local replay_count, source_deleted_at = tonumber(ARGV[7]), tonumber(ARGV[8])

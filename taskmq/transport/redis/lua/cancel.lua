@@ -5,8 +5,6 @@
 -- reply  for each id, its new state letter (format.lua), or "" if there is no such task. With an outcome, 1 if
 --        the task was cancelled and 0 otherwise.
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
---
--- includes  base, queue, task, partitions, ready_lists, ending, commit
 
 local outcome, ids = ARGV[3] ~= '' and ARGV[3], load_batch(ARGV, 4)
 

@@ -5,8 +5,6 @@
 --        Then each queue's name and conf (format.lua; "" for "pause" and "resume"), and for "change" also the
 --        conf that the caller read
 -- reply  each queue's previous conf, or "" if it had none. For "change", {"1"}, or {"0"} if nothing was changed
---
--- includes  base, format, details, time_share, clocks, queue, task, limits, partitions, ready_lists, customers, commit
 
 -- Recompute the scores of a ready list for the queue's order. Only the timestamps of each record are kept.
 local function rescore(queue, sorted_set)

@@ -4,8 +4,6 @@
 --        3 "copy", 4 the revision, 5 the rules: store a queue's copy, unless it has a later one
 --        3 "refresh", 4 the key, 5 the refill time of KeyLine.follow_rules
 -- reply  0 if "define" has found another revision, else 1
---
--- includes  base, limits, commit
 
 local action, revision, rules, sources, seen_revision = ARGV[3], ARGV[4], ARGV[5], ARGV[6], ARGV[7]
 local limit_key, refill_time = ARGV[4], ARGV[5] -- for "refresh"

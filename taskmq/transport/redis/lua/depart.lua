@@ -6,8 +6,6 @@
 --
 -- ARGV   3 queue, 4 id, 5 the destination queue, or "" to delete the task here, 6 its replay count at departure
 -- reply  {} if there is nothing to do, else {destination, record, log, replay count, deletion time}
---
--- includes  base, format, queue, task, partitions, ready_lists, ending, commit
 
 local queue_name, task_id, destination, replay_count = ARGV[3], ARGV[4], ARGV[5], tonumber(ARGV[6])
 

@@ -3,8 +3,6 @@
 --
 -- ARGV   3 queue, 4 the highest seq to cancel, 5 how many tasks to examine
 -- reply  the number cancelled
---
--- includes  base, format, queue, task, partitions, ready_lists, ending, commit, idle_queue
 
 local queue_name, last_seq, maximum = ARGV[3], tonumber(ARGV[4]), tonumber(ARGV[5])
 

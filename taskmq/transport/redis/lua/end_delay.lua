@@ -2,8 +2,6 @@
 --
 -- ARGV   3 id
 -- reply  1, or 0 if the task was not delayed
---
--- includes  base, task, commit, requeue
 
 local task_id = ARGV[3]
 

@@ -2,8 +2,6 @@
 --
 -- ARGV   for each delivery: id, "epoch,lease,started", progress (JSON or "")
 -- reply  for each delivery, "" if the lease is lost, else "expiry time,1 if a cancel was requested or else 0"
---
--- includes  base, queue, task, ending, commit
 
 local ids, lease_texts, progress_texts = {}, {}, {}
 for i = 1, (#ARGV - 2) / 3 do

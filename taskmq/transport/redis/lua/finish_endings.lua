@@ -3,8 +3,6 @@
 -- ARGV   3 the kind, then the members (include/ending.lua)
 -- reply  the number of members that were handled. It is smaller if the records are large; the caller sends the rest
 --        again.
---
--- includes  base, queue, task, ending, commit
 
 local kind, members = ARGV[3], arguments_from(ARGV, 4)
 

@@ -7,8 +7,6 @@
 --          finish, token   mark the index as complete, unless an older release has stored a task or another rebuild has
 --                          begun in the meantime. Replies 1 if the index is complete
 -- rebuild  the token of the latest rebuild
---
--- includes  base, format, task, commit
 
 local action, token, first_item = ARGV[3], ARGV[4], 4
 

@@ -2,8 +2,6 @@
 --
 -- ARGV   3 queue, 4 "take" to skip the leases that have not expired, or "renew", then the members (include/ending.lua)
 -- reply  for each member 1 if it has a new lease, else 0
---
--- includes  base, ending, commit
 
 local queue_name, action, members = ARGV[3], ARGV[4], arguments_from(ARGV, 5)
 

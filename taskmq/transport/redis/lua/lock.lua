@@ -3,8 +3,6 @@
 -- ARGV   3 "lock" or "unlock", 4 name, 5 owner, 6 duration
 -- reply  0 if another owner holds the lease to be locked, else 1
 -- lock:<name>  "expiry time\nowner"
---
--- includes  base
 
 local action, lease_name, caller, duration = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
 

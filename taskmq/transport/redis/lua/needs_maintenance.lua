@@ -2,8 +2,6 @@
 --
 -- ARGV   3, 4 the first and last position in the queue index
 -- reply  the number of queues in that range, then the names of those that need maintenance
---
--- includes  base, clocks, queue
 
 local first_position, last_position = ARGV[3], ARGV[4]
 

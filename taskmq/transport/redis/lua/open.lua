@@ -2,8 +2,6 @@
 --
 -- ARGV   3 workflow
 -- reply  1 if there may be more
---
--- includes  steps, commit
 
 local workflow_id = ARGV[3]
 

@@ -2,8 +2,6 @@
 --
 -- ARGV   3 the key, 4 the duration of the pause, "" for a pause without an end, or "resume"
 -- reply  1
---
--- includes  base, limits, commit
 
 local limit_key, duration = ARGV[3], ARGV[4]
 

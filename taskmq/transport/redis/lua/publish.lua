@@ -17,8 +17,6 @@
 --        replies {} if all were stored); or the reason why nothing was stored:
 --          {"!key", id, holder, id, holder …}          tasks with other content hold the keys of these messages
 --          {"!full", queue, max_queued, queued, more}  the queue has no room for `more` tasks
---
--- includes  base, format, clocks, queue, task, limits, partitions, ready_lists, ending, commit
 
 -- The positions of a message's x arguments, relative to its record.
 local TIMES, PARTITION, KEY, DIGESTS = 1, 2, 3, 4

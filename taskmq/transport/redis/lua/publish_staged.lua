@@ -7,8 +7,6 @@
 --        then the arguments of publish.lua from its 3rd on. Each body is replaced by a reference: the token, the
 --        message's index (6 hex digits) and the size of the room (8 digits). The first two are the staged key's id
 -- reply  that of publish.lua, or {"!staged"} if a staged body is missing, in which case nothing is stored
---
--- includes  base, commit
 
 local REFERENCE = 40
 

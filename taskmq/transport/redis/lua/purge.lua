@@ -3,8 +3,6 @@
 -- ARGV   ids, each once
 -- reply  for each id 1 if the record was deleted, else 0
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
---
--- includes  base, queue, task, partitions, ready_lists, ending, commit
 
 local ids = load_batch(ARGV, 3)
 

@@ -2,8 +2,6 @@
 --
 -- ARGV   ids
 -- reply  1 for each
---
--- includes  task, steps, commit
 
 local ids = load_tasks(ARGV, 3)
 

@@ -3,8 +3,6 @@
 -- ARGV   3 the queue, or "" for each task's own queue, then the ids
 -- reply  a character for each id: "1" replayed, "0" not a dead letter, "2" moving to another queue (depart.lua)
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
---
--- includes  base, queue, task, partitions, ready_lists, ending, commit, requeue
 
 local target_name, ids = ARGV[3], load_batch(ARGV, 4)
 

@@ -4,8 +4,6 @@
 -- ARGV   ids, each once
 -- reply  1 for each id
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
---
--- includes  base, queue, task, ending, commit
 
 local ids = load_batch(ARGV, 3)
 

@@ -2,8 +2,6 @@
 --
 -- ARGV   3 id, 4 "1" if a dead letter's values may be replaced, then keys and values
 -- reply  1, or 0 if nothing was done
---
--- includes  base, task, commit
 
 local task_id, replaces_failed, keys_and_values = ARGV[3], ARGV[4] == '1', arguments_from(ARGV, 5)
 

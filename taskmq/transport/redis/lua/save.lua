@@ -4,8 +4,6 @@
 --
 -- ARGV   3 id, 4 epoch, then keys and values
 -- reply  0 if the lease is lost, 2 if a cancel was requested, or else 1
---
--- includes  base, format, task, commit
 
 local task_id, caller_epoch, first_key = ARGV[3], ARGV[4], 5
 

@@ -8,8 +8,6 @@
 -- schedules  HASH name → "revision,due,queue\n<state>"
 -- versions   HASH name → JSON
 -- ticks      ZSET of the names by the time they are due
---
--- includes  base
 
 local name, read_revision, new_revision, due_at = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
 local queue_name, new_state, versions, first_publish_argument = ARGV[7], ARGV[8], ARGV[9], 10

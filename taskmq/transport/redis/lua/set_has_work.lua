@@ -2,8 +2,6 @@
 --
 -- ARGV   as for has_work.lua, with the digest instead of the queues
 -- reply  as for has_work.lua, or {"?", ""} if the digest is unknown
---
--- includes  commit, many_queues
 
 local handlers, first_handler, digest = tonumber(ARGV[3]), 4, ARGV[#ARGV]
 

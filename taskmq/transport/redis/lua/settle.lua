@@ -19,8 +19,6 @@
 --        last, optionally: "t", and "id ran_for " for each delivery whose duration is known
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
---
--- includes  base, format, queue, task, limits, partitions, ready_lists, customers, ending, steps, commit, fast_path
 
 -- What each kind does. `returns_task` means that the task has not started, and goes back to its ready list.
 local OUTCOMES = {

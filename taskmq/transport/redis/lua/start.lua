@@ -4,8 +4,6 @@
 --        8 the number of stages, then for each: first, last, size, waits, opens (include/steps.lua), and root or ""
 --        then the arguments of publish.lua from its 3rd on
 -- reply  that of publish.lua. If the key is taken, the id of its holder, and nothing is stored
---
--- includes  base, ending
 
 local workflow_id, next_check_at, root_queue, root_key = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
 local root_digests, stage_count = ARGV[7], ARGV[8]

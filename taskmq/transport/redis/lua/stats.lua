@@ -10,8 +10,6 @@
 --          counts:<q> and specs:<q>
 --          1 if there were too many tasks to count that correction completely
 --          how many of the scheduled, and of the retrying tasks wait for workflow steps
---
--- includes  base, format, clocks, queue, task
 
 local name = ARGV[3]
 

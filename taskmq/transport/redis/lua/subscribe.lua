@@ -1,8 +1,6 @@
 -- Store the names of a large set of queues, so that claims and waits send only their digest (many_queues.lua).
 --
 -- ARGV   3 digest, then the queues
---
--- includes  base, many_queues
 
 local digest, names = ARGV[3], arguments_from(ARGV, 4)
 

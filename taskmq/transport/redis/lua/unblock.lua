@@ -3,8 +3,6 @@
 -- ARGV   3 workflow, then any number of: the first step of a stage that no longer waits; "first:last" of steps that
 --        have no dependencies and were stored as WAITING; "root"
 -- reply  1
---
--- includes  steps, commit
 
 local workflow_id, first_item = ARGV[3], 4
 

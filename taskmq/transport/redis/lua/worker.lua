@@ -3,8 +3,6 @@
 -- ARGV   3 "heartbeat", 4 id, 5 row (JSON), 6 TTL; or "forget" and an id; or "list"
 -- reply  for "list", each live worker's seen_at and row
 -- workers  HASH id → "expiry time,seen_at\n<JSON>"
---
--- includes  base
 
 local action, worker_id, worker_row, ttl = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
 

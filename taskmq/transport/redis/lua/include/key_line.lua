@@ -9,15 +9,12 @@
 --   turns         the clock and the service of each queue at each priority
 --   has_started, blocked_priority, left_due   the state of the current claim
 -- An argument `list` may also describe a list that has no parked tasks. A `task` has lane, seq, priority, cost and tag.
---
--- includes  base, window, clocks, key_usage
 
 limits.line = {
   MAX_PARKED = 100, UNTIL_RESUMED = 2 ^ 52,
   BAND_WIDTH = 2 ^ 48, LAST_BAND = 10, UNRANKED = 0, -- policy/due_keys.py
   UNKNOWN = -1 -- the priority of a front that has not been read, and the demand of a queue that has not claimed yet
 }
-do
 local line, usage = limits.line, limits.usage
 local NOW, NEVER, UNKNOWN, MAX_PARKED = usage.NOW, usage.NEVER, line.UNKNOWN, line.MAX_PARKED
 local FIRST_HOLD, MAX_HOLD = 1000000, 64000000 -- for how many microseconds room is left for another queue
@@ -605,6 +602,4 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
   end
   renew_ranks(key, queue.name)
   return returned_count
-end
-
 end

@@ -2,11 +2,8 @@
 --
 -- definitions   the last sources of the limit rules that were stored, which only the client reads
 -- defined       the last revision of the limit rules, followed by those rules. In a cluster, each queue has a copy
---
--- includes  base, window, key_usage
 
 limits.rules = {}
-do
 local rules, usage = limits.rules, limits.usage
 
 -- Return the terms of the rule that begins like this, or nil.
@@ -34,6 +31,4 @@ function rules.current(text, key_name, copy)
     budget = copy.budget and (bounds.budget or terms.budget)
   }
   return (current.n or current.rate or current.budget) and current or copy
-end
-
 end
