@@ -104,18 +104,23 @@ def _python(package: str, folder: Path) -> None:
     _environment(folder / "bin" / "python", folder, f"{HOME}[dev]")
 
 
-def _oldest(tools: str, folder: Path) -> None:
-    """Create an environment with each of taskmq's dependencies at its lower bound."""
+def lowest_versions(*extra_names: str) -> list[str]:
+    """Return a pin at the lower bound of each dependency of taskmq and of these extras, by default of all extras."""
     project = tomllib.loads((HOME / "pyproject.toml").read_text())["project"]
-    extras = [line for name, lines in project["optional-dependencies"].items() if name != "dev" for line in lines]
+    lines_by_extra = project["optional-dependencies"]
+    extras = [line for name in extra_names or sorted(lines_by_extra.keys() - {"dev"}) for line in lines_by_extra[name]]
     requirements = map(Requirement, project["dependencies"] + extras)
-    pins = [
+    return [
         f"{requirement.name}=={bound.version}"
         for requirement in requirements
         for bound in requirement.specifier
         if bound.operator == ">="
     ]
-    _environment(Path(sys.executable), folder, f"{HOME}[all]", *pins, *tools.split())
+
+
+def _oldest(tools: str, folder: Path) -> None:
+    """Create an environment with each of taskmq's dependencies at its lower bound."""
+    _environment(Path(sys.executable), folder, f"{HOME}[all]", *lowest_versions(), *tools.split())
 
 
 def _celery(packages: str, folder: Path) -> None:
