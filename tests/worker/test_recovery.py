@@ -80,6 +80,23 @@ def test_task_behind_an_isolated_task_starts_after_that_task(site, clock):
     assert started_names == ["suspect", "fresh"]
 
 
+def test_ten_tasks_run_alone_for_thirty_seconds_after_their_second_crash(site, clock, caplog):
+    app, starts = site(clock).app, []
+
+    @app.task(retry=Retry(max_attempts=50))
+    def work():
+        starts.append(time.monotonic())
+        time.sleep(40)
+
+    app.enqueue_many(work.message() for _ in range(12))
+    crash(app, clock, 12)
+    crash(app, clock, 12)
+    with app.worker(concurrency=12) as worker:
+        assert worker.drain(600)
+    assert sum("runs alone now" in message for message in caplog.messages) == 10
+    assert starts[1] - starts[0] == pytest.approx(isolation.QUIET_PERIOD, abs=2)
+
+
 def test_task_behind_an_isolated_last_attempt_does_not_wait(site, clock):
     app, started_names = site(clock).app, []
     work = app.task(name="work", retry=Retry(max_attempts=2))(lambda name: started_names.append(name))

@@ -1,0 +1,226 @@
+"""The ten-hour default policy: what is reported early, what ends early, and what must keep all its attempts."""
+
+import logging
+
+import pytest
+
+from taskmq import App, Dead, Debounce, InvalidArgument, Limit, QueueConfig, Retry, RetryLater, current
+from taskmq.testing import Sandbox
+
+UNTIL_SUPERSEDED = Retry(max_attempts=50, cap="30m", until_superseded=True)
+HOUR = 3_600_000_000
+
+
+def make_app(**settings):
+    return App("memory://", defaults="1.3", **settings)
+
+
+def fail():
+    raise ValueError("private text")
+
+
+def saga(after_refund):
+    try:
+        current().checkpoint("book", fail)
+    except ValueError as error:
+        current().checkpoint("refund", str)
+        return after_refund(error)
+
+
+def reraise(error):
+    raise error
+
+
+def wrap(error):
+    raise RuntimeError from error
+
+
+def fail_otherwise(error):
+    raise ConnectionError
+
+
+def try_again(error):
+    current().try_again("book")
+    raise error
+
+
+def retry_later(error):
+    raise RetryLater(1) from error
+
+
+def fall_back_late(error):
+    if current().attempt < 10:
+        raise error
+
+
+def fail_in_cleanup(error):
+    try:
+        current().checkpoint("notify", fail)
+    finally:
+        raise error
+
+
+@pytest.mark.parametrize(
+    ("after_refund", "attempts"),
+    [
+        *[(reraise, 3), (wrap, 3), (fall_back_late, 10)],
+        *[(fail_otherwise, 50), (try_again, 50), (retry_later, 50), (fail_in_cleanup, 50)],
+    ],
+)
+def test_only_a_retry_that_can_change_nothing_is_left_out(after_refund, attempts):
+    app = make_app()
+    trip = app.task(name="trip")(lambda: saga(after_refund))
+    with Sandbox(app) as sandbox:
+        handle = trip.enqueue()
+        sandbox.run("1d", raise_errors=False)
+        assert handle.state().terminal
+        assert handle.info().attempt == attempts
+
+
+@pytest.mark.parametrize("where", ["app", "handler", "call"])
+def test_a_chosen_policy_keeps_its_attempts(where):
+    options = {"app": {}, "handler": {}, "call": {}, where: {"retry": Retry(max_attempts=50, cap="30m")}}
+    app = make_app(**options["app"])
+    trip = app.task(name="trip", **options["handler"])(lambda: saga(reraise))
+    with Sandbox(app) as sandbox:
+        handle = trip.using(**options["call"]).enqueue()
+        sandbox.run("1d", raise_errors=False)
+        assert handle.info().attempt == 50
+
+
+def test_an_outage_is_reported_once_and_without_its_message(caplog):
+    app = make_app()
+    broken = app.task(name="broken")(fail)
+    with Sandbox(app) as sandbox:
+        app.enqueue_many([broken.message() for _ in range(20)])
+        sandbox.run("10s", raise_errors=False)
+        (finding,) = [finding for finding in app.doctor() if finding.check == "failing"]
+    assert "broken keeps failing with ValueError: at least 20 tasks" in finding.text
+    assert sum(record.levelno == logging.ERROR for record in caplog.records) == 1
+
+
+@pytest.mark.parametrize("overlap", ["skip", "queue"])
+def test_a_failing_run_is_superseded_by_the_next(overlap):
+    app, ticks = make_app(retry=UNTIL_SUPERSEDED), {}
+
+    @app.every("5m", overlap=overlap)
+    def load():
+        if ticks.setdefault(current().tick, len(ticks)) == 0:
+            fail()
+
+    with Sandbox(app) as sandbox:
+        sandbox.run("6h", raise_errors=False)
+        assert [task.reason for task in app.tasks(state="failed")] == ["superseded"]
+    assert len(ticks) == 72
+
+
+def test_a_nightly_run_still_outlasts_an_outage():
+    app, starts = make_app(retry=UNTIL_SUPERSEDED), []
+
+    @app.every("1d")
+    def load():
+        starts.append(app.store.now())
+        if starts[-1] < starts[0] + 5 * HOUR:
+            fail()
+
+    with Sandbox(app) as sandbox:
+        sandbox.run("2d", raise_errors=False)
+        assert len(starts) > 10
+        assert not list(app.tasks(state="failed"))
+
+
+@pytest.mark.parametrize(
+    ("settings", "state"),
+    [
+        ({"retry": UNTIL_SUPERSEDED}, "FAILED"),
+        ({}, "SUCCEEDED"),
+        ({"retry": UNTIL_SUPERSEDED, "queues": {"default": QueueConfig(on_dead="hold")}}, "SUCCEEDED"),
+    ],
+)
+def test_only_an_outdated_call_is_superseded(settings, state):
+    app, outage = make_app(**settings), [True]
+    index = app.task(name="index", debounce=Debounce("7", wait="5s"))(lambda: outage and fail())
+    with Sandbox(app) as sandbox:
+        first = index.enqueue()
+        sandbox.run("1m", raise_errors=False)
+        last = index.enqueue()
+        sandbox.run("3h", raise_errors=False)
+        outage.clear()
+        sandbox.run("1h")
+        assert (first.state(), last.state()) == (state, "SUCCEEDED")
+
+
+def test_until_superseded_is_validated():
+    with pytest.raises(InvalidArgument, match="until_superseded must be True or False"):
+        Retry(until_superseded="no")
+    with pytest.raises(InvalidArgument, match="cannot be stored with a task"):
+        make_app().ref("index").using(retry=UNTIL_SUPERSEDED)
+
+
+def test_reports_are_bounded_if_each_error_has_its_own_class(caplog):
+    app = make_app()
+
+    @app.task
+    def broken(number: int):
+        raise type(f"Error{number}", (Exception,), {})
+
+    with Sandbox(app) as sandbox:
+        app.enqueue_many([broken.message(number) for number in range(110)])
+        sandbox.run("4s", raise_errors=False)
+    assert sum(record.levelno == logging.ERROR for record in caplog.records) == 100
+
+
+def policy_warnings(caplog):
+    return [message for message in caplog.messages if "has the default policy" in message]
+
+
+@pytest.mark.parametrize(
+    ("options", "expected_text"),
+    [
+        ({"limit": Limit("geocoder", rate="100/d")}, "rate or budget"),
+        ({"debounce": Debounce("7", wait="1s")}, "until_superseded=True"),
+        ({"deadline": "1h"}, "reaches its deadline"),
+    ],
+)
+@pytest.mark.parametrize("policy", [{}, {"retry": Retry(max_attempts=50)}], ids=["default", "chosen"])
+def test_side_effect_of_the_default_policy_is_logged_once(caplog, policy, options, expected_text):
+    app = make_app()
+    broken = app.task(name="broken", **policy)(fail).using(**options)
+    with Sandbox(app) as sandbox:
+        app.enqueue_many([broken.message(), broken.message()])
+        sandbox.run("1m", raise_errors=False)
+    assert [expected_text in text for text in policy_warnings(caplog)] == ([] if policy else [True])
+
+
+def test_run_that_holds_up_its_schedule_is_logged(caplog):
+    app = make_app()
+    app.every("5m")(fail)
+    with Sandbox(app) as sandbox:
+        sandbox.run("11m", raise_errors=False)
+    (text,) = policy_warnings(caplog)
+    assert "until_superseded=True" in text
+
+
+def test_parent_that_reads_a_failure_again_is_logged(caplog):
+    app = make_app()
+
+    @app.task
+    def part(depth: int):
+        if not depth:
+            raise Dead("the file is gone")
+        return current().result(current().spawn("child", part.message(depth - 1)))
+
+    with Sandbox(app) as sandbox:
+        part.enqueue(1)
+        sandbox.run("1m", raise_errors=False)
+    (text,) = policy_warnings(caplog)
+    assert "failure of the child" in text
+
+
+def test_eager_app_warns_once_and_reports_only_final_failures(caplog):
+    broken = make_app(eager=True).task(name="broken")(fail)
+    broken.enqueue()
+    broken.enqueue()
+    (text,) = policy_warnings(caplog)
+    assert "without a pause" in text
+    assert sum(record.levelno == logging.ERROR for record in caplog.records) == 2
