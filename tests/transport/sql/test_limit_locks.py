@@ -91,3 +91,9 @@ def test_keys_in_opposite_orders_lose_no_update(stores):
         list(threads.map(occupy_slots, (kit.store, other), ("ab", "ba")))
     assert (kit.limit("a"), kit.limit("b")) == ((2, 0), (2, 0))
     assert len(attempts) in (3, 4)
+
+    def count_locks(store, key):
+        return store._engine.write(lambda session: session.load_limits([key]) and len(session.locked_buckets))
+
+    repeating_store = kit.store if attempts[-1] == "ab" else other
+    assert [count_locks(repeating_store, key) for key in "abc"] == [2, 2, 1]

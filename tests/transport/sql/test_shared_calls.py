@@ -10,8 +10,9 @@ from taskmq.errors import OutcomeUnknown, RequestRejected
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
-from taskmq.transport.connections.reconnect import LockTimeout
+from taskmq.transport.connections.reconnect import ServerUnreachable
 from taskmq.transport.sql.operations import shared_calls
+from taskmq.worker.claiming.lost_claims import hand_back_lost_claims
 from tests.sizes import extended
 from tests.transport.sql.fleet_kit import lead, post_call, query
 from tests.transport.sql.helpers import acknowledge, claim, publish_all
@@ -137,12 +138,46 @@ def while_leading(store, call):
 
 
 @extended
-def test_call_that_times_out_is_withdrawn(leader, open_process):
-    follower = open_process(read_timeout="3")
-    with pytest.raises(LockTimeout):
-        while_leading(open_process(read_timeout="120"), lambda: post_call(follower, (), CLAIM))
+def test_worker_claims_alone_from_a_timeout_until_the_lock_is_free(leader, open_process):
+    follower = open_process(read_timeout="3", timeout="1")
+
+    def claim_twice():
+        assert customers_of(post_call(follower, (), CLAIM)[1]) == ["0", "1"]
+        assert customers_of(post_call(follower, (), CLAIM, die)[1]) == ["2", "3"]
+
+    while_leading(open_process(read_timeout="120"), claim_twice)
     assert query(leader, CALLS) == []
-    assert customers_of(post_call(follower, (), CLAIM)[1]) == ["0", "1"]
+    post_call(follower, (), CLAIM, die)
+    with pytest.raises(Killed):
+        post_call(follower, (), CLAIM, die)
+
+
+@extended
+@pytest.mark.parametrize("open_process", ["mariadb"], indirect=True)
+def test_lock_of_a_lost_worker_ends_although_its_transaction_was_rolled_back(leader, open_process):
+    store = open_process(read_timeout="3")
+
+    def freeze_after_rollback(session):
+        session.try_group_lock(store._shared_calls._group_id(CLAIM))
+        session.query("ROLLBACK")
+        lead(leader, CLAIM)
+        while_leading(leader, die)
+
+    with pytest.raises(Killed):
+        store._engine.write(freeze_after_rollback)
+
+
+@pytest.mark.parametrize("error", [OutcomeUnknown, ServerUnreachable])
+def test_interrupted_call_gets_no_task_after_the_search_for_lost_claims(leader, open_process, error):
+    def lose_connection():
+        raise error("the connection was lost")
+
+    follower = open_process()
+    with pytest.raises(OutcomeUnknown):
+        post_call(follower, (), CLAIM, lose_connection)
+    hand_back_lost_claims(follower, CLAIM.worker, ())
+    lead(leader, CLAIM)
+    assert len(claim(leader)) == 8
 
 
 def test_follower_releases_the_lock_before_its_next_round_trip(leader, open_process, monkeypatch):
@@ -182,7 +217,7 @@ def test_result_does_not_stay_in_the_call_of_a_dead_worker(leader, open_process,
     assert [request for request, _ in query(leader, CALLS)] == ([] if eraser == "maintenance" else [None])
 
 
-def test_database_without_the_table_works_without_sharing(leader, open_process):
+def test_database_without_the_table_works_without_sharing(leader, open_process, caplog):
     store = open_process()
     leader._engine.write(lambda session: session.execute("ALTER TABLE taskmq_calls RENAME TO taskmq_hidden"))
     try:
@@ -190,6 +225,7 @@ def test_database_without_the_table_works_without_sharing(leader, open_process):
         assert acknowledge(store, deliveries) == [True] * 8
         store.maintain(Maintain())
         assert store.purge([deliveries[0].id]) == 1
+        assert caplog.text.count("cannot share their claims through taskmq_calls") == 1
     finally:
         leader._engine.write(lambda session: session.execute("ALTER TABLE taskmq_hidden RENAME TO taskmq_calls"))
 
