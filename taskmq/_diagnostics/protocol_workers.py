@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from taskmq._diagnostics.reasons import Reason, Remedy
 from taskmq._utils.handler_versions import NEEDS_ARGUMENTS, api_version, fits_payload
 from taskmq.state import TaskInfo
 from taskmq.transport.base import WorkerInfo
@@ -19,16 +20,16 @@ def _takes_version(worker: WorkerInfo, task: TaskInfo) -> bool:
     return not worker.handler_versions or (task.handler, version) in worker.handler_versions
 
 
-def why_unclaimable(task: TaskInfo, workers: Sequence[WorkerInfo]) -> tuple[str, str]:
-    """Return the explanation and the rule for a task that none of these workers can claim."""
+def why_unclaimable(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
+    """Explain why none of these workers can claim a task."""
     if any(_takes_version(worker, task) for worker in workers):
-        advice = 'start a worker that sends "resource_keys": true, or run taskmq worker'
-        return f"the workers of {task.handler} take no task that has a limit: {advice}", "no_resource_keys"
+        cause = f"the workers of {task.handler} take no task that has a limit"
+        remedy = Remedy('start a worker that sends "resource_keys": true, or run taskmq worker')
+        return Reason("handler", cause, "no_resource_keys", remedies=[remedy])
     version = api_version(task.version)
     if any((task.handler, version) in worker.handler_versions for worker in workers):
-        advice = 'start one whose capability has "arguments": true, or taskmq worker'
-        return (
-            f"the workers of {task.handler} take one payload, which cannot hold its arguments: {advice}",
-            "payload_only",
-        )
-    return f"no worker of its queue has version {version} of the handler {task.handler}", "handler_unknown"
+        cause = f"the workers of {task.handler} take one payload, which cannot hold its arguments"
+        remedy = Remedy('start a worker whose capability has "arguments": true, or run taskmq worker')
+        return Reason("handler", cause, "payload_only", remedies=[remedy])
+    cause = f"no worker of its queue has version {version} of the handler {task.handler}"
+    return Reason("handler", cause, "handler_unknown")

@@ -61,7 +61,8 @@ def test_show_says_what_each_step_waits_for(shell: Shell) -> None:
         ["15", "ship", "WAITING"],
     ]
     assert rows[2][3] == "ValueError: CardDeclined"
-    assert rows[3][3] == f"it waits for step 14, charge, which failed: taskmq workflow retry {shell.run.id}"
+    remedy = f"to retry the failed steps: taskmq workflow retry {shell.run.id}"
+    assert rows[3][3] == f"it waits for step 14, charge, which failed; {remedy}"
 
 
 def test_task_show_says_which_results_a_step_takes(shell: Shell) -> None:

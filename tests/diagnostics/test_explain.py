@@ -8,10 +8,21 @@ from collections.abc import Callable
 import pytest
 
 from taskmq import App, Limit, QueueConfig, Rate, TaskInfo, TaskState
-from taskmq._diagnostics.explain import describe_queue, reasons, why
+from taskmq._diagnostics.explain import blocking_reason, reasons, why
+from taskmq._diagnostics.rules.queues import describe_queue
 from taskmq._utils.envelope import Envelope, Misfit, encode
 from taskmq.outcome import Ack, Dead, Defer, Leave, Retry
-from taskmq.transport.base import LimitInfo, PartitionInfo, QueueStats, Reserve, Settle, Settlement, WorkerInfo
+from taskmq.transport.base import (
+    Extend,
+    LimitInfo,
+    PartitionInfo,
+    QueueStats,
+    Renewal,
+    Reserve,
+    Settle,
+    Settlement,
+    WorkerInfo,
+)
 
 Situation = Callable[[App], str]
 NOON = 4_102_488_000_000_000
@@ -28,13 +39,14 @@ def end(app: App, outcome: Ack | Dead | Retry | Defer | Leave) -> None:
     app.store.settle(Settle(items=[Settlement(item.delivery, outcome)]))
 
 
-def subscribe(app: App, *handlers: str) -> None:
+def subscribe(app: App, *handlers: str, running: int = 0) -> None:
     app.store.heartbeat(
         WorkerInfo(
             id="w9",
             host="h",
             pid=1,
-            queues=["q"],
+            queues=["q", "downloads"],
+            running=running,
             pool="threads",
             concurrency=1,
             version="1",
@@ -171,11 +183,11 @@ def behind_others(app: App) -> str:
         (cancelled_while_running, "asked to stop"),
         (succeeded, "ended SUCCEEDED"),
         (dead, r"ended FAILED at .* \(failed\): E: boom"),
-        (queue_paused, "queue q is paused: taskmq queue resume q"),
+        (queue_paused, "queue q is paused; to resume the queue: taskmq queue resume q"),
         (partition_paused, "partition !x is paused"),
         (partition_held, "held by the failed task"),
         (partition_blocked, "partition !x is blocked until"),
-        (partition_retries, r"by a retry or defer of task \w+, whose last error was ConnectionError: down"),
+        (partition_retries, r"by a retry or defer of task \w+; that task's last error was ConnectionError: down"),
         (partition_busy, "ordered and held by worker w1"),
         (retrying, "attempt 1 failed; it will be retried at"),
         (queue_full, r"queue q is at its limit of 1 running task \(max_running=1\)"),
@@ -196,6 +208,28 @@ def test_why_names_the_rule(scheme: str, situation: Situation, expected_text: st
     with App(url, queues={"q": QueueConfig()}) as app:
         task = situation(app)
         assert re.search(expected_text, app.why(task)), app.why(task)
+        for reason in reasons(app.store, app.handle(task).info()):
+            assert "taskmq " not in reason.summary
+
+
+def test_cause_numbers_and_remedy_have_their_own_lines() -> None:
+    gates = Gates(limit=limit(2, 19_745))
+    assert blocking_reason(gates, PARKED).lines() == [  # type: ignore[arg-type]
+        "Its limit user:7 is reached.",
+        "  2 tasks with this key run and the maximum is 2.",
+        "  19,745 wait until one of them finishes.",
+        "To raise the maximum: taskmq limit configure user:7 --max-running N",
+    ]
+
+
+@pytest.mark.parametrize("queue", ["q", "downloads"])
+def test_why_names_the_task_that_holds_the_only_slot(queue: str) -> None:
+    with App("memory://") as app:
+        hanging_task = app.ref("download", queue=queue).enqueue()
+        (delivery,) = app.store.reserve(Reserve(queues=[queue], limit=1, worker="w9")).deliveries
+        app.store.extend(Extend(items=[Renewal(delivery, started=True)]))
+        subscribe(app, "h", running=1)
+        assert f"task {hanging_task.id} (download) has run since" in app.why(put(app))
 
 
 class Gates:
@@ -250,15 +284,15 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
 @pytest.mark.parametrize(
     ("task", "gates", "expected_text"),
     [
-        (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached: 2 tasks .* maximum is 2; 5 wait"),
-        (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached: 3 tasks .* maximum is 2; 0 wait"),
+        (PARKED, Gates(limit=limit(2, 5)), "limit user:7 is reached; 2 tasks .* maximum is 2; 5 wait"),
+        (LIMITED, Gates(limit=limit(3, 0)), "limit user:7 is reached; 3 tasks .* maximum is 2; 0 wait"),
         (PARKED, Gates(limit=limit(1, 5), has_worker=True), "waits its turn in the backlog of its limit user:7"),
         (PARKED, Gates(limit=limit(1, 5)), "no worker subscribes"),
         (PARKED, Gates(has_worker=True), "waits its turn"),
         (
             PACED,
             Gates(limit=limit(1, 5, NOW + 57_000_000)),
-            "limit user:7 .* rate of 6 in 60 s; the next one may start at 2023-11-14T22:13:27.000Z, and 5 wait",
+            "limit user:7 .* rate of 6 in 60 s; the next task may start at 2023-11-14T22:13:27.000Z, and 5 wait",
         ),
         (PACED, Gates(limit=limit(2, 5, NOW + 57_000_000)), "2 tasks with this key run and the maximum is 2"),
         (PACED, Gates(limit=limit(1, 5, NOW + 50_000_000), has_worker=True), "waits its turn"),
@@ -275,7 +309,7 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
         (
             waiting(),
             Gates(QueueStats(name="q", config=RATED, next_start_at=1_700_000_000_500_000)),
-            "its rate limit of 100 in 60 s; the next one may start at 2023-11-14T22:13:20.500Z",
+            "its rate limit of 100 in 60 s; the next task may start at 2023-11-14T22:13:20.500Z",
         ),
         (waiting(), Gates(QueueStats(name="q", config=RATED)), "no worker subscribes"),
     ],

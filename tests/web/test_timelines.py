@@ -13,12 +13,12 @@ from cryptography.fernet import Fernet
 from taskmq import App, Dead, Encrypted, Limit, current
 from taskmq._long_tasks.listing import timed_checkpoints
 from taskmq._utils.redaction import HIDE
+from taskmq._utils.text import sentence
 from taskmq._workflows.runtime import ROOT
 from taskmq.outcome import Dead as DeadOutcome
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve
 from taskmq.web.failures import kind_of
-from taskmq.web.formatting import sentence
 from taskmq.web.pages.workflow import SAMPLE_SIZE
 from tests.support.waiting import until
 from tests.web.shop import EVIL, end, forms, links, opened, text, worker

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import sys
 import traceback
 from collections.abc import Iterator
@@ -60,7 +61,7 @@ def test_deeply_nested_steps_can_be_read_cancelled_and_blamed(shop: _Shop) -> No
     assert fails.info().error == "pay ended FAILED: max_attempts: ValueError: the bank is closed"
     cancelled = shop.pages.enqueue(DEPTH)
     shop.work(DEPTH)
-    assert "it ends with its workflow" in shop.app.why(cancelled.id)
+    assert re.match(r"it waits for \d+ of \d+ steps?", shop.app.why(cancelled.id))
     cancelled.cancel()
     assert shop.work() == []
 

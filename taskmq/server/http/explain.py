@@ -9,11 +9,12 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from taskmq._diagnostics.explain import Reason, reasons
+from taskmq._diagnostics.explain import reasons
+from taskmq._diagnostics.reasons import Reason
+from taskmq._diagnostics.rules.steps import steps_reason
 from taskmq._protocol.times import format_time
 from taskmq._utils.handler_versions import stored_capabilities
 from taskmq._utils.text import counted
-from taskmq._workflows.runtime import waits_for
 from taskmq.server.authorization import Authorizer
 from taskmq.server.database.sessions import SessionRecord, active
 from taskmq.server.http.serializers import is_reserved
@@ -67,7 +68,9 @@ def holds(resources: Resources, identity: Identity, info: TaskInfo) -> Holds:
         )
     if info.state is TaskState.WAITING:
         readable = Authorizer(identity, store).may_read_workflow(info)
-        return [_hold("steps", waits_for(store, info) if readable else "it waits for other steps of its workflow")]
+        return [
+            _hold("steps", steps_reason(store, info).text if readable else "it waits for other steps of its workflow")
+        ]
     all_reasons = reasons(store, info, _connected_workers(resources, identity.environment_id))
     reasons_by_rule = {reason.rule: reason for reason in all_reasons if reason.rule not in _NOT_BLOCKING}
     rules = [rule for rule in RULES if rule in reasons_by_rule] + [

@@ -147,9 +147,9 @@ def _head_status(store: Store, partition: PartitionInfo, head: TaskInfo | None) 
         if head is not None and head.state is TaskState.RETRYING:
             reason = blocking_reason(store, head)  # a task that costs more than its budget is deferred, too
             label = _LABELS["parked"] if reason.about == "limit" else "Waiting for a retry or a deferral"
-            return Status(label, "warn", reason.text)
+            return Status(label, "warn", reason.summary)
         if head is not None and (reason := blocking_reason(store, head)).rule in _LABELS:
-            return Status(_LABELS[reason.rule], "warn", reason.text)
+            return Status(_LABELS[reason.rule], "warn", reason.summary)
     if partition.waiting and partition.max_running is not None and partition.running >= partition.max_running:
         return Status(_LABELS["partition_full"], "warn")  # the head has started since the partition was read
     return Status("Waiting for its turn" if partition.waiting else "Running")
@@ -163,6 +163,7 @@ class _PageStore:
         self._partitions = {(partition.queue, partition.code): partition for partition in partitions}
         self._limit_keys = sorted({task.limit.key for task in heads if task.limit is not None})
         self.now = cache(context.store.now)
+        self.line = cache(context.store.line)
         self._read_partition = cache(lambda queue, code: context.store.partitions(queue, [code], limit=1))
 
     def __getattr__(self, name: str) -> Any:
@@ -180,8 +181,8 @@ class _PageStore:
     def limit_definitions(self) -> StoredDefinitions:
         return self._limit_definitions
 
-    def stats(self, queues: Sequence[str]) -> list[QueueStats]:
-        return [self._context.queue(name) for name in queues]
+    def stats(self, queues: Sequence[str] | None = None) -> Sequence[QueueStats]:
+        return self._context.snapshot.queues if queues is None else [self._context.queue(name) for name in queues]
 
     def workers(self) -> Sequence[WorkerInfo]:
         return self._context.snapshot.workers

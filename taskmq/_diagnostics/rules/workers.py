@@ -1,0 +1,91 @@
+"""Evaluate whether a worker can run a task, and what occupies the workers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
+from taskmq._diagnostics.reasons import Reason, Remedy, format_time
+from taskmq._diagnostics.slot_holders import are_busy, find_slot_holder, longest_running_tasks
+from taskmq._utils.text import counted
+from taskmq.errors import ConfigError
+from taskmq.state import TaskInfo
+from taskmq.transport.base import PartitionInfo, QueueStats, Store, WorkerInfo
+
+
+def no_worker_reason(task: TaskInfo) -> Reason:
+    """Explain that the task's queue has no worker."""
+    remedy = Remedy("to start one", f"taskmq worker module:app --queues {task.queue}")
+    return Reason("workers", f"no worker subscribes to its queue {task.queue}", "no_worker", remedies=[remedy])
+
+
+def handler_reason(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
+    """Evaluate whether any worker of the task's queue has its handler, regardless of earlier attempts."""
+    if capable_workers := [worker for worker in workers if not worker.handlers or task.handler in worker.handlers]:
+        if not any(can_claim(worker, task) for worker in capable_workers):
+            return why_unclaimable(task, capable_workers)
+        return Reason("handler", f"a worker of its queue knows the handler {task.handler}")
+    cause = f"no worker of its queue knows the handler {task.handler}: {', '.join(worker.id for worker in workers)}"
+    reason = Reason("handler", cause, "handler_unknown")
+    function = task.handler.rpartition(".")[2]
+    if similar_names := {name for worker in workers for name in worker.handlers if name.rpartition(".")[2] == function}:
+        remedy = Remedy("check whether one module is imported under two names")
+        return reason.with_details(f"they do know {', '.join(sorted(similar_names))}").with_remedies(remedy)
+    return reason.with_remedies(Remedy("start a worker that imports the handler's module"))
+
+
+def has_misfit(task: TaskInfo) -> bool:
+    """Return whether the task's last claim has found that its arguments do not match the handler."""
+    return task.misfit is not None and task.misfit.epoch == task.epoch
+
+
+def misfit_reason(task: TaskInfo) -> Reason:
+    """Explain that a task waits for a worker whose handler accepts its arguments."""
+    misfit = task.misfit
+    assert misfit is not None
+    cause = f"worker {misfit.worker} cannot call {task.handler} with its arguments"
+    detail = f"it waits for one that can until {format_time(misfit.until)}, and then fails: {misfit.error}"
+    remedy = Remedy("deploy a version of the handler that accepts these arguments")
+    return Reason("workers", cause, "arguments", misfit.until, details=[detail], remedies=[remedy])
+
+
+def with_busy_workers(store: Store, reason: Reason, queue: QueueStats, workers: Sequence[WorkerInfo]) -> Reason:
+    """Make the workers the cause if they have no free slot for a parked task."""
+    if not are_busy(workers):
+        return reason
+    slots = counted(sum(worker.concurrency for worker in workers), "slot")
+    cause = f"its limit has room, but its workers are busy in all of their {slots}"
+    return _with_running_tasks(store, reason._replace(cause=cause, details=[reason.cause]), queue, workers)
+
+
+def turn_reason(
+    store: Store, task: TaskInfo, queue: QueueStats, partition: PartitionInfo | None, workers: Sequence[WorkerInfo]
+) -> Reason:
+    """Describe the position of a task that no rule blocks."""
+    higher_count = sum(count for priority, count in queue.by_priority.items() if priority > task.priority)
+    equal_count = max(0, queue.by_priority.get(task.priority, 0) - 1)
+    busy_slots, slots = sum(worker.running for worker in workers), sum(worker.concurrency for worker in workers)
+    reason = Reason("turn", "it waits for its turn", "turn").with_details(
+        f"queue {task.queue} has {counted(higher_count, 'ready task')} of higher priority "
+        f"and {counted(equal_count, 'other')} of the same",
+        f"{counted(len(workers), 'worker subscribes', 'workers subscribe')}, "
+        f"with {busy_slots:,} of {counted(slots, 'slot')} busy at the last report",
+    )
+    if partition is not None and partition.waiting > 1:
+        others = counted(partition.waiting - 1, "other waits", "others wait")
+        reason = reason.with_details(f"{others} in its partition {partition.code}")
+    if partition is not None and (holder := find_slot_holder(store, queue, workers, [partition.code])):
+        reason = reason.with_details(holder.describe()).with_remedies(*holder.remedies())
+    return _with_running_tasks(store, reason, queue, workers) if are_busy(workers) else reason
+
+
+def _with_running_tasks(store: Store, reason: Reason, queue: QueueStats, workers: Sequence[WorkerInfo]) -> Reason:
+    """Name the tasks that have held the workers' slots for the longest time."""
+    with suppress(ConfigError):  # not every store or token can list tasks
+        for task in longest_running_tasks(store, queue, workers):
+            reason = reason.with_details(
+                f"task {task.id} ({task.handler}) has run since {format_time(task.started_at)}"
+            )
+        return reason.with_remedies(Remedy("to see the tasks in all slots", "taskmq task list --state running"))
+    return reason
