@@ -8,6 +8,7 @@ from taskmq._actions.deletions import delete_tasks
 from taskmq._actions.endings import cancel_steps, cancel_tasks, cancel_waiting_steps
 from taskmq._actions.retries import reopen_root
 from taskmq._utils.ids import step_id
+from taskmq._utils.paging import pages_of
 from taskmq._workflows.blockers import (
     WorkflowView,
     deadlock_victim,
@@ -18,7 +19,7 @@ from taskmq._workflows.blockers import (
 from taskmq._workflows.runtime import PAGE, START, STEPS, is_stalled, workflows_in
 from taskmq.policy.workflow import recheck_delay
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect, Unblocking, Workflows
+from taskmq.transport.base import MAX_PAGE_SIZE, Inspect, Unblocking, Workflows
 from taskmq.transport.markers import supports
 
 log = logging.getLogger("taskmq")
@@ -53,8 +54,11 @@ def _finish(store: Inspect, workflows: Workflows, workflow: str) -> None:
         return
     root = store.get([stages[0].root or ""])[0]
     if root is None or _is_orphaned(root, workflow):
-        cancel_steps(store, workflow, stages)
-        _delete(store, workflows, workflow, stages[-1].last)
+        if root is None and _has_undecided_step(store, WorkflowView(store, workflow, stages)):
+            cancel_waiting_steps(store, workflow, stages)
+        else:
+            cancel_steps(store, workflow, stages)
+            _delete(store, workflows, workflow, stages[-1].last)
     elif root.state.terminal and root.state is not TaskState.FAILED:
         if stages[0].waits and root.state is not TaskState.SUCCEEDED:  # after a success, only retried steps are live
             cancel_steps(store, workflow, stages)
@@ -99,6 +103,26 @@ def _is_orphaned(root: TaskInfo, workflow: str) -> bool:
     if root.id == step_id(workflow, 0) or (root.returned is not None and root.returned.workflow == workflow):
         return False
     return root.state.terminal or root.returned is not None
+
+
+def _has_undecided_step(store: Inspect, view: WorkflowView) -> bool:
+    """Return whether a failed step holds its partition, or was released and has not finished yet.
+
+    Deleting that step would end the hold. The other steps are kept too, because their results may be its arguments.
+    """
+    codes_by_queue: dict[str, dict[str, str]] = {}
+    for _, step in view.read(range(1, view.step_count + 1)):
+        if step is not None and step.partition is not None and in_ordered_partition(step):
+            if step.replays and not step.state.terminal:
+                return True
+            if step.state is TaskState.FAILED:
+                codes_by_queue.setdefault(step.queue, {})[step.id] = step.partition
+    return any(
+        partition.held_by in codes_by_id
+        for queue, codes_by_id in codes_by_queue.items()
+        for page in pages_of(sorted(set(codes_by_id.values())), MAX_PAGE_SIZE)
+        for partition in store.partitions(queue, page, stopped=True, limit=MAX_PAGE_SIZE)
+    )
 
 
 def _delete(store: Inspect, workflows: Workflows, workflow: str, last: int) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from copy import copy
 
 from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
-from taskmq.policy.workflow import Stage, next_review
+from taskmq.policy.workflow import Ledger, Stage, next_review
 from taskmq.state import UNKNOWN
 from taskmq.transport.memory.core import MemoryCore
 from taskmq.transport.memory.records import TaskRecord
@@ -24,6 +24,16 @@ class MemoryWorkflows(MemoryCore):
         with self._lock:
             self._now()
             return [copy(stage) for stage in self._ledgers[workflow].stages] if workflow in self._ledgers else []
+
+    def add_stages(self, workflow: str, stages: Sequence[Stage]) -> None:
+        with self._lock:
+            self._review_times.setdefault(workflow, next_review(workflow, self._now()))
+            self._ledgers.setdefault(workflow, Ledger()).add(stages)
+
+    def release_first_steps(self, workflow: str) -> None:
+        with self._lock:
+            self._release_returned_steps(workflow, self._now())
+            self._work.notify_all()
 
     def open_steps(self, workflow: str) -> bool:
         """Return False, because an operation on this store cannot be left half done by a crash."""

@@ -21,7 +21,7 @@ from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq.errors import IdempotencyConflict, InvalidArgument, OutcomeUnknown, TransportUnavailable
 from taskmq.message import Message
 from taskmq.outcome import Await
-from taskmq.policy.workflow import as_waiting, next_review
+from taskmq.policy.workflow import as_waiting
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, Receipt, Settlement, Start
 from taskmq.transport.redis.client.cluster import Bundle, slot_of
@@ -29,7 +29,6 @@ from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.keys import WORKFLOWS, workflow_key_group
 from taskmq.transport.redis.transport import RedisTransport
-from taskmq.transport.redis.workflows import stage_args
 
 COUNT, RELEASE_WAITING_TASKS = script("count"), script("release_waiting_tasks")
 
@@ -44,13 +43,14 @@ class ClusterWorkflows(RedisTransport):
         """Store steps and their stages, so that no step runs unless all of them were stored.
 
         The stages come first, so that maintenance finds an interrupted start, and the steps that wait for nothing come
-        last. If those are in several queues, they are stored as WAITING and released by one write.
+        last. If those are in several queues, or must precede other steps in an order, they are stored as WAITING and
+        released by one write.
         """
         if connection is not None:
             raise InvalidArgument("connection= requires a SQL store; Redis cannot join your transaction")
         messages = list(params.messages)
         receipts_by_id: dict[str, Receipt] = {}
-        self._add_stages(params)
+        self.add_stages(params.workflow, params.stages)
         if messages[0].key is not None:
             receipt = self._publish_root(params)
             if receipt.id != messages[0].id:
@@ -59,8 +59,8 @@ class ClusterWorkflows(RedisTransport):
         remaining_messages = [message for message in messages if message.id not in receipts_by_id]
         waiting = [message for message in remaining_messages if _waits(message)]
         ready = [message for message in remaining_messages if not _waits(message)]
-        gated = len({message.queue for message in ready}) > 1
-        for batch in [[*waiting, *map(as_waiting, ready)]] if gated else [waiting, ready]:
+        gated = len({message.queue for message in ready}) > 1 or bool(_orders_of(ready) & _orders_of(waiting))
+        for batch in [[*map(as_waiting, ready), *waiting]] if gated else [waiting, ready]:
             receipts = self.publish(Publish(messages=batch)) if batch else []
             receipts_by_id.update({message.id: receipt for message, receipt in zip(batch, receipts, strict=True)})
         if gated:
@@ -83,19 +83,6 @@ class ClusterWorkflows(RedisTransport):
         self._unblock(workflow, [f"{min(numbers)}:{max(numbers)}"])
         with suppress(OutcomeUnknown, TransportUnavailable):
             self._advance(workflow, ())
-
-    def _add_stages(self, params: Start) -> None:
-        keys, workflow = self._keys_in(workflow_key_group(params.workflow)), params.workflow
-        waits, commands = keys.workflow("waits", workflow), []
-        for stage in params.stages:
-            first, last, size, ends, opens, root = stage_args(stage)
-            commands += [("HSETNX", waits, f"s{first}", size), ("HSETNX", waits, first, ends)]
-            if first == 0:
-                commands.append(("HSETNX", waits, "root", root))
-            else:
-                commands.append(("ZADD", keys.workflow("stages", workflow), last, f"{first}:{last}:{opens}"))
-        self._runner.command("ZADD", self._keys_in(WORKFLOWS).looks, "NX", next_review(workflow, self.now()), workflow)
-        self._commands(commands)
 
     def open_steps(self, workflow: str) -> bool:
         """Open runnable steps that were not opened yet."""
@@ -204,6 +191,10 @@ class ClusterWorkflows(RedisTransport):
 def _waits(message: Message) -> bool:
     """Return whether a step waits for other steps, in which case its due time is the placeholder ``UNKNOWN``."""
     return message.run_after is not None and message.run_after.us >= UNKNOWN
+
+
+def _orders_of(messages: Iterable[Message]) -> set[str]:
+    return {message.partition.code for message in messages if message.partition and message.partition.ordered}
 
 
 def _pages(workflow: str, ranges: str) -> Iterator[list[str]]:
