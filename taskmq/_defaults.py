@@ -121,6 +121,8 @@ BY_VERSION = {
         rejects_unsafe_forms=True,
     ),
 }
+DEFAULT_ATTEMPTS = frozenset(defaults.retry.max_attempts for defaults in BY_VERSION.values())
+"""The attempts that a sender stores if neither its call nor its code names a retry policy."""
 
 
 def defaults_for(setting: str) -> Defaults:

@@ -112,3 +112,11 @@ def test_why_names_the_customer_s_pause() -> None:
     app.partition("default", "shop").pause()
     for handle in (head, behind):
         assert "its partition shop is paused" in app.why(handle.id)
+
+
+def test_replacing_an_order_under_old_defaults_warns_once(caplog):
+    book = App("memory://", defaults="1.1").task(name="book_entry", ordered_by="account")(lambda: None)
+    book.using(partition="acme", ordered_by=None)
+    assert caplog.text == ""
+    assert [book.using(partition="acme").message().partition.code for _ in range(2)] == ["acme", "acme"]
+    assert caplog.text.count("replaces the ordered_by of book_entry") == 1
