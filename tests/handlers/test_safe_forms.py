@@ -474,13 +474,20 @@ def test_stored_exception_keeps_its_request_nested_data_and_the_beginning_of_lon
         except subprocess.CalledProcessError as error:
             current().sleep("cool-off", 2)
             request = error.request
-            return [error.stderr[:10], request.method, str(request.url), error.details.card.decline_code]
+            return [
+                error.stderr[:10],
+                request.method,
+                str(request.url),
+                request.url.scheme,
+                request.url.host,
+                error.details.card.decline_code,
+            ]
         return []
 
     with Sandbox(app) as tasks:
         handle = order.enqueue()
         tasks.run("1m")
-        assert handle.result() == ["start\nline", "POST", "https://example.com/pay", "expired"]
+        assert handle.result() == ["start\nline", "POST", "https://example.com", "https", "example.com", "expired"]
 
 
 def test_one_retry_repairs_all_children_of_a_gather(app):
