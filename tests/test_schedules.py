@@ -380,3 +380,21 @@ def test_seeded_application_gets_a_new_revision_for_each_write(app: App) -> None
     finally:
         random.setstate(original_state)
     assert len(revisions) == 3
+
+
+@pytest.mark.parametrize("overlap", ["skip", "queue", "allow"])
+@pytest.mark.parametrize("seconds_ahead", [5, -1])
+def test_only_run_of_a_moved_one_time_schedule_is_never_skipped(app, clock, overlap, seconds_ahead):
+    task = app.task(name="export")(bill)
+    for number in range(3):
+        at = NOON + timedelta(seconds=600 * number + seconds_ahead)
+        schedule = app.schedule("export", task.message(number), at=at, overlap=overlap)
+        clock.advance(300)
+        decide_due(app.store)
+        if overlap == "skip" and number:
+            (previous_run,) = app.tasks(state="queued")
+            assert (schedule.info().status, schedule.info().late) == ("waiting", False)
+            app.handle(previous_run.id).cancel()
+        clock.advance(300)
+        decide_due(app.store)
+    assert sorted(run.args for run in app.tasks()) == [[0], [1], [2]]

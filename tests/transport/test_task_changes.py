@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -11,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 from taskmq import App, ConfigError, InvalidArgument, Retry, RetryLater, TaskFailed, TaskState, current
-from taskmq.outcome import Dead, Defer
+from taskmq.outcome import Ack, Dead, Defer
 from taskmq.state import TaskInfo
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
@@ -127,6 +128,24 @@ def test_tasks_of_several_queues_can_share_an_external_id(app: App) -> None:
     assert [handle.info().args for handle in handles] == [[0], [1], [2], [3]]
     assert sorted(task.args for task in app.by_external_id("order 7")) == [[0], [1]]
     assert second.enqueue(1).id == handles[1].id
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+def test_call_with_another_time_queue_key_or_customer_is_no_duplicate(app, clock, has_run):
+    job = app.ref("job", external_id="appointment-7")
+    job.enqueue(7)
+    if has_run:
+        app.store.settle(Settle(items=[Settlement(claim(app), Ack())]))
+    tomorrow = datetime.fromtimestamp(clock.now() // 10**6 + 86_400, UTC)
+    changes = [{"run_after": tomorrow}, {"delay": 60}, {"queue": "other"}, {"partition": "acme"}]
+    changes += [{"key": "k"}, {"key": "until", "key_until": "finished"}, {"partition": "acme", "ordered_by": "7"}]
+    handles = [job.using(**options).enqueue(7) for options in changes]
+    assert not any(handle.duplicate for handle in handles)
+    clock.advance(5)
+    for options, handle in zip(changes, handles, strict=True):
+        assert job.using(**options).enqueue(7).id == handle.id
+        handle.cancel()
+        assert job.using(**options).enqueue(7).id == handle.id
 
 
 def test_finished_task_keeps_its_external_id_slot(app: App) -> None:

@@ -20,7 +20,7 @@ from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.ids import is_step, new_id
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
-from taskmq.state import TaskInfo
+from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Receipt
 from taskmq.transport.traits import traits_of
 
@@ -101,8 +101,9 @@ def resolve_collision(
 ) -> Receipt:
     """Store a message in a free slot if another task has its id, and return the final receipt.
 
-    A message with the same handler, arguments and attachment as a stored task stays a duplicate of that task. This also
-    recognizes a message that was sent again after a lost response, even if a retry has changed the task meanwhile.
+    A message stays a duplicate of a stored task with the same handler, arguments, attachment, queue, key, partition and
+    time. This also recognizes a message that was sent again after a lost response, even if a retry has changed the task
+    meanwhile.
     """
     envelope = decode_envelope(message.body)
     if envelope.external_id is None:
@@ -117,7 +118,7 @@ def resolve_collision(
         tasks = store.get(ids) if get_within is None else get_within(ids, connection)
         for task in filter(None, tasks):
             is_same_call = (task.args, task.kwargs, task.attachment) == call or task._call_digest == call_digest
-            if task.handler == message.handler and is_same_call:
+            if is_same_call and _has_same_options(task, message):
                 return Receipt(task.id, duplicate=True)
         free = next(
             (candidate for candidate, task in zip(ids, tasks, strict=True) if task is None and candidate not in tried),
@@ -129,3 +130,16 @@ def resolve_collision(
         message = replace(message, id=free or new_id())
         (receipt,) = publish([message])
     return receipt
+
+
+def _has_same_options(task: TaskInfo, message: Message) -> bool:
+    """Return whether the task can have been enqueued with the message's handler, queue, key, partition and time."""
+    codes = [partition and partition.code for partition in (message.partition, message.customer)]
+    if (task.handler, task.key, task.partition, task.customer) != (message.handler, message.key, *codes):
+        return False
+    if task.queue != message.queue and not task.replays:  # an operator can retry a task in another queue
+        return False
+    due_at = max(task.created_at, message.run_after.at(task.created_at) if message.run_after else 0)
+    # A retry or a suspension replaces the task's due time with a later one.
+    has_original_time = not task.replays and task.epoch == int(task.state in (TaskState.RUNNING, TaskState.SUCCEEDED))
+    return due_at == task.available_at if has_original_time else due_at <= task.available_at
