@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 import uuid
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
@@ -11,6 +12,7 @@ import pymysql
 import pytest
 
 from taskmq import App, Handle, IdempotencyConflict, InvalidArgument, QueueFull, TransportError, TransportUnavailable
+from taskmq.transport.connections.reconnect import ServerUnreachable
 from tests.support.mariadb_server import mariadb_server
 from tests.support.sql_servers import postgres_server
 
@@ -130,3 +132,23 @@ def test_call_that_waits_for_a_locked_key_fails_alone(engine):
         connection.rollback()
         assert isinstance(results[1], TransportUnavailable)
         assert sorted(task.args[0] for task in app.tasks()) == [1, 2]
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("is_async", [False, True])
+def test_no_concurrent_call_waits_twice_for_an_unreachable_server(is_async, tmp_path, monkeypatch):
+    def fail(*args, **kwargs):
+        raise ServerUnreachable("the server is down")
+
+    async def seconds_until_error(number):
+        await asyncio.sleep(number / 10)
+        started_at = time.monotonic()
+        with pytest.raises(ServerUnreachable):
+            await (send.aenqueue() if is_async else asyncio.to_thread(send.enqueue))
+        return time.monotonic() - started_at
+
+    with App(f"sqlite:///{tmp_path}/q.db") as app, monkeypatch.context() as patch:
+        send = app.ref("send")
+        patch.setattr(app.store._engine, "restart", 10)
+        patch.setattr(app.store._engine, "write", fail)
+        assert 9 < max(gather(*map(seconds_until_error, range(20 if is_async else 4)))) <= 10
