@@ -394,7 +394,7 @@ def test_signals_fire_and_stale_connections_close(tasks: Any, backend: Settings)
     seen = []
 
     def note(sender: Any, task_result: Any, **_: Any) -> None:
-        seen.append((task_result.status, task_result.attempts, len(task_result.errors)))
+        seen.append((task_result.status, task_result.attempts, len(task_result.errors), sys.exception() is not None))
 
     for signal in (task_enqueued, task_started, task_finished):
         signal.connect(note)
@@ -405,7 +405,7 @@ def test_signals_fire_and_stale_connections_close(tasks: Any, backend: Settings)
         work_off(app)
     for signal in (task_enqueued, task_started, task_finished):
         signal.disconnect(note)
-    assert seen == [("READY", 0, 0), ("RUNNING", 1, 0), ("FAILED", 1, 1)]
+    assert seen == [("READY", 0, 0, False), ("RUNNING", 1, 0, False), ("FAILED", 1, 1, True)]
     assert open_after == [None]
 
 

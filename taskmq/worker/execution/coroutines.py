@@ -28,7 +28,8 @@ class CoroutineRun:
     def __init__(self, loop: asyncio.AbstractEventLoop, pause: Pause) -> None:
         self._loop = loop
         self._pause = pause
-        self._task: asyncio.Task[AwaitResult] | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._result: AwaitResult | None = None
         self._cancelled = False
         self._ended = Lock()
         self._ended.acquire()
@@ -42,7 +43,9 @@ class CoroutineRun:
         self._ended.acquire()
         if attempt is not None:
             attempt.coroutine = None
-        return self._result
+        # An exception's traceback refers to this object, and that cycle would keep the handler's variables in memory.
+        result, self._result = self._result, None
+        return result or (None, interruption_error())  # the task was cancelled before it began
 
     def cancel(self) -> None:
         """Cancel the awaitable from any thread. If it has not started, it never starts."""
@@ -53,12 +56,14 @@ class CoroutineRun:
     # ── on the loop ──
 
     def _begin(self, context: Context) -> None:
-        self._task = self._loop.create_task(self.await_result(), context=context)
+        self._task = self._loop.create_task(self._store_result(), context=context)
         self._task.add_done_callback(self._end)
 
-    def _end(self, task: asyncio.Task[AwaitResult]) -> None:
+    async def _store_result(self) -> None:
+        self._result = await self.await_result()
+
+    def _end(self, task: asyncio.Task[None]) -> None:
         """Release the waiting thread. This must be a done callback, because until then the loop is in the context."""
-        self._result = (None, interruption_error()) if task.cancelled() else task.result()
         self._ended.release()
 
     async def await_result(self) -> AwaitResult:
