@@ -35,7 +35,6 @@ def findings(app, check):
         (lambda app: app.partition("default", "customer-*").pause(), "patterns are not supported"),
         (lambda app: app.partition("default", "!endpoint-*").resume(), "patterns are not supported"),
         (lambda app: app.partition("default", "customer-*").configure(weight=2), "patterns are not supported"),
-        (lambda app: app.partition("default", "endpoint-1").pause(), "pass '!endpoint-1'"),
     ],
 )
 def test_name_that_would_be_taken_literally_is_rejected(app, action, message):
@@ -43,6 +42,14 @@ def test_name_that_would_be_taken_literally_is_rejected(app, action, message):
     with pytest.raises(InvalidArgument, match=message):
         action(app)
     assert [info.code for info in app.store.partitions("default")] == ["!endpoint-1", "customer-1"]
+    assert len(claim(app)) == 1
+
+
+def test_pausing_the_name_of_an_order_pauses_the_customer_and_logs_a_hint(app, caplog):
+    app.ref("send", ordered_by="c7").enqueue()
+    app.partition("default", "c7").pause()
+    assert "pass '!c7'" in caplog.text
+    app.ref("send", partition="c7").enqueue()
     assert len(claim(app)) == 1
 
 

@@ -1,10 +1,11 @@
-"""Reject a name that an action would take literally, although the caller means a pattern or an ordered partition.
+"""Report a name that an action would take literally, although the caller means a pattern or an ordered partition.
 
 Partitions and limit keys can be paused and configured before they have tasks, so an unknown name is no error in itself.
 """
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 
 from taskmq._actions.partitions import find_partition
@@ -12,18 +13,19 @@ from taskmq._utils.validation import MAX_CODE_BYTES
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.transport.base import Store
 
+log = logging.getLogger("taskmq.app")
+
 
 def check_pause(store: Store, queue: str, code: str, *, is_pausing: bool) -> None:
-    """Raise InvalidArgument if a partition does not exist, and its code is a pattern or names an order without "!"."""
+    """Reject a pattern, and log a warning if the partition does not exist but an order has its name."""
     check_partition_pattern(store, queue, code)
     if code.startswith("!") or len(code.encode()) == MAX_CODE_BYTES:
         return
     with suppress(ConfigError):  # RabbitMQ may list no partitions, and a server's token may not read them
         orders = store.partitions(queue, [f"!{code}"], stopped=not is_pausing, limit=1)
         if any(is_pausing or order.paused for order in orders) and not find_partition(store, queue, code):
-            raise InvalidArgument(
-                f"queue {queue} has no partition {code!r}, but it has an ordered one of that name: pass {f'!{code}'!r}"
-            )
+            text = "queue %s has no partition %r, and this call does not affect the ordered one of that name: pass %r"
+            log.warning(text, queue, code, f"!{code}")
 
 
 def check_partition_pattern(store: Store, queue: str, code: str) -> None:

@@ -406,5 +406,5 @@ def test_order_behind_a_running_task_has_an_age_and_no_demand(app: App) -> None:
     assert (stats.ready, stats.startable, [*stats.oldest]) == (2, 0, [0])
     assert info is not None
     assert info.waiting_since == min(task.available_at for task in app.tasks(queue="hooks", state="queued"))
-    with pytest.raises(InvalidArgument, match="pass '!endpoint'"):
-        app.partition("hooks", "endpoint").pause()
+    with pytest.raises(InvalidArgument, match="patterns are not supported"):
+        app.partition("hooks", "end*").pause()

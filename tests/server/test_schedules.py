@@ -212,3 +212,9 @@ def test_blocked_schedule_names_the_unfinished_task(tenant: Running) -> None:
     until(lambda: "skipped" in data(tenant.http.get(path))["why"])
     (task_id,) = [item["task_id"] for item in data(tenant.http.get(f"{path}/firings"))["items"] if "task_id" in item]
     assert f"because task {task_id} is still QUEUED" in data(tenant.http.get(path))["why"]
+
+
+def test_default_attempts_match_a_schedule_that_was_stored_without_them(tenant: Running) -> None:
+    """Version 1.2 stored a request with three attempts like one without the field."""
+    assert make(tenant).status_code == 201
+    assert [make(tenant, task=TASK | {"max_attempts": count}).status_code for count in (3, 4)] == [200, 409]

@@ -8,6 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 from taskmq import App, TaskState
+from taskmq.testing.clock import FakeClock
+from taskmq.transport.base import Reserve
+from taskmq.worker.core.unhandled import UnhandledTasks
+from tests.stores import STORES
 
 pytestmark = pytest.mark.simulated
 
@@ -67,3 +71,29 @@ def test_outdated_arguments_stop_only_their_order_and_fail_after_the_wait(old_ap
         assert follower.info().state is TaskState.QUEUED
         follower.result(timeout=40)
     assert outdated.info().state is TaskState.FAILED
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("kind", ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
+def test_returning_the_tasks_at_a_stop_claims_none(kind, tmp_path):
+    with App("memory://") as app:
+        app._store = store = STORES[kind](FakeClock(), tmp_path)
+        handles = [app.ref("book", ordered_by=number).enqueue() for number in range(120)]
+        unhandled = UnhandledTasks("w", [])
+        unhandled.pairs, unhandled.set_aside = (("book", ""),), (("default", "book", ""),)
+        claim = Reserve(queues=["default"], limit=1, worker="w", without=unhandled.pairs, set_aside=unhandled.set_aside)
+        while store.reserve(claim).more:
+            pass
+        other = app.ref("ship").enqueue()
+        assert app.partition("default", "!0").info().blocked_until > store.now()
+        unhandled.return_set_aside_tasks(store)
+        assert {(info.blocked_until or 0) <= store.now() for info in store.partitions("default")} == {True}
+        assert {handle.info().epoch for handle in (*handles, other)} == {0}
+
+
+def test_stopping_worker_ends_the_blocks_that_it_has_asked_for(old_app: App) -> None:
+    old_app.ref("translate", ordered_by="book").enqueue()
+    with old_app.worker():
+        time.sleep(30)
+        assert old_app.partition("default", "!book").info().blocked_until > old_app.store.now()
+    assert (old_app.partition("default", "!book").info().blocked_until or 0) <= old_app.store.now()

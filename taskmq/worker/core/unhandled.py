@@ -23,21 +23,25 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 
 from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.envelope import Misfit
 from taskmq._utils.validation import covers
+from taskmq.errors import TaskMQError
 from taskmq.outcome import Defer, Leave, Yield
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import WorkerInfo
+from taskmq.transport.base import Reserve, Store, WorkerInfo
 from taskmq.worker.core.jobs import FOREVER, Job
 
 log = logging.getLogger("taskmq.worker")
 
 REVIEW_INTERVAL = 60.0
 """Seconds between checks of whether the excluded tasks are still waiting."""
+RETURN_TIMEOUT = 3.0
+"""Seconds that a stopping worker spends on returning the tasks that it has set aside."""
 WORKER_CHECK_INTERVAL = 5.0
 """Seconds between checks of whether another worker can run the excluded tasks."""
 MAX_MARKS = 9
@@ -150,6 +154,15 @@ class UnhandledTasks:
             for queue in queues
             if not any(covers(worker.queues, queue) for worker in workers)
         )
+
+    def return_set_aside_tasks(self, store: Store) -> None:
+        """End the delays that this worker has asked for, because the next workers may not know how to end them."""
+        queues = sorted({queue for queue, _, _ in self.set_aside})
+        claim = Reserve(queues=queues, limit=0, worker=self._worker, without=self.pairs)
+        deadline = monotonic() + RETURN_TIMEOUT
+        with suppress(TaskMQError):  # a worker of this version that can run the tasks returns them too
+            while queues and store.reserve(claim).more and monotonic() < deadline:
+                pass
 
 
 def _may_run(worker: WorkerInfo, handler: str, version: str) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from taskmq import schedules
@@ -13,6 +14,7 @@ from taskmq._protocol.times import format_time
 from taskmq._scheduling import scheduler
 from taskmq._scheduling.scheduler import Stored
 from taskmq.errors import InvalidArgument
+from taskmq.message import DEFAULT_MAX_ATTEMPTS
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Definition, Schedule, Version
 from taskmq.server.authorization import MANAGE_SCHEDULE, READ, SUBMIT
@@ -74,9 +76,9 @@ def _may_read(call: Call, version: Version) -> bool:
     return call.access.allows(READ, version.definition.task.queue)
 
 
-async def _definition(call: Call) -> Definition:
+async def _definition(call: Call, body: ScheduleDefinition | None = None) -> Definition:
     """Return the definition in the body. Raise ApiError if it is invalid or the caller may not use its queue."""
-    body: ScheduleDefinition = call.body.definition
+    body = body or call.body.definition
     try:
         check_fields(body.task)
         queue = await queue_of(call, body.task, SUBMIT)
@@ -244,6 +246,11 @@ async def create(call: Call) -> Reply:
     name, definition = call.body.name, await _definition(call)
     store = call.node.store_of(call.identity)
     is_new = False
+    digests = {definition.digest()}
+    task = call.body.definition.task
+    if task.max_attempts == DEFAULT_MAX_ATTEMPTS:  # version 1.2 did not record this value
+        earlier_body = replace(call.body.definition, task=replace(task, max_attempts=UNSET))
+        digests.add((await _definition(call, earlier_body)).digest())
 
     def create_if_missing(existing: Schedule | None, now: int) -> Schedule | None:
         nonlocal is_new
@@ -251,7 +258,7 @@ async def create(call: Call) -> Reply:
         if existing is None:
             new = _apply_definition(None, name, definition, now)
             return new and (policy.pause(new, now, True) if call.body.paused else new)
-        if existing.state.declared or existing.versions[-1].digest != definition.digest():
+        if existing.state.declared or existing.versions[-1].digest not in digests:
             details = {"schedule_id": schedule_id(call.identity.environment_id, name)}
             raise ApiError("ALREADY_EXISTS", "a schedule of this name has another definition", details=details)
         return None
