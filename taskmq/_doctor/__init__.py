@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 
-from taskmq._doctor.checks import CHECKS, handlers, partitions, without_workers
+from taskmq._doctor.checks import CHECKS, failing, handlers, partitions, without_workers
 from taskmq._doctor.encryption import examine_keys
 from taskmq._doctor.facts import ExaminedApp, read, read_facts, read_queue_facts, unusable
 from taskmq.errors import TaskMQError
@@ -45,13 +45,13 @@ def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[F
 
 
 def find_blocked_queues(store: Store) -> list[Finding]:
-    """Return the findings about tasks that wait for an operator: held partitions, missing workers, unknown handlers.
+    """Return the findings about failing or unknown handlers, held partitions and missing workers.
 
     Raises TransportError.
     """
     facts = read_queue_facts(store)
     findings = chain(without_workers(facts), handlers(facts))
-    return [*partitions(facts), *(finding for finding in findings if finding.level == "error")]
+    return [*failing(facts), *partitions(facts), *(finding for finding in findings if finding.level == "error")]
 
 
 def _writable(store: Store) -> Iterator[Finding]:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from taskmq import App, QueueConfig, Retry
-from taskmq.outcome import Ack, Dead
+from taskmq.outcome import Ack, Dead, Outcome
 from taskmq.transport.base import Reserve, Settle, Settlement, Totals, WorkerInfo
 from taskmq.web import Access, Dashboard
 from taskmq.web.http import Request, Response
@@ -60,7 +60,7 @@ def worker(**fields: object) -> WorkerInfo:
     return WorkerInfo(**{**row, "version": "1", "started_at": 0, "running": 1, **fields})  # type: ignore[arg-type]
 
 
-def end(app: App, queue: str, outcome: Ack | Dead, count: int) -> None:
+def end(app: App, queue: str, outcome: Outcome, count: int) -> None:
     """Claim some tasks, and end them so."""
     deliveries = app.store.reserve(Reserve(queues=[queue], limit=count, worker="w1")).deliveries
     assert len(deliveries) == count

@@ -12,9 +12,10 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, Route, sync_playwright
 
-from taskmq import App
+from taskmq import App, Retry
 from taskmq._workflows.runtime import ROOT
-from taskmq.outcome import Dead
+from taskmq.outcome import Ack, Dead
+from taskmq.outcome import Retry as RetryOutcome
 from taskmq.web.signin import add_user
 from tests.sizes import exhaustive, extended
 from tests.support.guarded import GuardedProcess
@@ -229,3 +230,31 @@ def test_a_page_says_when_it_is_not_live(browser: Browser, shop: tuple[App, str]
         page.wait_for_selector("text=not being updated: sign in again")
         page.evaluate(f"fetch = real; {renew}")
         page.wait_for_selector("text=not being updated", state="detached")
+
+
+def test_progress_bar_shows_the_share_of_each_outcome(browser: Browser, shop: tuple[App, str]) -> None:
+    app, address = shop
+    root = app.start([app.ref("shop.sync", queue="sync").step(number) for number in range(10)])
+    end(app, "sync", Ack(), 5)
+    end(app, "sync", Dead("failed"), 2)
+    with signed_in(browser, address) as page:
+        page.goto(f"/tasks/{root.id}")
+        assert page.get_by_role("progressbar").get_attribute("aria-valuenow") == "7"
+        assert "5 succeeded, 2 failed, 0 cancelled" in page.inner_text("main")
+        widths = page.eval_on_selector_all(".steps rect", "parts => parts.map(p => p.getBoundingClientRect().width)")
+        assert [round(10 * width / widths[0]) for width in widths] == [10, 7, 7, 7, 5]
+        assert Axe().run(page).violations_count == 0
+
+
+def test_failures_page_ends_backoffs(browser: Browser, shop: tuple[App, str]) -> None:
+    app, address = shop
+    handle = app.ref("shop.export", queue="exports", retry=Retry(max_attempts=50)).enqueue()
+    for delay in (0, 0, 3_600_000_000):
+        end(app, "exports", RetryOutcome(delay, "KeyError: 'e_mail'"), 1)
+    with signed_in(browser, address) as page:
+        until(lambda: page.goto("/failures") and "Still being retried" in page.inner_text("main"))
+        assert Axe().run(page).violations_count == 0
+        page.click("text=Run now…")
+        page.click("button.main")
+        page.wait_for_selector("text=Ended the backoffs of 1 task")
+    assert handle.state() == "QUEUED"

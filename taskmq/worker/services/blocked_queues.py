@@ -18,14 +18,16 @@ CHECK_INTERVAL = 60.0
 REPEAT_INTERVAL = 3600.0
 MAX_TIME_SHARE = 0.01
 """The share of the time that checks may take. A store with very many queues is checked less often."""
+_WITHOUT_WORKERS = ("failing", "partitions")
+"""The checks that do not depend on the list of workers."""
 
 
 class BlockedQueueLog:
     """Logs each blocker once an hour."""
 
-    def __init__(self, *, only_partitions: bool = False) -> None:
-        """``only_partitions`` is for a server, whose workers may poll or be push targets and are then not listed."""
-        self._only_partitions = only_partitions
+    def __init__(self, *, ignores_workers: bool = False) -> None:
+        """``ignores_workers`` is for a server, whose workers may poll or be push targets and are then not listed."""
+        self._ignores_workers = ignores_workers
         self._next_check = monotonic() + FIRST_CHECK_AFTER
         self._next_log: dict[tuple[str, str], float] = {}
 
@@ -43,12 +45,14 @@ class BlockedQueueLog:
 
         now, previous_log_times, self._next_log = monotonic(), self._next_log, {}
         for finding in find_blocked_queues(store):
-            if self._only_partitions and finding.check != "partitions":
+            if self._ignores_workers and finding.check not in _WITHOUT_WORKERS:
                 continue
             key = (finding.check, finding.fix)  # the text has counts that change
             # None means that the finding is new and is logged only if the next check has it too.
             due = (
-                previous_log_times.get(key, now) if key in previous_log_times or finding.check == "partitions" else None
+                previous_log_times.get(key, now)
+                if key in previous_log_times or finding.check in _WITHOUT_WORKERS
+                else None
             )
             if due is not None and due <= now:
                 log.warning("%s; %s", finding.text, finding.fix)
