@@ -185,6 +185,7 @@ OTHER_BENCHMARKS = {
     "children": "children relative to a workflow, and the delay of events",
     "celery_bridge": "a Celery project on taskmq, relative to Celery's own worker",
     "dashboard": "each dashboard page among two million tasks",
+    "replay": "the waits of light and heavy customers in a log of tasks, under each rule of fairness",
     "customer_backlogs": "a customer's page and a scrape of the metrics, with a million tasks and with 20,000",
     "dashboard_customers": "each dashboard page with many partitions and a large workflow",
     "search": "searches among a million finished tasks",
@@ -195,6 +196,18 @@ OTHER_BENCHMARKS = {
 SEPARATE_MEASUREMENTS = """\
 `make bench` does not repeat these measurements. They come from two AMD EPYC cores that other programs shared, so \
 compare the figures only within a table.
+
+### Waits of light and heavy customers
+
+`python -m bench.replay` runs a generated day of 11,805 tasks on four slots, in simulated time. Of 200 customers, 12
+heavy ones bring half of the work. To replay your own log, pass a CSV file with the columns `arrival`, `customer` and
+`duration`, and your number of `--slots`.
+
+| wait | light: mean | light: 99th percentile | heavy: mean |
+| --- | --- | --- | --- |
+| no partitions | 174 s | 1,268 s | 361 s |
+| turns | 99 s | 1,372 s | 504 s |
+| `share="time"` | 29 s | 275 s | 352 s |
 
 ### Celery projects
 

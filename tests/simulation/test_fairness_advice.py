@@ -8,7 +8,7 @@ import pytest
 
 from taskmq import App, Partition, RetryLater
 from taskmq._diagnostics.explain import reasons
-from tests.simulation.test_time_share import Shop
+from tests.simulation.shop import Shop
 
 pytestmark = pytest.mark.simulated
 
@@ -83,3 +83,23 @@ def test_why_names_the_priority_of_a_started_head() -> None:
         (text,) = [reason.text for reason in reasons(app.store, urgent.info()) if reason.rule == "behind"]
     assert f"behind task {head.id}" in text
     assert "has started before, and competes with its own priority 0" in text
+
+
+def test_why_says_that_priority_passes_no_partition_of_an_aging_queue() -> None:
+    shop = Shop(order="aging", share="starts")
+    shop.add("newsletter", 9, 10)
+    with shop.workers(1):
+        time.sleep(1)
+        handle = shop.job.using(partition="reset", priority=9).enqueue("reset", 1, 0)
+        assert "its priority counts only within its partition" in shop.app.why(handle.id)
+
+
+def test_why_names_the_handler_of_other_workers_that_is_ahead() -> None:
+    shop, mail_app = Shop(), App("memory://")
+    mail_app._store = shop.app.store
+    mail = mail_app.task(name="mail")(lambda: None)
+    shop.add("acme", 30, 10)
+    with shop.workers(1), mail_app.worker(concurrency=1):
+        time.sleep(5)
+        handle = mail.using(partition="acme").enqueue()
+        assert "only other workers know that task's handler job" in shop.app.why(handle.id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
@@ -75,9 +75,24 @@ def turn_reason(
     if partition is not None and partition.waiting > 1:
         others = counted(partition.waiting - 1, "other waits", "others wait")
         reason = reason.with_details(f"{others} in its partition {partition.code}")
+    reason = reason.with_details(*_share_details(task, queue, partition))
     if partition is not None and (holder := find_slot_holder(store, queue, workers, [partition.code])):
         reason = reason.with_details(holder.describe()).with_remedies(*holder.remedies())
     return _with_running_tasks(store, reason, queue, workers) if are_busy(workers) else reason
+
+
+def _share_details(task: TaskInfo, queue: QueueStats, partition: PartitionInfo | None) -> Iterator[str]:
+    """Say how the queue's setting ``share`` lets other partitions go first, if it does."""
+    if queue.config.share is None or queue.ready <= (partition.waiting if partition else 1):
+        return
+    is_aging = queue.config.order == "aging"
+    if is_aging and task.priority and queue.partitions:
+        yield "its priority counts only within its partition, because the queue has aging and share"
+    if partition and (seconds := partition._excess_time.get(0 if is_aging else task.priority, 0) / 1e6) >= 1:
+        yield (
+            f"its partition {partition.code} has used {seconds:,.0f} s more than its share of the workers' time, "
+            "so other partitions go first"
+        )
 
 
 def _with_running_tasks(store: Store, reason: Reason, queue: QueueStats, workers: Sequence[WorkerInfo]) -> Reason:

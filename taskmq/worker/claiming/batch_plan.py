@@ -78,7 +78,7 @@ class BatchPlan:
         encoded, started, ended = call.outcome.result, call.started, call.ended
         outcomes: list[Outcome] = [SUCCEEDED] * len(jobs) if encoded is None else decode_outcomes(encoded)
         for job, outcome in zip(jobs, outcomes, strict=False):
-            job.outcome, job.started, job.ended = outcome, started, ended
+            job.outcome, job.started, job.ended, job.call_size = outcome, started, ended, len(outcomes)
         if not self.ordered or type(outcomes[-1]) is Ack:
             return jobs
         self.calls.appendleft(jobs[len(outcomes) :])

@@ -136,6 +136,20 @@ def test_clocks_of_an_aging_queue_with_turns_are_rebased(stores: StorePair) -> N
     assert stores.v() < LIMIT
 
 
+def test_rebase_preserves_accounts(stores: StorePair) -> None:
+    for share in ["starts", "time"] * 65:  # each change advances the clocks
+        for store in (stores.redis, stores.memory):
+            store.configure_queues({"q": QueueConfig(share=share)}, overwrite=True)
+    stores.publish(*["c", "d", None] * 20)
+    assert stores.v() > LIMIT
+    for step in range(40):
+        for store, delivery in zip((stores.redis, stores.memory), stores.claim()[0], strict=True):
+            store.settle(Settle(items=[Settlement(delivery, Ack(), step % 7 * 1_000_000)]))
+        if step == 10:
+            stores.tidy()
+    assert stores.v() < LIMIT
+
+
 def test_rebase_preserves_tag_distances(stores: StorePair) -> None:
     """Each partition keeps its lead in turns, with and without a weight."""
     for _ in range(5):

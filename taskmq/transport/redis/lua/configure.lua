@@ -81,13 +81,29 @@ local function reorder(queue, aging)
   release_missed_slots(queue)
 end
 
+local function count_running_unpartitioned(queue)
+  local running_count = 0
+  for _, lease in ipairs(redis.call('ZRANGE', queue_key('leases', queue.name), 0, -1)) do
+    local stored_task = redis.call('GET', shared_prefix .. 't:' .. lease_member.id(lease))
+    local _, texts = match(stored_task or '', pattern.LINES_2_AND_3)
+    if texts and not texts_in(texts).partition then running_count = running_count + 1 end
+  end
+  return running_count
+end
+
 -- Apply a change of `order`, `aging_step` or `share`.
 local function change_turns(queue, settings)
-  if queue.share == 'time' and settings.share ~= 'time' then time_share.reset(queue) end
+  if settings.aging == queue.aging and settings.share == queue.share then return end
+  if queue.share == 'time' or settings.share == 'time' then
+    Clocks.of_queue(queue):expire_accounts()
+    time_share.reset(queue)
+  end
+  if settings.share == 'time' then time_share.unpartitioned(queue).running = count_running_unpartitioned(queue) end
   if settings.aging ~= queue.aging then reorder(queue, settings.aging) end
   if queue.aging == 0 or (not queue.share) == (not settings.share) then return end
+  sync(queue) -- the serving order after a change of `order`
   queue.share = settings.share or false
-  Clocks.renew_turns(queue, '-inf', '-1')
+  for member in walk(sets_of_specs(queue, 'turns'), 1000, 1000) do Clocks.renew_turn(queue, member) end
 end
 
 -- @body

@@ -528,6 +528,11 @@ local function pass_turn_on(key, list, front, next_task, parked_tasks)
   if front.seq ~= front.task.seq and front.seq ~= next_task.seq then
     parked_tasks.set_tag(list, front.entry, distant_tag(key, list, front.task.priority))
   end
+  if front.shares_time and next_task.priority ~= front.task.priority
+    and next_task.tag <= turns_of(key, list.queue, next_task.priority).clock + Clocks.TURN_STEP
+  then
+    return -- the task has a tag for the instalment of its own priority
+  end
   if next_task.tag ~= FRONT_TAG or next_task.seq == front.seq then
     parked_tasks.set_tag(list, next_task, stamp(key, list, next_task, front.weight))
   end
