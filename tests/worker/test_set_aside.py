@@ -79,7 +79,7 @@ def test_returning_the_tasks_at_a_stop_claims_none(kind, tmp_path):
     with App("memory://") as app:
         app._store = store = STORES[kind](FakeClock(), tmp_path)
         handles = [app.ref("book", ordered_by=number).enqueue() for number in range(120)]
-        unhandled = UnhandledTasks("w", [])
+        unhandled = UnhandledTasks("w", ["ship"])
         unhandled.pairs, unhandled.set_aside = (("book", ""),), (("default", "book", ""),)
         claim = Reserve(queues=["default"], limit=1, worker="w", without=unhandled.pairs, set_aside=unhandled.set_aside)
         while store.reserve(claim).more:

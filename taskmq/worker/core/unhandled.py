@@ -33,7 +33,7 @@ from taskmq._utils.validation import covers
 from taskmq.errors import TaskMQError
 from taskmq.outcome import Defer, Leave, Yield
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Reserve, Store, WorkerInfo
+from taskmq.transport.base import Reserve, Settle, Settlement, Store, WorkerInfo
 from taskmq.worker.core.jobs import FOREVER, Job
 
 log = logging.getLogger("taskmq.worker")
@@ -158,11 +158,16 @@ class UnhandledTasks:
     def return_set_aside_tasks(self, store: Store) -> None:
         """End the delays that this worker has asked for, because the next workers may not know how to end them."""
         queues = sorted({queue for queue, _, _ in self.set_aside})
-        claim = Reserve(queues=queues, limit=0, worker=self._worker, without=self.pairs)
-        deadline = monotonic() + RETURN_TIMEOUT
+        # A claim without ``set_aside`` returns the tasks. It excludes the other handlers too, so it rarely gets a task.
+        excluded_pairs = sorted({*self.pairs, *((handler, "") for handler in self._handlers)})
+        claim = Reserve(queues=queues, limit=1, worker=self._worker, runs=False, without=excluded_pairs)
+        deadline, has_more = monotonic() + RETURN_TIMEOUT, bool(queues)
         with suppress(TaskMQError):  # a worker of this version that can run the tasks returns them too
-            while queues and store.reserve(claim).more and monotonic() < deadline:
-                pass
+            while has_more and monotonic() < deadline:
+                reserved = store.reserve(claim)
+                has_more = reserved.more
+                for delivery in reserved.deliveries:
+                    store.settle(Settle(items=[Settlement(delivery, Yield())]))
 
 
 def _may_run(worker: WorkerInfo, handler: str, version: str) -> bool:
