@@ -42,6 +42,7 @@ LINES = (
     "ix_taskmq_tasks_parked_first",
     "ix_taskmq_tasks_urgent",
     "ix_taskmq_tasks_moment",
+    "ix_taskmq_tasks_due_line",
 )
 """The indexes over them."""
 VERSIONS = Fill(table="taskmq_tasks", assignments="version=''", missing="version IS NULL")

@@ -136,6 +136,8 @@ INDEXES = {
         "INDEX ix_taskmq_tasks_parked_last (lane, state, handler_id, limit_key, limit_n, rtag)",
         "INDEX ix_taskmq_tasks_urgent (s2, due_at, s1, queue_id)",
         "INDEX ix_taskmq_tasks_moment (s2, expires_at, queue_id)",
+        "INDEX ix_taskmq_tasks_due_line (priority, queue_id, state, due_at, customer, code, seq)",
+        "INDEX ix_taskmq_tasks_due_order (code, queue_id, state, due_at, seq)",
     ),
     "taskmq_parked": (
         "INDEX ix_taskmq_parked_owed (handler_id, owed)",

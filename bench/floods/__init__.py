@@ -1,0 +1,1 @@
+"""The waits of a small customer while the tasks of a large customer arrive or leave."""

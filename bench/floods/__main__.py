@@ -1,0 +1,71 @@
+"""Measure the longest wait of a small customer's tasks, and of urgent tasks, during a large customer's flood.
+
+python -m bench.floods [STORE…] [ROUTE…] [steps] [TASKS] [--relative-to TASKS]
+
+The routes are bulk, transaction, fan-out, due, retry, cancel, purge and erase. A ratio is relative to the wait beside
+an existing backlog, or with ``--relative-to``, to the same route with that many tasks. The part "steps" compares
+cancelling ordered steps with enqueueing them.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import time
+
+from bench.common import Median, duration, report, seconds
+from bench.floods.routes import ROUTES, Shop
+from bench.floods.runs import run_flood
+from bench.stores import STORES, new_url, read_words
+
+MAX_STEPS = 20_000
+
+
+def report_time(row: str, store: str, figure: float, base: float | None = None) -> None:
+    """Report a duration, and its ratio to ``base``."""
+    report(row, STORES[store], Median([figure]), duration, None if base is None else Median([figure / base]))
+
+
+def measure_routes(store: str, routes: list[str], size: int, base_size: int | None) -> None:
+    """Report the waits on each route."""
+    backlog = None if base_size or not routes else run_flood(new_url(store), "backlog", size)
+    if backlog:
+        report_time("existing backlog: longest wait", store, backlog.wait)
+    for route in routes:
+        if route != "backlog" and (store, route) != ("redis", "transaction"):
+            base = backlog or run_flood(new_url(store), route, base_size or size)
+            figures = run_flood(new_url(store), route, size)
+            report_time(f"{route}: longest wait", store, figures.wait, base.wait)
+            report_time(f"{route}: longest wait of a delayed task", store, figures.delayed_wait, base.wait)
+            if route != "due":
+                report_time(f"{route}: duration", store, figures.call_time)
+
+
+def measure_steps(store: str, size: int) -> None:
+    """Report the time to cancel ordered steps, relative to the time to enqueue them."""
+    shop, began = Shop(new_url(store), os.devnull, size), time.perf_counter()
+    with shop.app:
+        handle = shop.app.start(shop.steps())
+        enqueue_time = time.perf_counter() - began
+        report_time(f"cancelling {size:,} steps, relative to enqueueing", store, seconds(handle.cancel), enqueue_time)
+
+
+def main() -> None:
+    """Measure the named stores and routes, or all."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("words", nargs="*", metavar="WORD")
+    parser.add_argument("--relative-to", type=int, metavar="TASKS")
+    arguments = parser.parse_args()
+    all_parts = [*ROUTES, "steps"]
+    parts = [word for word in arguments.words if word in all_parts] or all_parts
+    stores, size = read_words([word for word in arguments.words if word not in parts], 50_000, STORES)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the processes of a run are stopped too
+    for store in stores:
+        measure_routes(store, [part for part in parts if part in ROUTES], size, arguments.relative_to)
+        if "steps" in parts:
+            measure_steps(store, min(size, MAX_STEPS))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,166 @@
+"""The application, and the routes by which a large customer's tasks arrive or leave.
+
+A route prepares a store without workers, and returns the function that causes the flood.
+"""
+
+from __future__ import annotations
+
+import random
+import sqlite3
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any
+from urllib.parse import parse_qs, urlsplit
+
+from bench.common import claim, seconds
+from taskmq import App
+from taskmq.message import Message
+from taskmq.outcome import Dead
+from taskmq.transport.base import Settle, Settlement
+
+TASKS_PER_ORDER = 3
+START_TIME = 5.0
+"""The seconds that are allowed for the start of the workers."""
+
+Flood = Callable[[], object]
+
+
+class Shop:
+    """The application in one process. All processes append their events to one log."""
+
+    def __init__(self, url: str, log: str, size: int) -> None:
+        self.url, self.size = url, size
+        self.app = App(url, defaults="1.3")
+        self._log = log
+
+        @self.app.task(name="work")
+        def work(kind: str, number: int) -> None:
+            self.record(kind, number)
+            time.sleep(random.uniform(0.05, 0.15))
+
+        @self.app.task(name="fan_out", partition="large")
+        def fan_out() -> list[None]:
+            return self.steps()
+
+        self.work, self.fan_out = work, fan_out
+
+    def record(self, kind: str, number: int = 0) -> None:
+        """Append an event to the log."""
+        with open(self._log, "a") as log:
+            log.write(f"{kind} {number} {time.time()}\n")
+
+    def task(self, customer: str, order: object, **options: Any) -> Any:
+        """Return the handler with the options for an order of a customer."""
+        return self.work.using(partition=customer, ordered_by=f"{customer}/{order}", **options)
+
+    def messages(self, count: int | None = None, **options: Any) -> list[Message]:
+        """Return the large customer's tasks, or the first ``count`` of them."""
+        numbers = range(count or self.size)
+        return [self.task("large", n // TASKS_PER_ORDER, **options).message("large", n) for n in numbers]
+
+    def steps(self) -> list[None]:
+        """Return the large customer's tasks as steps."""
+        return [self.task("large", n // TASKS_PER_ORDER).step("large", n) for n in range(self.size)]
+
+
+def prepare_backlog(shop: Shop) -> Flood:
+    """Store the tasks in advance. The other routes are compared with this one."""
+    shop.app.enqueue_many(shop.messages())
+    return lambda: None
+
+
+def prepare_bulk(shop: Shop) -> Flood:
+    """Enqueue with ``enqueue_many``."""
+    return partial(shop.app.enqueue_many, shop.messages())
+
+
+def prepare_transaction(shop: Shop) -> Flood:
+    """Enqueue in one transaction of the caller."""
+    messages, connection = shop.messages(), _connect(shop.url)
+
+    def enqueue() -> None:
+        if isinstance(connection, sqlite3.Connection):
+            connection.execute("BEGIN IMMEDIATE")
+        shop.app.enqueue_many(messages, connection=connection)
+        connection.commit()
+
+    return enqueue
+
+
+def prepare_fan_out(shop: Shop) -> Flood:
+    """Let a handler return the tasks as steps."""
+
+    def fan_out() -> None:
+        handle = shop.fan_out.enqueue()
+        while handle.state() != "WAITING":
+            time.sleep(0.1)
+
+    return fan_out
+
+
+def prepare_due(shop: Shop) -> Flood:
+    """Let the tasks become due at one moment. A sample shows how long it will take to store them."""
+    sample_time = seconds(lambda: shop.app.enqueue_many(shop.messages(shop.size // 10, delay="1d", queue="sample")))
+    due_at = time.time() + 15 * sample_time + START_TIME
+    shop.app.enqueue_many(shop.messages(run_after=datetime.fromtimestamp(due_at, UTC)))
+
+    def wait_until_due() -> None:
+        if due_at < time.time():
+            raise RuntimeError("the tasks became due before the workers had started; run the benchmark again")
+        time.sleep(due_at - time.time())
+
+    return wait_until_due
+
+
+def prepare_retry(shop: Shop) -> Flood:
+    """Retry the tasks after all of them have failed."""
+    shop.app.enqueue_many(shop.messages())
+    while deliveries := claim(shop.app.store, 500, "default"):
+        shop.app.store.settle(Settle(items=[Settlement(delivery, Dead(reason="outage")) for delivery in deliveries]))
+    return shop.app.tasks(state="failed").retry_all
+
+
+def prepare_cancel(shop: Shop) -> Flood:
+    """Cancel a workflow that has the tasks as its steps."""
+    return shop.app.start(shop.steps()).cancel
+
+
+def prepare_purge(shop: Shop) -> Flood:
+    """Purge the customer's partition."""
+    shop.app.enqueue_many(shop.messages())
+    return shop.app.partition("default", "large").purge
+
+
+def prepare_erase(shop: Shop) -> Flood:
+    """Delete the records of the customer's cancelled tasks."""
+    prepare_purge(shop)()
+    return shop.app.tasks(state="cancelled").purge_all
+
+
+ROUTES: dict[str, Callable[[Shop], Flood]] = {
+    "backlog": prepare_backlog,
+    "bulk": prepare_bulk,
+    "transaction": prepare_transaction,
+    "fan-out": prepare_fan_out,
+    "due": prepare_due,
+    "retry": prepare_retry,
+    "cancel": prepare_cancel,
+    "purge": prepare_purge,
+    "erase": prepare_erase,
+}
+REMOVALS = ("cancel", "purge", "erase")
+
+
+def _connect(url: str) -> Any:
+    if url.startswith("sqlite"):
+        return sqlite3.connect(url.removeprefix("sqlite:///"), timeout=60)
+    if url.startswith("postgres"):
+        import psycopg
+
+        return psycopg.connect(url)
+    import pymysql
+
+    parts = urlsplit(url)
+    return pymysql.connect(unix_socket=parse_qs(parts.query)["unix_socket"][0], user="root", database=parts.path[1:])
