@@ -22,7 +22,7 @@ from taskmq.state import TaskInfo
 from taskmq.transport.protocols.cancel_intents import Action, IntentState
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.engine import Engine
-from taskmq.transport.sql.operations.checkpoint_values import DELETE_VALUE, add_value, read_values
+from taskmq.transport.sql.operations.checkpoint_values import DELETE_VALUE, add_to_tasks, read_values
 from taskmq.transport.sql.operations.locking import locked_queues
 from taskmq.transport.sql.session import Session
 
@@ -34,7 +34,7 @@ PAGE_SIZE = 100
 _VALUES = {"cancel": '{"value":"cancel"}', "skip": '{"value":"skip"}'}
 
 WAITING_BODIES = f"SELECT id, seq, body FROM taskmq_tasks WHERE id IN @ids AND state+0<>{RUNNING}"
-WRITE_BODY = "UPDATE taskmq_tasks SET body=:body WHERE seq=:seq"
+WITH_INTENT = "SELECT task_id FROM taskmq_checkpoints WHERE task_id IN @ids AND name=:name"
 REPLAYS = "SELECT replays FROM taskmq_tasks WHERE id=:id"
 
 
@@ -62,7 +62,12 @@ def _add_intents(session: Session, tasks: Sequence[TaskInfo], action: Action) ->
     session.caller.may_need_rollback = lambda: False
     for lock_name in sorted({_lock_name(task.id) for task in tasks}):
         session.announce_insert(lock_name)
-    added_tasks = [task for task in tasks if add_value(session, task.id, _key(task.replays), _VALUES[action])]
+    added_tasks = []
+    for replays in sorted({task.replays for task in tasks}):
+        group = {task.id: task for task in tasks if task.replays == replays}
+        earlier_ids = {row[0] for row in session.query(WITH_INTENT, ids=list(group), name=_key(replays))}
+        add_to_tasks(session, list(group), _key(replays), _VALUES[action])
+        added_tasks += [task for task in group.values() if task.id not in earlier_ids]
     marked_ids = session.caller.own_transactions.write(partial(_mark_waiting, tasks=tasks))
     for task in added_tasks:
         if task.id not in marked_ids:
@@ -74,10 +79,11 @@ def _mark_waiting(session: Session, tasks: Sequence[TaskInfo]) -> set[str]:
     """Mark the envelopes of the tasks that are waiting, and return their ids."""
     with locked_queues(session, {task.queue for task in tasks}, new=False):
         rows = session.query(WAITING_BODIES, ids=[task.id for task in tasks])
+        bodies = {}
         for _, seq, body in rows:
             with suppress(InvalidArgument):  # a task with a damaged body cannot run
-                marked_body = envelope.encode(replace(envelope.decode(body), has_cancel_intent=True))
-                session.execute(WRITE_BODY, seq=seq, body=marked_body.decode())
+                bodies[seq] = envelope.encode(replace(envelope.decode(body), has_cancel_intent=True)).decode()
+        session.write_bodies(bodies)
     return {task_id for task_id, _, _ in rows}
 
 

@@ -7,6 +7,7 @@ is overwritten (``_REPLACE``).
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping, Sequence
 
 from taskmq.message import Delivery
@@ -28,6 +29,7 @@ _REPLACE_MYSQL = " ON DUPLICATE KEY UPDATE data=VALUES(data)"
 _KEEP_MYSQL = " ON DUPLICATE KEY UPDATE data=data"
 INSERT_IF_ABSENT = f"{INSERT} ON CONFLICT DO NOTHING"
 INSERT_IF_ABSENT_MYSQL = INSERT.replace("INSERT", "INSERT IGNORE")
+_INSERT_FOR_IDS = f"{_INTO} SELECT id, :name, :namespace, :data, NULL FROM"
 LOCK_IF_HELD_MYSQL = f"SELECT t.cancel_requested {LEASED_TASK} FOR UPDATE"
 _RETURNING_CANCEL = " RETURNING (SELECT cancel_requested FROM taskmq_tasks WHERE seq=:seq)"
 
@@ -48,6 +50,15 @@ def add_value(session: Session, task_id: str, key: str, data: str, keep_until: i
     """Insert a value. Return False if the key has one, after waiting for a transaction that has inserted it."""
     statement = INSERT_IF_ABSENT if session.dialect.supports_on_conflict else INSERT_IF_ABSENT_MYSQL
     return session.count(statement, id=task_id, name=key, data=data, keep_until=keep_until) > 0
+
+
+def add_to_tasks(session: Session, task_ids: Sequence[str], key: str, data: str) -> None:
+    """Insert the same value for each of these tasks that lacks it, in one statement on a database server."""
+    if session.dialect.supports_on_conflict:
+        statement = f"INSERT {_INSERT_FOR_IDS} json_array_elements_text(:ids::text::json) r(id) ON CONFLICT DO NOTHING"
+    else:
+        statement = f"INSERT IGNORE {_INSERT_FOR_IDS} JSON_TABLE(:ids, '$[*]' COLUMNS(id CHAR(32) PATH '$')) r"
+    session.count(statement, ids=json.dumps(task_ids), name=key, data=data)
 
 
 def save_values(session: Session, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], Saved]:
