@@ -41,6 +41,7 @@ class Metrics:
         self.finished = Counter(
             "taskmq_tasks_finished_total", "finished attempts", ["outcome"], registry=self._registry
         )
+        self.dead = self.finished.labels("dead")  # exported from the start, so that the first failure is an increase
         self.handed_back = Counter("taskmq_tasks_handed_back_total", "unsent dispatches", registry=self._registry)
         self.lost = Counter("taskmq_leases_lost_total", "rejected starts and finishes", registry=self._registry)
         self.statements = Histogram("taskmq_claim_seconds", "duration of a claim statement", registry=self._registry)

@@ -61,6 +61,7 @@ class Resources:
         self.stores = Stores(settings.database_url)
         self.quotas = KnownQuotas(self.database, self.stores)
         self.metrics = Metrics()
+        self.stores.count_crash = lambda _: self.metrics.dead.inc()
         self.bulk_throttle = BulkThrottle()
         self._pools = {name: Threads(size, share, f"taskmq-{name}") for name, size, share in POOLS}
         self._queues: dict[tuple[str, str], tuple[float, QueueRecord]] = {}

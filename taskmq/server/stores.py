@@ -12,8 +12,10 @@ from taskmq.queue import QueueConfig
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
+from taskmq.transport.crashes import Crash
 from taskmq.transport.protocols.server_store import ServingStore
 from taskmq.transport.registry import open_store
+from taskmq.transport.traits import traits_of
 from taskmq.worker.services.outage_grace import OutageGrace
 
 DEFAULT_LEASE = 30.0
@@ -50,6 +52,7 @@ class Stores:
     def __init__(self, url: str) -> None:
         self._url = url
         self.on_open: Callable[[str], Collection[str]] = lambda _: ()
+        self.count_crash: Callable[[Crash], object] = lambda _: None
         self._open: dict[str, ServingStore] = {}
         self._first: ServingStore | None = None
         """The store whose connections all stores share."""
@@ -80,6 +83,8 @@ class Stores:
                     self._first = self._first or self._connect(environment_id)
                     store = self._first.for_namespace(environment_id)
                     store.enforce_quotas(heeded)
+                    if (crash_reporter := traits_of(store)._crash_reporter) is not None:
+                        crash_reporter.count = self.count_crash
                     if monotonic() < self._start_grace_ends and any(queue.running for queue in store.stats()):
                         self._running_at_start.add(environment_id)
                     self._open[environment_id] = store

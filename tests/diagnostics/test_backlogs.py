@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from taskmq import App, Limit, Partition, TaskState
+from taskmq import App, Limit, Partition, Rate, TaskState
 from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq.metrics import of_store
 from taskmq.outcome import Ack, Dead, Retry
@@ -102,12 +102,21 @@ def test_demand_follows_maximums_limits_and_due_times(app, clock):
 
 def test_demand_follows_a_customer_s_rate(app, clock):
     enqueue(app, 20, partition=Partition("acme", rate="3/m"))
-    assert read_metrics(app)["demand"] == 3
+    assert read_metrics(app)["demand"] == 17
     for delivery in claim(app, 9):
         settle(app, delivery, Ack())
     assert (read_metrics(app)["demand"], read_metrics(app)["oldest_seconds"]) == (0, None)
     clock.advance(120)
-    assert read_metrics(app)["demand"] == 3
+    assert read_metrics(app)["demand"] == 17
+
+
+@pytest.mark.parametrize(("maximum", "demand"), [(None, 1 + 1 + 5 * 6), (10, 10)])
+@pytest.mark.parametrize("partition", [None, "acme"])
+def test_evenly_spaced_limit_has_the_demand_of_five_minutes(app, clock, partition, maximum, demand):
+    enqueue(app, 50, partition=partition, limit=Limit("api", maximum, rate=Rate(count=6, per=60, burst=1)))
+    assert len(claim(app, 99)) == read_metrics(app)["demand"] == 1
+    clock.advance(20)
+    assert read_metrics(app)["demand"] == demand
 
 
 def test_counts_stop_at_their_ceilings(app):

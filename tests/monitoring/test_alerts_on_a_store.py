@@ -36,10 +36,16 @@ def run_minute(app, incident):
 
 
 @pytest.mark.parametrize(
-    ("incident", "fires"),
-    [("none", False), ("held order", False), ("backoff", False), ("hung order", True), ("starved customer", True)],
+    ("incident", "alert"),
+    [
+        ("none", None),
+        ("backoff", None),
+        ("held order", "TaskmqHeld"),
+        ("hung order", "TaskmqWaits"),
+        ("starved customer", "TaskmqWaits"),
+    ],
 )
-def test_only_a_hung_order_and_a_starved_customer_fire_an_alert(incident, fires, tmp_path):
+def test_only_an_incident_that_needs_an_operator_fires_an_alert(incident, alert, tmp_path):
     clock, values = FakeClock(), defaultdict(lambda: ["stale"] * (MINUTES + 1))
     with closing(App("memory://")) as app:
         app._store = store = STORES["memory"](clock, tmp_path)
@@ -55,7 +61,7 @@ def test_only_a_hung_order_and_a_starved_customer_fire_an_alert(incident, fires,
             clock.advance(60)
     assert not any("customer" in series or "endpoint" in series for series in values)
     fired = {"expr": f'count by (alertname) (count_over_time(ALERTS{{alertstate="firing"}}[{MINUTES}m]))'}
-    samples = [{"labels": '{alertname="TaskmqWaits"}', "value": 1}] if fires else []
+    samples = [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else []
     test = {
         "interval": "1m",
         "input_series": [{"series": series, "values": " ".join(numbers)} for series, numbers in values.items()],

@@ -16,6 +16,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from taskmq import App, Defer, IdempotencyConflict, Retry
 from taskmq.metrics import as_text, count_published, of_store, of_worker
+from taskmq.server.metrics import Metrics
 from tests.support.servers import missing
 
 HERE = Path(__file__).parent
@@ -105,7 +106,7 @@ def test_alerts_go_off_when_they_should() -> None:
 def test_metrics_used_by_alerts_and_panels_are_exported(scraped: str, file: str) -> None:
     text = (MONITORING / file).read_text(encoding="utf-8")
     mentioned = set(re.findall(r"taskmq_[a-z_]+", text))
-    exported = set(re.findall(r"^(taskmq_[a-z_]+)", scraped, re.MULTILINE))
+    exported = set(re.findall(r"^(taskmq_[a-z_]+)", scraped + Metrics().text().decode(), re.MULTILINE))
     assert mentioned - exported == set()
     assert file != "grafana.json" or len(json.loads(text)["panels"]) >= 6
 

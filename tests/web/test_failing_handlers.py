@@ -11,7 +11,7 @@ import pytest
 from taskmq import App, Retry
 from taskmq._diagnostics import handler_stats
 from taskmq.cli.formatters import echo_tasks
-from taskmq.outcome import Ack, Defer
+from taskmq.outcome import Ack, Dead, Defer
 from taskmq.outcome import Retry as RetryOutcome
 from taskmq.testing.clock import FakeClock
 from tests.sizes import extended
@@ -101,3 +101,18 @@ def test_task_list_shows_the_error_of_a_retrying_task(app, capsys, monkeypatch):
     output = capsys.readouterr().out
     assert "KeyError" in output
     assert "\x1b[2J" not in output
+
+
+def test_many_retrying_orders_hide_neither_a_held_order_nor_a_paused_customer(app):
+    app.queue("default").configure(on_dead="hold")
+    app.enqueue_many(app.ref("sync", ordered_by=f"account-{number}").message() for number in range(210))
+    for _ in range(3):
+        end(app, "default", RetryOutcome(HOUR), 70)
+    app.ref("sync", ordered_by="last").enqueue()
+    end(app, "default", Dead("failed"), 1)
+    app.ref("sync", partition="acme").enqueue()
+    app.partition("default", "acme").pause()
+    held, paused, blocked = (finding.text for finding in app.doctor() if finding.check == "partitions")
+    assert "!last" in held
+    assert "acme" in paused
+    assert blocked.startswith("at least 200 partitions")

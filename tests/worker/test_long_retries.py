@@ -4,7 +4,8 @@ import logging
 
 import pytest
 
-from taskmq import App, Dead, Debounce, InvalidArgument, Limit, QueueConfig, Retry, RetryLater, current
+from taskmq import App, Dead, Debounce, InvalidArgument, Limit, QueueConfig, Retry, RetryLater, current, failed
+from taskmq._app import workflow_deadlines
 from taskmq.testing import Sandbox
 
 UNTIL_SUPERSEDED = Retry(max_attempts=50, cap="30m", until_superseded=True)
@@ -224,3 +225,24 @@ def test_eager_app_warns_once_and_reports_only_final_failures(caplog):
     (text,) = policy_warnings(caplog)
     assert "without a pause" in text
     assert sum(record.levelno == logging.ERROR for record in caplog.records) == 2
+
+
+@pytest.mark.parametrize("is_returned", [False, True])
+@pytest.mark.parametrize("options", [{}, {"retry": Retry()}, {"deadline": "10m"}])
+def test_workflow_warns_if_it_would_expire_before_its_refund(caplog, options, is_returned):
+    workflow_deadlines._warn_once.cache_clear()
+    app, refunds = make_app(), []
+    ship, refund = app.task(name="ship")(fail), app.task(name="refund")(lambda: refunds.append(True))
+
+    @app.task
+    def sell():
+        shipped = ship.using(**options).step()
+        return [shipped, refund.using(after=failed(shipped)).step()]
+
+    with Sandbox(app) as sandbox:
+        for _ in range(2):
+            sell.using(deadline="1h").enqueue() if is_returned else app.start(sell(), deadline="1h")
+        sandbox.run("2h", raise_errors=False)
+    assert (caplog.text.count("the step refund runs after failed(ship)"), len(refunds)) == (
+        (0, 2) if options else (1, 0)
+    )

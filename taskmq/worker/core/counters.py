@@ -1,7 +1,7 @@
 """Count the outcomes of attempts by queue and handler, for the worker's record in the store and for Prometheus.
 
-Only the fetch loop writes the counters. Other threads read them without a lock, so one counter may briefly be ahead of
-another.
+Only the fetch loop writes the counters, except for ``crashes``. Other threads read them without a lock, so one counter
+may briefly be ahead of another.
 
 A histogram is a list with one count for each upper bound, and a last count for larger values. ``WAITS`` has the bounds
 for the time that a task waited before it started, in microseconds.
@@ -14,9 +14,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from itertools import pairwise
 from math import inf
+from threading import Lock
 
 from taskmq._diagnostics.handler_stats import Attempts
 from taskmq.transport.base import WAITS, Totals
+from taskmq.transport.crashes import Crash
 from taskmq.worker.core.jobs import Job
 
 MAX_PAIRS = 200
@@ -39,12 +41,18 @@ _EDGES = (-inf, *map(float, WAITS), inf)
 class Counts:
     """The counters of one handler in one queue: ``ends`` by outcome, and ``durations`` by run time (``DURATIONS``)."""
 
-    __slots__ = ("durations", "ends", "seconds")
+    __slots__ = ("crashes", "durations", "ends", "seconds")
 
     def __init__(self) -> None:
         self.ends = [0] * len(ENDS)
         self.durations = [0] * (len(DURATIONS) + 1)
         self.seconds = 0.0
+        self.crashes = 0
+
+    @property
+    def outcomes(self) -> list[int]:
+        """``ends``, with the crashes among the final failures."""
+        return [count + self.crashes if index == DEAD else count for index, count in enumerate(self.ends)]
 
     @property
     def runs(self) -> list[int]:
@@ -69,6 +77,7 @@ class AttemptCounters:
     def __init__(self) -> None:
         self.handlers: dict[tuple[str, str], Counts] = {}
         self.waits: dict[tuple[str, int], WaitHistogram] = {}
+        self._crash_lock = Lock()
 
     def count_ended(self, jobs: Iterable[Job], outcome_index: int) -> None:
         """Count settled attempts with the outcome ``outcome_index``. Consecutive jobs reuse lookups where they can."""
@@ -99,6 +108,12 @@ class AttemptCounters:
                 waits.counts[bucket] += 1
                 waits.microseconds += waited
 
+    def count_crash(self, crash: Crash) -> None:
+        """Count a task that has failed because this worker ended its expired lease. Safe from any thread."""
+        pair = crash.queue, crash.handler
+        with self._crash_lock:
+            (self.handlers.get(pair) or self._begin(pair)).crashes += 1
+
     def _begin(self, pair: tuple[str, str]) -> Counts:
         return self.handlers.setdefault(
             pair if len(self.handlers) < MAX_PAIRS else (OVERFLOW_NAME, OVERFLOW_NAME), Counts()
@@ -110,7 +125,7 @@ class AttemptCounters:
         for (_, handler), counts in self.handlers.copy().items():
             bounds = (*DURATIONS, 10 * DURATIONS[-1])  # the last bucket has no real bound
             durations = {bound: count for bound, count in zip(bounds, counts.durations, strict=True) if count}
-            attempts = Attempts(counts.ends[SUCCEEDED], counts.ends[FAILED] + counts.ends[DEAD], durations)
+            attempts = Attempts(counts.ends[SUCCEEDED], counts.ends[FAILED] + counts.outcomes[DEAD], durations)
             if attempts.total:
                 by_handler[handler] = by_handler.get(handler, Attempts()) + attempts
         return by_handler
@@ -126,7 +141,7 @@ class AttemptCounters:
         """Return the current totals for each queue."""
         ends: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0, 0])  # SUCCEEDED, FAILED and DEAD
         for (queue, _), counts in self.handlers.copy().items():
-            ends[queue] = [a + b for a, b in zip(ends[queue], counts.ends, strict=False)]
+            ends[queue] = [a + b for a, b in zip(ends[queue], counts.outcomes, strict=False)]
         waits: defaultdict[str, dict[int, list[int]]] = defaultdict(dict)
         for (queue, priority), waited in self.waits.copy().items():
             waits[queue][priority] = waited.counts[:]
