@@ -34,6 +34,6 @@ if __name__ == "__main__":
             deliveries += claimed
             ids = [delivery.id for delivery in claimed]
         else:
-            assert all(store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])))
+            assert all(store.settle(Settle(items=[Settlement(delivery, Ack(), *arguments) for delivery in deliveries])))
             ids, deliveries = [delivery.id for delivery in deliveries], []
         print(json.dumps(ids), flush=True)

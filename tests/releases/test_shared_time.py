@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
@@ -16,20 +16,25 @@ from tests.sizes import extended
 pytestmark = extended
 
 
-@pytest.mark.parametrize("store", STORES)
-@pytest.mark.parametrize(("survivor", "order"), [("old", "strict"), ("new", "aging")])
-def test_orders_hold_and_no_task_is_lost(store: str, survivor: str, order: str, tmp_path: Path) -> None:
+def _start_drivers(stack: ExitStack, store: str, tmp_path: Path) -> dict[str, Driver]:
     (release_folder := tmp_path / "release").mkdir()
     try:
         extract(ROLLBACK_RELEASES[-1], release_folder, "taskmq")
     except LookupError as error:
         pytest.skip(str(error))
-    url, random, time = STORES[store](tmp_path), Random(survivor), 0.0
+    url = STORES[store](tmp_path)
     if store == "postgresql":
         Deployment("new", ROOT, url, tmp_path).run("taskmq", "migrate", "up", "--database", url)
+    return {"old": Driver(stack, release_folder, url), "new": Driver(stack, ROOT, url)}
+
+
+@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize(("survivor", "order"), [("old", "strict"), ("new", "aging")])
+def test_orders_hold_and_no_task_is_lost(store: str, survivor: str, order: str, tmp_path: Path) -> None:
+    random, time = Random(survivor), 0.0
     waiting_ids, order_of = defaultdict(list), {}
     with ExitStack() as stack:
-        drivers = {"old": Driver(stack, release_folder, url), "new": Driver(stack, ROOT, url)}
+        drivers = _start_drivers(stack, store, tmp_path)
         drivers["new"].call(time, "share", order)
 
         def claim(driver: Driver) -> None:
@@ -55,3 +60,24 @@ def test_orders_hold_and_no_task_is_lost(store: str, survivor: str, order: str, 
             assert time < 300, f"tasks are left: {waiting_ids}"
             claim(drivers[survivor])
             drivers[survivor].call(time, "finish")
+
+
+@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize(("order", "slots"), [("strict", 100), ("aging", 2)])
+def test_upgrade_and_rollback_starve_no_customer(store: str, order: str, slots: int, tmp_path: Path) -> None:
+    random, customers, time = Random(1), {}, 0
+    with ExitStack() as stack:
+        drivers = _start_drivers(stack, store, tmp_path)
+        drivers["old"].call(time, "share", order)
+        for names in (["old"], ["old", "new"], ["new"], ["old"]):
+            for customer in ["x", "y", None] * 10 * min(slots, 4):
+                arguments = ("enqueue", "a", customer, 0, {"key": "key", "n": slots})
+                customers[drivers[random.choice(names)].call(time, *arguments)[0]] = customer
+            starts = Counter()
+            for _ in range(25):
+                time, driver = time + 1, drivers[random.choice(names)]
+                driver.call(time, "finish", 5_000_000)
+                starts.update(map(customers.pop, driver.call(time, "claim", "a")))
+            for driver in drivers.values():
+                driver.call(time, "finish", 5_000_000)
+            assert min(starts[customer] for customer in ("x", "y", None)) > starts.total() / 6, (names, starts)

@@ -38,6 +38,7 @@ ORDER = {
 """The columns that hold a task's place in its line, and how they follow from the others."""
 LINES = (
     "ix_taskmq_tasks_line",
+    "ix_taskmq_tasks_aging_turn",
     "ix_taskmq_tasks_parked",
     "ix_taskmq_tasks_parked_first",
     "ix_taskmq_tasks_urgent",

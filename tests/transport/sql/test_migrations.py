@@ -216,7 +216,7 @@ def test_the_database_checks_the_priority(server: Server, empty: str) -> None:
 def _steps(server: Server) -> list[str]:
     """What the older schema lacks: priorities, and the indexes without a number that go by them."""
     indexes = ["urgent", "moment", "due_line"] if isinstance(server, MariadbServer) else ["urgent", "due_line"]
-    return ["2: priorities", *(f"add index ix_taskmq_tasks_{name}" for name in indexes)]
+    return ["2: priorities", *(f"add index ix_taskmq_tasks_{name}" for name in ["aging_turn", *indexes])]
 
 
 def test_tasks_from_older_schema_are_processed(server: Server, old: str) -> None:

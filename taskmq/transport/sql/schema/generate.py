@@ -134,6 +134,8 @@ INDEXES = {
         "INDEX ix_taskmq_tasks_parked (handler_id, limit_key, limit_n, state, s1, s2, rtag, seq)",
         "INDEX ix_taskmq_tasks_parked_first (lane, state, handler_id, limit_key, limit_n, s1, s2, seq)",
         "INDEX ix_taskmq_tasks_parked_last (lane, state, handler_id, limit_key, limit_n, rtag)",
+        # This index omits the state, so that a claim need not update it. Only tasks that were parked have a tag.
+        "INDEX ix_taskmq_tasks_aging_turn (handler_id, limit_key, limit_n, rtag, s2, seq)",
         "INDEX ix_taskmq_tasks_urgent (s2, due_at, s1, queue_id)",
         "INDEX ix_taskmq_tasks_moment (s2, expires_at, queue_id)",
         "INDEX ix_taskmq_tasks_due_line (priority, queue_id, state, due_at, customer, code, seq)",

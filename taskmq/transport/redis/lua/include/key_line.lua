@@ -419,7 +419,7 @@ end
 
 -- ── parking ──
 
--- Add a task to a list, and return its tag. `first` is the first task of its lane so far. In an aging queue,
+-- Add a task to a list, and return its tag. `first` is the first task of its lane so far. In a queue without lanes,
 -- `weight` is nil and the task's tag is its score.
 function line.park(key, list, queue_weight, task, weight, first)
   if key.paused_until <= now and not next(key.lists) then key.paused_until = 0 end
@@ -429,9 +429,7 @@ function line.park(key, list, queue_weight, task, weight, first)
   turns_of(key, list.queue, task.priority) -- the queue's service counts from now
   if weight and had_grant then
     task.tag = FRONT_TAG
-  elseif weight and first
-    and (first.priority > task.priority or (first.priority == task.priority and first.seq < task.seq))
-  then
+  elseif weight and first and (first.score < task.score or (first.score == task.score and first.seq < task.seq)) then
     task.tag = distant_tag(key, list, task.priority)
   elseif weight then
     task.tag = stamp(key, list, task, weight)
