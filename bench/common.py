@@ -47,7 +47,7 @@ def fill(store: Store, count: int, make: Callable[[int], Message], batch: int = 
 
 def claim(store: Store, n: int, *queues: str) -> list[Delivery]:
     """Claim up to n tasks of these queues, or of ``q``."""
-    return store.reserve(Reserve(queues=queues or ["q"], limit=n, worker="w")).deliveries
+    return store.reserve(Reserve(queues=queues or ["q"], limit=n, worker="w", runs=False)).deliveries
 
 
 def acknowledge(store: Store, deliveries: Sequence[Delivery]) -> None:
@@ -67,7 +67,7 @@ def work_off(store: Store, count: int, batch: int, *queues: str) -> float:
 
 def claims(store: Store, n: int, *queues: str) -> float:
     """Return the median seconds of a claim of n tasks. The queue must hold enough tasks for all claims."""
-    params = Reserve(queues=queues or ["q"], limit=n, worker="w")
+    params = Reserve(queues=queues or ["q"], limit=n, worker="w", runs=False)
 
     def time_claim() -> float:
         deliveries: list[Delivery] = []

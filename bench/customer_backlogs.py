@@ -47,7 +47,9 @@ def prepare(app: App, count: int) -> None:
     fill(store, count, lambda number: replace(templates[number % ORDERS], id=new_id()))
     claims: list[tuple[int, Ack | Dead | None]] = [*[(100, Ack())] * 10, (50, Dead("failed")), (100, None)]
     for limit, outcome in claims:
-        deliveries = store.reserve(Reserve(queues=["default"], limit=limit, worker="w", lease=HOUR)).deliveries
+        deliveries = store.reserve(
+            Reserve(queues=["default"], limit=limit, worker="w", lease=HOUR, runs=False)
+        ).deliveries
         if outcome is not None:
             store.settle(Settle(items=[Settlement(delivery, outcome, 1000) for delivery in deliveries]))
 
@@ -65,7 +67,10 @@ def time_request(app: App, request: Callable[[Dashboard], Response]) -> float:
 
 def measure(store: str, count: int) -> None:
     """Fill two stores, and alternate the requests between them."""
-    with App(new_url(store), namespace="small") as small, App(new_url(store), namespace="large") as large:
+    with (
+        App(new_url(store), namespace="small", defaults="1.3") as small,
+        App(new_url(store), namespace="large", defaults="1.3") as large,
+    ):
         prepare(small, SMALL)
         prepare(large, count)
         settle_down(store)

@@ -39,14 +39,16 @@ def fill(app: App, partitions: int) -> str:
             work.using(partition=f"customer-{number}", limit=Limit(f"key-{number}", 1)).message() for number in numbers
         )
     for _ in range(12):
-        deliveries = app.store.reserve(Reserve(queues=["default"], limit=100, worker="w", lease=HOUR)).deliveries
+        deliveries = app.store.reserve(
+            Reserve(queues=["default"], limit=100, worker="w", lease=HOUR, runs=False)
+        ).deliveries
         app.store.settle(Settle(items=[Settlement(delivery, Ack(), 1) for delivery in deliveries[10:]]))
     return app.start(work.step([work.step(number) for number in range(STEPS - 1)])).id
 
 
 def measure(store: str, partitions: int) -> None:
     """Fill the store, and request each page from a dashboard that has shown only the Workers page."""
-    with App(new_url(store)) as app:
+    with App(new_url(store), defaults="1.3") as app:
         workflow = fill(app, partitions)
         settle_down(store)
         timed: Any = Timed(app.store)

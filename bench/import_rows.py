@@ -31,7 +31,7 @@ HEADER = ("account", "amount", "count", "note")
 T = TypeVar("T", bound=float)
 NOTE = "a note, as long as people write them"
 
-app = App(os.environ.get("URL", "memory://"))
+app = App(os.environ.get("URL", "memory://"), defaults="1.3")
 
 
 @app.task(name="pay")

@@ -73,7 +73,7 @@ def _rate(store: Store, count: int) -> float:
 
 
 def _work(url: str, ready: Barrier, stop: Event) -> None:
-    with App(url) as app:
+    with App(url, defaults="1.3") as app:
         app.task(name="h", queue="q")(lambda argument: time.sleep(0.005))
         ready.wait()
         with app.worker(concurrency=32):
@@ -81,7 +81,7 @@ def _work(url: str, ready: Barrier, stop: Event) -> None:
 
 
 def _produce(url: str, ready: Barrier, stop: Event) -> None:
-    with App(url) as app:
+    with App(url, defaults="1.3") as app:
         task, number = app.ref("h", queue="q"), 0
         task.enqueue()
         ready.wait()
@@ -119,7 +119,11 @@ def producers(tasks: int) -> None:
 
 def commits(tasks: int) -> None:
     """Report how long concurrent commits take on a slow disk with a task each, relative to commits without."""
-    with App(url := new_url("postgresql")) as app, ThreadPoolExecutor(TRANSACTIONS) as threads, ExitStack() as stack:
+    with (
+        App(url := new_url("postgresql"), defaults="1.3") as app,
+        ThreadPoolExecutor(TRANSACTIONS) as threads,
+        ExitStack() as stack,
+    ):
         connections = [stack.enter_context(psycopg.connect(url, options=SLOW_DISK)) for _ in range(TRANSACTIONS)]
         connections[0].execute("CREATE TABLE IF NOT EXISTS bench_orders (id integer)")
         connections[0].commit()
@@ -139,7 +143,7 @@ def commits(tasks: int) -> None:
 def settle_and_claim(store: Store, deliveries: list[Delivery], count: int) -> list[Delivery]:
     """Acknowledge these deliveries, and claim up to ``count`` tasks in the same call."""
     settle = Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])
-    return store.settle_and_reserve(settle, Reserve(queues=["q"], limit=count, worker="w"))[1].deliveries
+    return store.settle_and_reserve(settle, Reserve(queues=["q"], limit=count, worker="w", runs=False))[1].deliveries
 
 
 def run_tasks(store: Store, count: int, make: Callable[[int], Message]) -> float:

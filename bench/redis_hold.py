@@ -64,7 +64,9 @@ class Watched:
         """Alternate claims and maintenance, as workers do, and print the longest calls."""
         store = self.store
         operations: dict[str, Callable[[], object]] = {
-            "reserve": lambda: store.reserve(Reserve(queues=["q"], limit=claim, worker="w", lease=LATER * SECOND)),
+            "reserve": lambda: store.reserve(
+                Reserve(queues=["q"], limit=claim, worker="w", lease=LATER * SECOND, runs=False)
+            ),
             "tidy": lambda: store.maintain(Maintain()),
         }
         cpu: dict[str, list[float]] = {operation: [] for operation in operations}
@@ -130,7 +132,7 @@ def parked(watched: Watched, tasks: int, n: int) -> None:
     """Free a key's n slots together while many tasks are parked, each in a separate partition."""
     limit = Limit("k", n)
     fill(watched.store, n, lambda i: message(limit=limit))
-    watched.store.reserve(Reserve(queues=["q"], limit=n, worker="w", lease=LATER * SECOND))
+    watched.store.reserve(Reserve(queues=["q"], limit=n, worker="w", lease=LATER * SECOND, runs=False))
     fill(watched.store, tasks, lambda i: message(limit=limit, partition=f"p{i}"))
     watched.clock.advance(LATER)
     watched.work(f"{n} of {tasks:,} parked tasks return")

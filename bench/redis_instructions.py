@@ -39,7 +39,7 @@ def operations(kind: str, batch: int) -> dict[str, float]:
             store.publish(Publish(messages=[make(at * batch + i) for i in range(batch)]))
 
     def reserve() -> None:
-        claim_params = Reserve(queues=queues, limit=batch, worker="w")
+        claim_params = Reserve(queues=queues, limit=batch, worker="w", runs=False)
         batches.extend(store.reserve(claim_params).deliveries for _ in range(CALLS))
 
     def settle() -> None:

@@ -51,7 +51,7 @@ class Ours:
         fill(self._store, len(partitions), lambda i: message(partition=partitions[i]), batch)
 
     def work_off(self, prefetch: int, count: int | None = None) -> int:
-        reserve, ack = Reserve(queues=["q"], limit=prefetch, worker="w"), Ack()
+        reserve, ack = Reserve(queues=["q"], limit=prefetch, worker="w", runs=False), Ack()
         done, deliveries = 0, self._store.reserve(reserve).deliveries
         while deliveries and (count is None or done < count):
             done += len(deliveries)

@@ -35,7 +35,9 @@ def fill(app: App, tasks: int) -> None:
             (send if number % 10 else send.using(tags=[f"customer-{number}"])).message(f"u{number}@example.com", number)
             for number in range(start, start + BATCH)
         )
-        while deliveries := app.store.reserve(Reserve(queues=["default"], limit=BATCH, worker="bench")).deliveries:
+        while deliveries := app.store.reserve(
+            Reserve(queues=["default"], limit=BATCH, worker="bench", runs=False)
+        ).deliveries:
             app.store.settle(Settle(items=[Settlement(delivery, Ack(), 0) for delivery in deliveries]))
 
 
@@ -54,7 +56,7 @@ def longest_command() -> float:
 
 def measure(store: str, tasks: int) -> None:
     """Report the time of each filter's first page, and of complete searches."""
-    with App(new_url(store)) as app:
+    with App(new_url(store), defaults="1.3") as app:
         fill(app, tasks)
         settle_down(store)
         dashboard = Dashboard(app, access=lambda request: Access("bench", act=True))

@@ -80,7 +80,7 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
             yield seconds(lambda: fill(store, count, lambda _: message("one")))
 
     def claims(names: list[str]) -> Iterator[float]:
-        params = Reserve(queues=names, limit=BATCH, worker="w")
+        params = Reserve(queues=names, limit=BATCH, worker="w", runs=False)
         while True:
             if names is not side.busy:
                 fill(store, BATCH, lambda _: message(next(queues) if len(names) > 1 else "one"))

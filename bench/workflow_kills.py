@@ -25,7 +25,7 @@ UNFINISHED = ("WAITING", "SCHEDULED", "QUEUED", "RUNNING", "RETRYING")
 
 def shop(url: str) -> App:
     """Return the app that all processes use."""
-    app = App(url, lease=LEASE)
+    app = App(url, lease=LEASE, defaults="1.3")
 
     @app.task(name="member", queue="members", retry=Retry(max_attempts=100))
     def member(number: int) -> None:

@@ -10,7 +10,7 @@ import workload
 
 from taskmq import App, Retry, current
 
-app = App(workload.URL)
+app = App(workload.URL, defaults="1.3")
 
 
 def in_thread(number: int, enqueued: float, payload: str) -> None:

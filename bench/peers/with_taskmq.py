@@ -7,7 +7,7 @@ from peer import URL, mark, threads
 
 from taskmq import App
 
-app = App(URL)
+app = App(URL, defaults="1.3")
 
 
 @app.task(name="noop")

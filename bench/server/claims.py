@@ -37,7 +37,7 @@ def _message(queue: str, handler: str, run_after: Moment | None = None) -> Messa
 def claims(store: ServingStore, queue: str) -> float:
     """Return the median seconds of a claim of ten tasks from this queue."""
     request = Reserve(
-        queues=[queue], limit=BATCH, worker="w", handlers=(("bench", "v1"),), keys=False, reservation=True
+        queues=[queue], limit=BATCH, worker="w", handlers=(("bench", "v1"),), keys=False, reservation=True, runs=False
     )
 
     def time_claim() -> float:

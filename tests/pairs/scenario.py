@@ -215,7 +215,7 @@ class Scenario:
         self._release_stack.close()
         self.release += 1
         settings = {name: value for feature in self.active for name, value in feature.app_settings.items()}
-        self.app = app = self._release_stack.enter_context(self.backend.open_app(**settings))
+        self.app = app = self._release_stack.enter_context(self.backend.open_app(defaults="1.3", **settings))
         self._define_handlers(app)
         for feature in self.active:
             feature.register(app)

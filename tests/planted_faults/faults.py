@@ -37,6 +37,19 @@ def tests(path: str, selection: str) -> tuple[str, ...]:
 
 
 FAULTS = {
+    # ── workflows ──
+    "workflows: the pieces are stored backwards": PlantedFault(
+        "_workflow_builder.py",
+        "in pages_of(calls, PUBLISH_BATCH) if calls",
+        "in [*pages_of(calls, PUBLISH_BATCH)][::-1] if calls",
+        seeds("a_fan_out_keeps_its_orders", "calm"),
+    ),
+    "workflows: retention deletes a step that holds its order": PlantedFault(
+        "_actions/workflow_recovery.py",
+        "if root is None and _has_undecided_step(",
+        "if False and _has_undecided_step(",
+        seeds("a_failure_in_a_fan_out_holds_its_order", "calm"),
+    ),
     # ── the worker ──
     "worker: a last attempt starts without its mark": PlantedFault(
         "worker/core/jobs.py",

@@ -149,6 +149,8 @@ class History:
         self.attempts: list[Attempt] = []
         self.generated_tasks: dict[int, Any] = {}
         """The tasks of ``generated_handlers.py``, by the seeds of their programs."""
+        self.changes: list[TaskInfo] = []
+        """The record of each task of ``fan_outs.py`` at each of its starts."""
         self.incidents: list[Incident] = []
         self.pauses: list[Incident] = []
         self.observations: list[Observation] = []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import accumulate, permutations
+from math import inf
 
 from taskmq import TaskState
 from tests.simulation.application import AGING_STEP, QUEUES
@@ -12,11 +13,11 @@ from tests.simulation.history import PROMPT_START_DELAY, Attempt, History, TaskS
 
 def an_ordered_partition_starts_in_order(history: History) -> Iterator[str]:
     """Guarantees 3 and 9: a task starts only after the tasks that were acknowledged before it have ended."""
-    specs = [spec for spec in history.specs.values() if "ordered_by" in spec.options and spec.is_direct]
+    specs = [spec for spec in history.specs.values() if "ordered_by" in spec.options]
     for earlier, later in permutations(specs, 2):
-        if not _is_ahead(earlier, later) or not (attempts := history.attempts_of(later)):
+        if not _is_ahead(history, earlier, later) or not (attempts := history.attempts_of(later)):
             continue
-        task_id, first_start = earlier.entry_ids[0], attempts[0].started_at
+        task_id, first_start = _entry_of(history, earlier)[0], attempts[0].started_at
         ends = [seconds_of(task.finished_at) for task in history.final_records.get(task_id, ())]
         if earlier.has("Batch") and later.has("Batch"):  # the items of one batch are settled together
             ends += [attempt.started_at for attempt in history.attempts_of(earlier)]
@@ -71,11 +72,25 @@ def queues_share_by_weight(history: History) -> Iterator[str]:
         yield f"one queue was {max(leads) - min(leads):.1f} turns ahead of the other"
 
 
-def _is_ahead(earlier: TaskSpec, later: TaskSpec) -> bool:
+def _entry_of(history: History, spec: TaskSpec) -> tuple[str | None, float]:
+    """Return a task's id, and a time by which it was in its order. Steps, children and runs are known from listings."""
+    if spec.is_direct and spec.entry_ids:
+        return spec.entry_ids[0], spec.acknowledged_at
+    task_ids = [task.id for task in history.records_of(spec)][:1]
+    sightings = (
+        (task_id, time)
+        for task_id in task_ids
+        for time, tasks in history.listings
+        if task_id in tasks and tasks[task_id].state is not TaskState.WAITING
+    )
+    return next(sightings, (None, inf))
+
+
+def _is_ahead(history: History, earlier: TaskSpec, later: TaskSpec) -> bool:
     if earlier.options["queue"] != later.options["queue"] or "delay" in earlier.options:
         return False
     is_same_priority = earlier.options.get("priority") == later.options.get("priority")
-    return is_same_priority and earlier.acknowledged_at < later.submitted_at
+    return is_same_priority and _entry_of(history, earlier)[1] < later.submitted_at
 
 
 def _is_unrestricted(attempt: Attempt) -> bool:
