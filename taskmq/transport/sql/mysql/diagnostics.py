@@ -33,7 +33,7 @@ WHERE h.trx_state<>'LOCK WAIT' AND locate('taskmq_', w.trx_query)
 
 def checkup(query: Query, namespace: str) -> list[Finding]:
     """Return all problems found with the database."""
-    return [*durability(query), *replica(query), *lock_holders(query), *old_transactions(query)]
+    return [*durability(query), *replica(query), *galera(query), *lock_holders(query), *old_transactions(query)]
 
 
 def durability(query: Query) -> Iterator[Finding]:
@@ -50,12 +50,24 @@ def durability(query: Query) -> Iterator[Finding]:
 
 def replica(query: Query) -> Iterator[Finding]:
     """Report a read-only server."""
-    if int(query("SELECT @@read_only")[0][0]):
+    if str(query("SELECT @@read_only")[0][0]) not in ("0", "OFF"):  # MariaDB 12 has words instead of numbers
         yield Finding(
             check="replica",
             level="error",
             text="the server is read-only and may be a replica",
             fix="point the URL to the primary",
+        )
+
+
+def galera(query: Query) -> Iterator[Finding]:
+    """Report a Galera cluster. One node cannot tell whether taskmq also writes to the others."""
+    if query("SHOW GLOBAL VARIABLES WHERE Variable_name='wsrep_on' AND Value='ON'"):
+        yield Finding(
+            check="replica",
+            level="warning",
+            text="the server is a node of a Galera cluster, whose locks hold only within one node: tasks can run twice "
+            "if taskmq writes to several nodes",
+            fix="send all connections of taskmq to the same node, and use the others only for failover",
         )
 
 

@@ -39,7 +39,7 @@ SHOW GLOBAL VARIABLES WHERE Variable_name IN ('wsrep_on', 'group_replication_gro
 SLOT_CANDIDATES = 8
 """The number of slots among which a transaction looks for a free one."""
 _HARMLESS = frozenset((*MODE.split(","), "STRICT_TRANS_TABLES", "ONLY_FULL_GROUP_BY", "NO_AUTO_CREATE_USER", ""))
-_SET_MODE = "SET SESSION sql_mode=%s"
+_SET_MODE = "SET SESSION sql_mode=%s, sql_safe_updates=%s"
 
 
 CountKey = tuple[int, int, int]
@@ -79,21 +79,21 @@ class CallerDatabase:
 def within(
     cursor: MysqlCursor, database: CallerDatabase, own_transactions: OwnTransactions
 ) -> Iterator[dict[CountKey, OwnSlot]]:
-    """Set a savepoint in the caller's transaction, with a ``sql_mode`` that suits the store's statements.
+    """Set a savepoint in the caller's transaction, with session settings that suit the store's statements.
 
     Yield the connection's slots. The next savepoint replaces this one, so it is not released.
     """
     settings = database.settings
     with cursor:
-        cursor.execute(f"SELECT DATABASE(), {IDENTITY}, @@sql_mode, CONNECTION_ID()")
-        ((name, identity, mode, connection_id),) = cursor.fetchall()
+        cursor.execute(f"SELECT DATABASE(), {IDENTITY}, @@sql_mode, IF(@@sql_safe_updates, 1, 0), CONNECTION_ID()")
+        ((name, identity, mode, safe_updates, connection_id),) = cursor.fetchall()
         database.check(name, identity, own_transactions)
         own_slots = database.own_slots[connection_id] = database.own_slots.get(connection_id) or {}
-        incompatible = "STRICT_" not in mode or not _HARMLESS.issuperset(mode.split(","))
+        incompatible = safe_updates or "STRICT_" not in mode or not _HARMLESS.issuperset(mode.split(","))
         cursor.execute("SAVEPOINT taskmq")
         try:
             if incompatible:
-                cursor.execute(_SET_MODE, (MODE,))
+                cursor.execute(_SET_MODE, (MODE, 0))
             yield own_slots
         except BaseException:
             with suppress(
@@ -103,7 +103,7 @@ def within(
             raise
         finally:
             if incompatible:
-                cursor.execute(_SET_MODE, (mode,))
+                cursor.execute(_SET_MODE, (mode, safe_updates))
 
 
 class CallerSession(MysqlSession):
