@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from taskmq._utils.clock import SystemClock
 from taskmq.errors import TaskMQError
@@ -17,7 +17,7 @@ from taskmq.transport.base import Schema, SchemaStatus
 from taskmq.transport.registry import open_schema
 from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.schema.contents import read_contents
-from taskmq.transport.sql.schema.migrations import ADD_COLUMN, ADD_TABLE, Plan, Step
+from taskmq.transport.sql.schema.migrations import ADD_COLUMN, ADD_TABLE, Migrator, Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 
 STEPS = (
@@ -131,3 +131,11 @@ def down(url: str, to: int) -> int:
 def statements(url: str, to: int | None = None) -> list[str]:
     """Return the SQL that ``up`` would run on an empty database of this kind."""
     return [*open_schema(url).sql(), *_steps(url, to).sql()] if to != 0 else []
+
+
+def pending_statements(url: str, to: int | None = None) -> list[str]:
+    """Return the SQL that ``up`` would run on this database now. Raises NewerDatabase."""
+    if to == 0:
+        return []
+    schemas = open_schema(url), _steps(url, max(to or LATEST, status(url).current))
+    return [statement for schema in schemas for statement in cast(Migrator, schema).pending_sql()]

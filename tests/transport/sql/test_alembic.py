@@ -1,60 +1,19 @@
 """Alembic projects keep taskmq's tables, and can create them in a revision."""
 
-import asyncio
 import io
-import uuid
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
-from sqlalchemy.ext.asyncio import create_async_engine
 
 import taskmq.alembic
 from taskmq import App, ConfigError
 from taskmq.server.database import migrations
-from tests.support.mariadb_server import mariadb_server
-from tests.support.sql_servers import postgres_server
-
-
-class Database:
-    """An empty database, with the URLs of taskmq and SQLAlchemy."""
-
-    def __init__(self, driver, folder):
-        name = f"alembic_{uuid.uuid4().hex}"
-        self.is_async = driver == "asyncpg"
-        if driver == "sqlite":
-            self.url = self.sqlalchemy_url = f"sqlite:///{folder}/shop.db"
-        elif driver == "pymysql":
-            server = mariadb_server()
-            server.execute(f"CREATE DATABASE {name}")
-            self.url = server.url(name)
-            self.sqlalchemy_url = f"mysql+pymysql://root@/{name}?unix_socket={server.socket}"
-        else:
-            server = postgres_server()
-            server.execute(f"CREATE DATABASE {name}")
-            self.url = f"postgresql://postgres@/{name}?host={server.folder}"
-            self.sqlalchemy_url = self.url.replace("postgresql", f"postgresql+{driver}", 1)
-
-    def migrate(self, revision, **options):
-        """Call ``revision`` with Alembic's operations, as ``env.py`` would, and return its result."""
-
-        def run(connection):
-            context = MigrationContext.configure(connection, opts=options)
-            with context.begin_transaction():
-                result = revision(Operations(context))
-            connection.commit()
-            return result
-
-        async def run_async():
-            async with create_async_engine(self.sqlalchemy_url, poolclass=sqlalchemy.NullPool).connect() as connection:
-                return await connection.run_sync(run)
-
-        if self.is_async:
-            return asyncio.run(run_async())
-        with sqlalchemy.create_engine(self.sqlalchemy_url, poolclass=sqlalchemy.NullPool).connect() as connection:
-            return run(connection)
+from taskmq.transport.sql.schema import online
+from tests.support.databases import Database
 
 
 def dropped_tables(op):
@@ -63,7 +22,7 @@ def dropped_tables(op):
 
 
 @pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning", "ignore::UserWarning")
-@pytest.mark.parametrize("driver", ["sqlite", "psycopg", "asyncpg", "pymysql"])
+@pytest.mark.parametrize("driver", ["sqlite", "psycopg", "psycopg2", "asyncpg", "pymysql"])
 def test_revisions_create_upgrade_and_drop_the_tables(driver, tmp_path):
     database = Database(driver, tmp_path)
     database.migrate(lambda op: op.create_table("orders", sqlalchemy.Column("id", sqlalchemy.Integer)))
@@ -102,3 +61,22 @@ def test_offline_mode_prints_a_script_that_creates_the_tables(tmp_path):
 def test_unsupported_database_is_rejected():
     with pytest.raises(ConfigError, match="no tables for oracle"):
         offline_sql("oracle")
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg", "pymysql"])
+def test_revision_gives_way_to_a_transaction_that_uses_the_tables_in_another_sequence(driver, tmp_path, monkeypatch):
+    database = Database(driver, tmp_path)
+    database.migrate(taskmq.alembic.upgrade)
+    database.run_script("ALTER TABLE taskmq_queues DROP COLUMN share; ALTER TABLE taskmq_flows DROP COLUMN places;")
+    url = database.sqlalchemy_url.replace("asyncpg", "psycopg")
+    with sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool).connect() as worker:
+        worker.exec_driver_sql("SELECT 1 FROM taskmq_flows")
+
+        def finish_transaction(seconds):
+            worker.exec_driver_sql("SELECT 1 FROM taskmq_queues")
+            worker.commit()
+
+        monkeypatch.setattr(online, "time", SimpleNamespace(sleep=finish_transaction))  # the pause before a retry
+        database.migrate(taskmq.alembic.upgrade)
+        assert not worker.in_transaction()
+    assert migrations.status(database.url).pending == 0

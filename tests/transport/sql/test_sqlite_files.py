@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from taskmq import App, TransportError
+from taskmq import App, TransportError, TransportUnavailable
+from taskmq.transport.registry import open_schema
 from taskmq.transport.sql.sqlite import diagnostics, file_identity
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("name", ["q.db", "q.db-wal"])
@@ -73,3 +75,20 @@ def test_doctor_warns_about_shared_file_systems(
     mounts.write_text(f"root / ext4 rw 0 0\nhost:/volume /shared {kind} rw 0 0\n")
     monkeypatch.setattr(diagnostics, "MOUNTS", mounts)
     assert [f"({kind})" in finding.text for finding in diagnostics.filesystem("/shared/q.db")] == [True] * warns
+
+
+def test_older_file_that_is_first_used_inside_a_transaction_is_migrated_afterwards(tmp_path):
+    url = f"sqlite:///{tmp_path}/shop.db?timeout=1"
+    with App(url) as app:
+        app.ref("send").enqueue()
+    with App(url) as app, closing(sqlite3.connect(tmp_path / "shop.db")) as connection:
+        connection.execute("ALTER TABLE taskmq_flows DROP COLUMN places")
+        connection.execute("BEGIN IMMEDIATE")
+        with pytest.raises(TransportUnavailable, match="needs a migration"):
+            app.ref("send", connection=connection).enqueue()
+        connection.rollback()
+        until(lambda: not open_schema(url).status().steps, "the file is not migrated")
+        connection.execute("BEGIN IMMEDIATE")
+        app.ref("send", connection=connection).enqueue()
+        connection.commit()
+        assert len([*app.tasks()]) == 2

@@ -29,7 +29,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from taskmq.errors import ConfigError
 from taskmq.transport.base import SchemaStatus
@@ -38,6 +38,12 @@ from taskmq.transport.sql.schema.scripts import drops
 
 LOCK = 1.0
 """Seconds that a schema change waits for a table lock, while other sessions queue behind it."""
+LIMIT_LOCK_WAITS = {
+    "postgresql": f"SET LOCAL lock_timeout='{LOCK:g}s'",
+    "mysql": f"SET SESSION lock_wait_timeout={LOCK:.0f}, innodb_lock_wait_timeout={LOCK:.0f}",
+}
+ALLOW_LOCK_WAITS = "SET lock_timeout=0"
+"""PostgreSQL's concurrent index builds wait for older transactions, and block no writes meanwhile."""
 TRIES = 60
 """How often a schema change tries to get its locks."""
 FOREIGN_TABLES = (("taskmq_messages", "taskmq_jobs"), ("messages", "jobs", "idempotency", "leases", "workers"))
@@ -178,6 +184,23 @@ class Plan:
         return steps
 
 
+class Change(NamedTuple):
+    """Statements that run in one transaction, or outside any if ``is_alone``."""
+
+    statements: Sequence[str]
+    is_alone: bool = False
+
+    def script(self, engine: str) -> list[str]:
+        """Return the statements with the transaction and the lock timeouts that the engine's backend gives them."""
+        if engine == "mysql":
+            return [LIMIT_LOCK_WAITS[engine], *self.statements]
+        if engine == "sqlite":
+            return ["BEGIN IMMEDIATE", *self.statements, "COMMIT"]
+        if self.is_alone:
+            return [ALLOW_LOCK_WAITS, *self.statements]
+        return ["BEGIN", LIMIT_LOCK_WAITS[engine], *self.statements, "COMMIT"]
+
+
 class MakePlan(Protocol):
     """Builds the plan for an engine. ``collation`` is needed because MySQL and MariaDB name it differently."""
 
@@ -186,6 +209,8 @@ class MakePlan(Protocol):
 
 class MigrationBackend(Protocol):
     """The operations that an engine provides to the migrator, on one connection."""
+
+    engine: str
 
     def lock(self) -> None:
         """Block other migrations until the connection closes."""
@@ -273,9 +298,29 @@ class Migrator:
             elif is_latest:
                 yield f"{'restore' if name in plan.contents.data else 'add'} {name}"
 
-    def _add_missing(self, backend: MigrationBackend) -> None:
-        """Create the missing objects. Raise ConfigError, and change nothing, if one of them had data."""
-        plan, names = self._plan, self._find_missing(backend)
+    def _changes(self, backend: MigrationBackend, stored_version: int | None) -> Iterator[Change | Fill]:
+        """Yield everything that the database lacks, in order. Every way to upgrade runs or prints this list."""
+        plan = self._plan
+        if stored_version is None:
+            reject_foreign_tables(backend)
+            yield Change(self.sql())
+            new_tables = list(plan.tables)
+        elif stored_version > plan.version:
+            raise ConfigError(f"the database has schema {stored_version}, made by a newer taskmq: upgrade taskmq")
+        else:
+            new_tables = []
+            for step in plan.above(stored_version):
+                yield Change([*plan.make(step.tables), *step.statements])
+                yield from step.fills
+                yield Change(step.alone, is_alone=True)
+                yield Change([plan.done(step)])
+                new_tables += step.tables
+        if not backend.lacks([plan.book]):  # otherwise, the creation of the whole schema was only printed
+            yield from self._additions(backend, new_tables)
+
+    def _additions(self, backend: MigrationBackend, new_tables: Sequence[str]) -> Iterator[Change]:
+        """Yield the changes that create missing objects. Raise ConfigError first if one of these objects had data."""
+        plan, names = self._plan, [name for name in self._find_missing(backend) if name not in new_tables]
         additions = plan.additions()
         if lost_names := [name for name in names if name in plan.contents.data and name not in additions]:
             raise ConfigError(
@@ -283,38 +328,36 @@ class Migrator:
                 "complete backup, or accept the loss and use the definitions that taskmq migrate sql prints"
             )
         repairs = [repair for repair in plan.contents.repairs if not set(names).isdisjoint(repair.names)]
-        for repair in repairs:
-            backend.together(repair.statements)
+        yield from (Change(repair.statements) for repair in repairs)
         indexes = plan.contents.indexes | dict(plan.indexes)
         for name in self._find_missing(backend) if repairs else names:
             if name in additions:
-                backend.together(additions[name])
+                yield Change(additions[name])
             elif name in indexes:
-                backend.alone(indexes[name])
+                yield Change(indexes[name], is_alone=True)
 
     def up(self) -> list[str]:
         """Apply the steps that ``status`` lists, if any, and return them."""
-        plan = self._plan
         with self._connect() as backend:
             backend.lock()
             status = self._inspect(backend)
-            if status.found is None:
-                reject_foreign_tables(backend)
-                backend.together(self.sql())
-            elif status.found > plan.version:
-                raise ConfigError(f"the database has schema {status.found}, made by a newer taskmq: upgrade taskmq")
-            else:
-                for step in plan.above(status.found):
-                    self._take(backend, step)
-            self._add_missing(backend)
+            for change in self._changes(backend, status.found):
+                if isinstance(change, Fill):
+                    backend.fill(change)
+                elif change.is_alone:
+                    backend.alone(change.statements)
+                else:
+                    backend.together(change.statements)
         return [*status.steps]
 
-    def _take(self, backend: MigrationBackend, step: Step) -> None:
-        backend.together([*self._plan.make(step.tables), *step.statements])
-        for fill in step.fills:
-            backend.fill(fill)
-        backend.alone(step.alone)
-        backend.together([self._plan.done(step)])
+    def pending_sql(self) -> list[str]:
+        """Return a script of the statements that ``up`` would run on this database now."""
+        script = []
+        with self._connect() as backend:
+            for item in self._changes(backend, self._inspect(backend).found):
+                change = Change([item.statement]) if isinstance(item, Fill) else item
+                script += change.script(backend.engine) if change.statements else []
+        return script
 
     def down(self, to: int) -> None:
         """Revert the steps above version ``to``, deleting the data in their tables. 0 removes everything."""

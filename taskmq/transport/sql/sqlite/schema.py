@@ -15,6 +15,8 @@ from taskmq.transport.sql.sqlite.writer import Turnstile
 class SqliteBackend:
     """Runs a migration as one transaction, which is atomic and excludes other writers."""
 
+    engine = "sqlite"
+
     def __init__(self, connection: sqlite3.Connection, begin: Callable[[sqlite3.Connection], None]) -> None:
         self._connection = connection
         self._begin = begin
