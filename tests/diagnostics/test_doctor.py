@@ -135,7 +135,7 @@ def test_read_only_store_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
             (finding.check, finding.text, finding.fix[:13]) for finding in examine(app) if finding.level == "error"
         ]
     assert summaries == [
-        ("content", "something in the store cannot be read: ValueError: surprise", "find the reco"),
+        ("content", "a check has failed: ValueError: surprise", "report this e"),
         ("store", "no room", "free up space"),
     ]
 

@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 
 import taskmq.alembic
+from taskmq import App
 from taskmq.server.database import migrations
 from taskmq.transport.registry import open_schema
 from tests.releases.upgrade import ROLLING_RELEASES, TIMEOUT, Upgrade, extract
@@ -30,6 +31,10 @@ TASKS = {"default": {"BACKEND": "taskmq.django.TaskmqBackend"}}
 
 
 def command(upgrade, database, folder):
+    with App(database.url) as app:
+        fixes = " ".join(finding.fix for finding in app.doctor())
+    assert "migrate up" in fixes
+    assert "delete" not in fixes
     upgrade.new.run("taskmq", "migrate", "up", "--database", database.url)
 
 
