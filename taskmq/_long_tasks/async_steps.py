@@ -20,6 +20,7 @@ from typing import Any
 
 from taskmq._async_variants import run_in_thread, under_async_to_sync
 from taskmq._handlers.control_flow import Suspended
+from taskmq._long_tasks.asyncio_internals import awaits_thread
 from taskmq._long_tasks.callers import WatchedFuture
 from taskmq._long_tasks.concurrency import Coordinator
 from taskmq._long_tasks.replay import Scope
@@ -54,7 +55,7 @@ class AsyncStep:
         # A step with a connection has no marks, because a rollback would leave a gap among them.
         call = step.call = await coordinator.begin(step.key, "checkpoint", is_ordered=self._connection is None)
         with coordinator.making(call):
-            if step.timeout is not None and call.failure is not None and call.failure.is_cancellation:
+            if step.raw_timeout is not None and call.failure is not None and call.failure.is_cancellation:
                 # The handler had an asyncio timer in place of this timeout.
                 await coordinator.take_turn(call)
                 coordinator.replay.cancel(call, call.failure)
@@ -233,6 +234,11 @@ class AsyncStep:
                 timer = loop.call_later(EXPIRY_POLL_INTERVAL, expire, bool(scope.plain_steps))
             else:
                 is_expired = scope.has_timed_out = True
+                if awaits_thread(task):
+                    self._journal.warn(
+                        f"checkpoint {self._step.name!r} has timed out in asyncio.to_thread, whose thread keeps "
+                        "running: pass the blocking function itself to acheckpoint"
+                    )
                 task.cancel()
 
         timer = loop.call_later(scope.ends_at - time.monotonic(), expire, False)

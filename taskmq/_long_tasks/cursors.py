@@ -32,6 +32,7 @@ def read_cursor(replay: Replay, name: str, default: Any, kind: Any) -> Any:
     journal.check_active()
     decode = replay.cursor_decoders[key] = _decoder_like(default) if kind is None else converter_for(kind).decode
     entry = journal.positions.entry_of(key)
+    replay.loop_marks.enter_loop(key, entry)
     if entry is None:
         journal.check_room(key)
         return default
@@ -64,7 +65,7 @@ def advance_cursor(replay: Replay, name: str, value: object) -> None:
         replay.note_continuation(is_work=True, is_new=entry is None or entry.value != data)
     decode = replay.cursor_decoders.get(key)
     is_checked = decode is not None and _is_decodable(journal.runtime.keyring.decrypt(data, location), decode)
-    journal.positions.advance(key, Entry(data, checked=is_checked))
+    journal.positions.advance(key, Entry(data, checked=is_checked, loop_marks=replay.loop_marks.range_for(key)))
 
 
 def _is_decodable(data: Raw, decode: Callable[[Raw], Any]) -> bool:

@@ -20,7 +20,6 @@ from taskmq._long_tasks.entries import (
     BACKOFF,
     CHILD,
     FAILURE,
-    FIRST,
     LAST_PROGRESS,
     OWN_PREFIXES,
     RECEIVE,
@@ -36,7 +35,16 @@ from taskmq._long_tasks.entries import (
 )
 from taskmq._long_tasks.failures import parse_failures
 from taskmq._utils.envelope import decode_value
-from taskmq.policy.checkpoints import MESSAGE, OUTCOMES, SEPARATOR, SUSPENDED, awaited_keys, suspended_on, topic_of
+from taskmq.policy.checkpoints import (
+    FIRST,
+    MESSAGE,
+    OUTCOMES,
+    SEPARATOR,
+    SUSPENDED,
+    awaited_keys,
+    suspended_on,
+    topic_of,
+)
 from taskmq.state import Checkpoint, Progress, TaskInfo, TaskState, TaskStatus
 from taskmq.transport.protocols.checkpoints import stored_values
 

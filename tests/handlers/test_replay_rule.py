@@ -307,7 +307,7 @@ def test_handler_with_safe_forms_follows_the_rule(write_time, first_seed, tmp_pa
 
 @pytest.mark.timeout(size(300, 1800))
 def test_handler_with_concurrent_timers_follows_the_rule(tmp_path):
-    assert find_faults("memory", tmp_path, range(size(60, 200)), 0, generate_timed) is None
+    assert find_faults("memory", tmp_path, sorted({*range(size(60, 200)), 68, 139}), 0, generate_timed) is None
     assert find_faults("memory", tmp_path, range(size(5, 25)), 1, generate_timed) is None
 
 

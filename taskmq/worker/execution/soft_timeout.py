@@ -54,7 +54,9 @@ def call_within(
         signal.signal(system.INTERRUPT_SIGNAL, previous_handler)
 
 
-async def await_within(seconds: float, error: type[Exception], start: Callable[[], Awaitable[Any]]) -> Any:
+async def await_within(
+    seconds: float, error: type[Exception], start: Callable[[], Awaitable[Any]], on_interrupt: Callable[[], object]
+) -> Any:
     """Await ``start()``, and raise ``error`` at the ``await`` where it waits after ``seconds``."""
     import asyncio  # imported lazily: asyncio takes 35 ms
 
@@ -65,6 +67,7 @@ async def await_within(seconds: float, error: type[Exception], start: Callable[[
     def interrupt() -> None:
         # Locks, queues and task groups clean up only after a CancelledError, so the exception must also be one.
         pending.append(type(error.__name__, (error, asyncio.CancelledError), {})(_message(seconds)))
+        on_interrupt()
         task.cancel()
 
     def replacement() -> BaseException | None:

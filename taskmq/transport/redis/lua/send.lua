@@ -28,10 +28,10 @@ elseif companion then
 end
 write('HSET', hash, key, value, quota_key, int_text(messages) .. ',' .. int_text(bytes))
 local epoch, awaited = match(suspended or '', '^(%d+) (.*)$')
-if task.state ~= 'F' and epoch == int_text(task.epoch)
-  and string.find('\n' .. awaited .. '\n', '\n' .. key .. '\n', 1, true)
-then
-  requeue.delayed(task)
+if task.state ~= 'F' and epoch == int_text(task.epoch) then
+  awaited = '\n' .. awaited .. '\n'
+  local takes_any_message = quota_key == 'sent' and string.find(awaited, '\nfirst:', 1, true)
+  if takes_any_message or string.find(awaited, '\n' .. key .. '\n', 1, true) then requeue.delayed(task) end
 end
 commit()
 return {'stored'}
