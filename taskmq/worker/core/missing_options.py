@@ -118,11 +118,9 @@ def _absent_options(handler: Task[..., Any], delivery: Delivery, record: TaskInf
 def _exempt_options(handler: Task[..., Any], delivery: Delivery) -> Collection[str]:
     """Return the options that a task's call has removed, or that do not apply to this kind of task."""
     call = envelope.decode(delivery.body)
-    if call.tick is not None:  # ``doctor`` compares each schedule with its handler
-        return handler._sender_options
     options = set(call.removed_options)
     if "partition" in options and "partition" not in handler._sender_options:
         options.add("ordered_by")  # the order is the handler's only partition
-    if is_step(delivery.id) or call.parent is not None:
+    if is_step(delivery.id) or call.parent is not None or call.tick is not None:
         options |= _RECORD_OPTIONS
     return options
