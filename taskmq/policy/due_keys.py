@@ -28,6 +28,11 @@ def max_keys(claim_limit: int) -> int:
     return min(MAX_PARKED, claim_limit + SPARE_KEYS)
 
 
+def serves_one_key(due_list_count: int, *, is_paused: bool) -> bool:
+    """Return whether a claim serves only a queue's first key. The lists of a paused queue are due at every claim."""
+    return is_paused and due_list_count > SPARE_KEYS
+
+
 def due_rank(band: int, now: int) -> int:
     """Return the rank at the end of a band."""
     return band * BAND_WIDTH + now // 1000

@@ -18,7 +18,7 @@ for i = 1, #names do states[i] = key_prefix .. 'state:' .. names[i] end
 states = redis.call('MGET', unpack(states))
 for i = 1, #names do
   local state = states[i] and state_of(states[i])
-  if state and ((state.due and state.due <= now) or (state.limited and spent)
+  if state and ((state.due and state.due <= now) or (spent and has_had_limits(state))
     or (state.flows > 0 and Clocks.of(names[i], state.v):is_near_end())
     or has_ended(key_prefix .. 'done:' .. names[i]) or (timed and has_ended(keys[i])))
   then

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from taskmq.policy.due_keys import first_keys
+from taskmq.policy.due_keys import first_keys, serves_one_key
 from taskmq.policy.window import Window
 from taskmq.queue import Limit
 from taskmq.transport.sql.rows.tasks import TaskRow
@@ -93,6 +93,11 @@ class DueList(NamedTuple):
     handler_id: int
     n: int
     owed: int
+
+
+def lists_to_serve(due_lists: list[DueList], *, is_paused: bool) -> list[DueList]:
+    """Return those of a queue's first due lists whose keys a claim must load."""
+    return [min(due_lists)] if serves_one_key(len(due_lists), is_paused=is_paused) else due_lists
 
 
 def at_first_keys(due_lists: Iterable[DueList], key_count: int) -> list[DueList]:

@@ -562,10 +562,23 @@ local function next_due_list(key, queue_name)
   return best, list_count
 end
 
+local IDLE_INTERVAL = 1000000
+
+-- Return whether no task needs the room that a list with this front leaves unused.
+local function is_idle(key, list, front, clock)
+  if list.parked <= line.MAX_PARKED or not (front.has_max_running and front.weight) or list.terms.budget then
+    return false
+  end
+  for _, turns in ipairs(key.turns) do
+    if turns.queue ~= list.queue or turns.priority < front.task.priority then return false end
+  end
+  return front.tag > clock + Clocks.TURN_STEP and usage.room_at(key, list.terms, list.parked, 0) ~= NOW
+end
+
 -- Return up to `maximum` tasks from the due lists of a queue to their ready lists. Returns the count.
 -- `parked_tasks` has the functions front, make_ready and set_tag. With a time, make_ready postpones the task.
 function line.serve(key, queue, is_own, parked_tasks, maximum)
-  local returned_count, capped_fronts = 0, {}
+  local returned_count, capped_fronts, idle_lists = 0, {}, {}
   while returned_count < maximum do
     local list, list_count = next_due_list(key, queue.name)
     if not list then break end
@@ -575,6 +588,8 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
     local must_be_read = waiter.is_stale and (waiter.priority == UNKNOWN or list_count > 1 or budget)
     if key.paused_until > now then
       list.is_due = false
+    elseif idle_lists[list] then
+      list.is_due, waiter.deferred_until = false, now + IDLE_INTERVAL
     elseif must_be_read or not defer(key, list, is_own) then
       local front = parked_tasks.front(list)
       capped_fronts[list.name] = front.has_max_running
@@ -587,6 +602,7 @@ function line.serve(key, queue, is_own, parked_tasks, maximum)
         waiter.is_stale = true
         returned_count = returned_count + 1
       elseif (is_hidden or not front.can_start) and (budget or usage.room_at(key, list.terms, 1, 0) == NOW) then
+        idle_lists[list] = is_idle(key, list, front, clock)
         parked_tasks.make_ready(list, front)
         returned_count = returned_count + 1
       elseif budget and front.task.cost > budget.amount then
