@@ -30,7 +30,7 @@ def claim_all(kit):
 def test_backlog_of_a_full_customer_stays_parked_and_delays_nobody(kit, priority):
     kit.publish("a", "b", "c", limit=KEY, priority=1)
     assert len(kit.claim(3)) == 3
-    kit.publish(*(f"large{n}" for n in range(150)), partition="large", max_running=1, limit=KEY, priority=1)
+    kit.publish(*(f"large{n}" for n in range(150)), partition="large", most=1, limit=KEY, priority=1)
     assert claim_all(kit) == []
     kit.ack("a", "b", "c")
     assert claim_all(kit) == ["large0"]
