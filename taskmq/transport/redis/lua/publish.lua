@@ -156,7 +156,7 @@ local function store_special(kind, id, as_new, ARGV, position, call)
     local digest, life, started = match(ARGV[position + DIGESTS], '^(%x*)[^;]*;(%d*)(;?)')
     task_key.hold(queue, key, id, digest, life ~= '' and now + life or started ~= '' and task_key.UNTIL_STARTED or nil)
   end
-  count(queue, 'h' .. kind.spec, 1)
+  count(queue, 'h' .. int_text(kind.spec), 1)
   if available_at(task) > now then
     -- a waiting worker must learn the new due time
     if not queue.due or available_at(task) < queue.due then wake(queue.name, 1) end
