@@ -436,11 +436,12 @@ function line.park(key, list, queue_weight, task, weight, first)
     if first and first.priority == task.priority then task.tag = min(task.tag, first.tag) end
   end
   list.parked = list.parked + 1
+  local may_end_idling = waiter.deferred_until > 0 and list.parked > MAX_PARKED and task.priority < waiter.priority
   if is_new or ranks_before(task, waiter) then
     waiter.is_stale = list.terms.budget ~= nil or (waiter.is_stale and not is_new)
     waiter.priority, waiter.tag, waiter.seq, waiter.cost = task.priority, task.tag, task.seq, task.cost
     refresh(key)
-  elseif had_grant or (waiter.grants[1] and waiter.grants[1].expires_at <= now) then
+  elseif had_grant or may_end_idling or (waiter.grants[1] and waiter.grants[1].expires_at <= now) then
     refresh(key)
   end
   return task.tag
@@ -566,7 +567,7 @@ local IDLE_INTERVAL = 1000000
 
 -- Return whether no task needs the room that a list with this front leaves unused.
 local function is_idle(key, list, front, clock)
-  if list.parked <= line.MAX_PARKED or not (front.has_max_running and front.weight) or list.terms.budget then
+  if list.parked <= MAX_PARKED or not (front.has_max_running and front.weight) or list.terms.budget then
     return false
   end
   for _, turns in ipairs(key.turns) do
