@@ -185,6 +185,7 @@ OTHER_BENCHMARKS = {
     "children": "children relative to a workflow, and the delay of events",
     "celery_bridge": "a Celery project on taskmq, relative to Celery's own worker",
     "dashboard": "each dashboard page among two million tasks",
+    "idle_customers": "a claim, `doctor` and a scrape with 10,000 configured idle customers, relative to none",
     "replay": "the waits of light and heavy customers in a log of tasks, under each rule of fairness",
     "customer_backlogs": "a customer's page and a scrape of the metrics, with a million tasks and with 20,000",
     "dashboard_customers": "each dashboard page with many partitions and a large workflow",

@@ -262,3 +262,8 @@ def waits_see_what_claims_leave_out(patch: pytest.MonkeyPatch) -> None:
         return original(store, replace(params, without=()))
 
     wrap(patch, MemoryTransport, "wait", wait)
+
+
+@mutant("shares")
+def changed_plan_does_not_reach_waiting_partitions(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr("taskmq.policy.partition_settings.change_plan", lambda *_: None)

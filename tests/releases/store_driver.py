@@ -29,6 +29,9 @@ if __name__ == "__main__":
         elif operation == "share":
             store.configure_queues({"a": QueueConfig(order=arguments[0], share="time")})
             ids = []
+        elif operation == "configure":
+            store.change_queue("a", arguments[0])
+            ids = []
         elif operation == "claim":
             claimed = store.reserve(Reserve(queues=arguments, limit=3, worker="worker", lease=10**10)).deliveries
             deliveries += claimed

@@ -81,3 +81,15 @@ def test_upgrade_and_rollback_starve_no_customer(store: str, order: str, slots: 
             for driver in drivers.values():
                 driver.call(time, "finish", 5_000_000)
             assert min(starts[customer] for customer in ("x", "y", None)) > starts.total() / 6, (names, starts)
+
+
+@pytest.mark.parametrize("store", STORES)
+def test_last_release_enforces_a_plan_that_was_copied(store: str, tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        drivers = _start_drivers(stack, store, tmp_path)
+        drivers["new"].call(0, "configure", {"partition_max_running": 2, "partition_rate": "3/m"})
+        for number, name in enumerate(["old"] * 5 + ["new"]):
+            drivers[name].call(0, "enqueue_in_order", "x", f"order{number}", None)
+        for time, name, start_count in [(1, "old", 2), (2, "new", 1), (3, "old", 0), (70, "old", 2)]:
+            assert len(drivers[name].call(time, "claim", "a")) == start_count
+            drivers[name].call(time, "finish")

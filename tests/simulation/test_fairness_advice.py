@@ -103,3 +103,14 @@ def test_why_names_the_handler_of_other_workers_that_is_ahead() -> None:
         time.sleep(5)
         handle = mail.using(partition="acme").enqueue()
         assert "only other workers know that task's handler job" in shop.app.why(handle.id)
+
+
+@pytest.mark.parametrize(("declared_maximum", "warning_count"), [(None, 0), (2, 0), (9, 1)])
+def test_doctor_names_a_declared_setting_that_the_queue_replaces(
+    declared_maximum: int | None, warning_count: int
+) -> None:
+    shop = Shop(partition_max_running=2)
+    shop.add("acme", 9, 10, partition=Partition("acme", max_running=declared_maximum))
+    with shop.workers(4):
+        time.sleep(5)
+        assert sum("partition_max_running replaces it" in text for text in _findings(shop, "fairness")) == warning_count

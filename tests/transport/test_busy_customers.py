@@ -14,6 +14,7 @@ from random import Random
 import pytest
 
 from taskmq import App, Limit, Partition, QueueConfig, Rate
+from taskmq.control import PartitionControl
 from taskmq.outcome import Ack, Retry
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
@@ -22,12 +23,15 @@ from tests.stores import STORES
 
 SECOND = 1_000_000
 SEEDS = range(int(os.environ.get("TASKMQ_EXAMPLES", size(2, 20))))
-CUSTOMERS = [None, "a", "b", Partition("c", 3), Partition("d", max_running=2)]
+CUSTOMERS = [None, "a", "b", Partition("c", 3), Partition("d", max_running=2), Partition("d", 2, rate="5/m")]
 LIMITS = [None, None, Limit("slots", 2), Limit("rated", 2, rate="2/s")]
+RATES = [None, "3/m", "8/m", "1/s", Rate(count=1, per=4, burst=1)]
 SETTINGS = {
     "share": ["time", "time", "time", "starts", None],
     "order": ["strict", "aging"],
     "rate": [None, None, "30/m", Rate(count=2, per=3, burst=3)],
+    "partition_max_running": [None, 1, 3],
+    "partition_rate": RATES,
 }
 
 
@@ -43,6 +47,11 @@ class Program:
         self.config = replace(self.config, **{name: self.random.choice(SETTINGS[name])})
         for store in self.stores:
             store.configure_queues({"q": self.config}, overwrite=True)
+
+    def override(self) -> None:
+        code, rate, is_reset = self.random.choice("bd"), self.random.choice(RATES), self.random.random() < 0.4
+        for control in (PartitionControl(store, "q", code) for store in self.stores):
+            control.reset() if is_reset else control.configure(rate=rate)
 
     def enqueue(self) -> None:
         choice = self.random.choice
@@ -72,7 +81,10 @@ class Program:
     def compare_partitions(self) -> None:
         self.claim()
         expected, actual = (
-            [(info.code, info.max_running, info.rate, info._excess_time) for info in store.partitions("q")]
+            [
+                (info.code, info.max_running, info.rate, info.blocked_until, info._declared, info._excess_time)
+                for info in store.partitions("q")
+            ]
             for store in self.stores
         )
         assert actual == expected
@@ -84,6 +96,14 @@ def test_store_matches_memory_store(name: str, seed: int, tmp_path: Path) -> Non
     clock = FakeClock()
     with closing(STORES["memory"](clock, tmp_path)) as model, closing(STORES[name](clock, tmp_path)) as store:
         program = Program([model, store], clock, seed)
-        weights = {"enqueue": 20, "claim": 20, "settle": 35, "advance": 10, "compare_partitions": 3, "configure": 2}
+        weights = {
+            "enqueue": 20,
+            "claim": 20,
+            "settle": 35,
+            "advance": 10,
+            "compare_partitions": 3,
+            "configure": 4,
+            "override": 2,
+        }
         for step in program.random.choices(list(weights), list(weights.values()), k=400):
             getattr(program, step)()

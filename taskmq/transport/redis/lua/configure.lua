@@ -26,13 +26,13 @@ local function rescore(queue, sorted_set)
   sorted_set.read_all = true -- all members are now among this call's changes
 end
 
--- Read all partitions of a queue into its `partition_of`.
+-- Read the partitions of a queue, except the idle ones, into its `partition_of`.
 local function load_all_partitions(queue)
   cache_partitions(queue)
   local texts, turns = redis.call('HGETALL', queue_key('flows', queue.name)), sets_of_specs(queue, 'turns')
   for i = 1, #texts, 2 do
     queue.read_texts[texts[i]] = texts[i + 1]
-    get_partition(queue, texts[i])
+    if not match(texts[i + 1], pattern.IDLE_PARTITION) then get_partition(queue, texts[i]) end
   end
   for i = 1, #turns do
     for _, member in ipairs(redis.call('ZRANGE', turns[i].key, 0, -1)) do
@@ -106,6 +106,18 @@ local function change_turns(queue, settings)
   for member in walk(sets_of_specs(queue, 'turns'), 1000, 1000) do Clocks.renew_turn(queue, member) end
 end
 
+-- Record which settings of a new plan roll_out.lua must copy into the partitions.
+local function begin_rollout(queue, plan)
+  local former_plan, key = queue.plan or NONE, queue_key('rollout', queue.name)
+  if queue.flows == 0 or (plan.max_running == former_plan.max_running and plan.rate == former_plan.rate) then return end
+  local unfinished = redis.call('GET', key) or '0'
+  local rollout = int_text(max(now, match(unfinished, '%d+') + 1))
+  for _, name in ipairs({'max_running', 'rate'}) do
+    if plan[name] ~= former_plan[name] or match(unfinished, name) then rollout = rollout .. ' ' .. name end
+  end
+  write('SET', key, rollout)
+end
+
 -- @body
 
 local mode, first_queue, expected_conf = ARGV[3], 4, ARGV[6]
@@ -128,6 +140,7 @@ for i = first_queue, mode == 'change' and first_queue or #ARGV, 2 do
       take_service(queue, redis.call('GET', queue_key('served', queue.name)))
       queue.level, queue.level_at, queue.service_changed = nil, nil, true -- a new rate starts with a full bucket
     end
+    begin_rollout(queue, new.plan or NONE)
     change_turns(queue, new)
   end
   if conf then write('SET', queue_key('conf', queue.name), conf) end

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from taskmq.transport.sql.constants import DUE, PARKED, READY, RUNNING
 from taskmq.transport.sql.session import Session
 
-FLOW_IDS = "SELECT flow_id FROM taskmq_flows WHERE queue_id=:queue"
+FLOW_IDS = """SELECT flow_id FROM taskmq_flows WHERE queue_id=:queue
+AND (hseq IS NOT NULL OR n_run>0 OR n_wait>0 OR places IS NOT NULL)"""
 # Each state has its own index. An UPDATE that scanned them would wait for rows in callers' open transactions.
 SEQS_OF_QUEUE = "SELECT seq FROM taskmq_tasks WHERE queue_id=:queue AND state={}"
 SEQS_OF_LANES = "SELECT seq FROM taskmq_tasks WHERE lane IN #lanes AND state={}"
@@ -21,7 +22,7 @@ _CHUNK_SIZE = 500
 
 
 def partition_ids(session: Session, queue_id: int) -> list[int]:
-    """Return the ids of all partitions of a queue."""
+    """Return the ids of the partitions of a queue that have tasks or places."""
     return [row[0] for row in session.query(FLOW_IDS, queue=queue_id)]
 
 
