@@ -19,6 +19,7 @@ from taskmq import (
     Encrypted,
     InvalidArgument,
     Limit,
+    Retry,
     TaskFailed,
     TaskInfo,
     TaskMQError,
@@ -107,6 +108,7 @@ class Feature:
     """The page of the manual that describes the feature."""
     own_task: str | None = None
     """The name of an additional task that the feature may keep from succeeding. It has the other features too."""
+    needs_few_attempts = False
     app_settings: dict[str, Any] = {}
     queue_settings: dict[str, Any] = {}
     limit: dict[str, Any] = {}
@@ -215,6 +217,8 @@ class Scenario:
         self._release_stack.close()
         self.release += 1
         settings = {name: value for feature in self.active for name, value in feature.app_settings.items()}
+        if any(feature.needs_few_attempts for feature in self.features):
+            settings["retry"] = Retry()
         self.app = app = self._release_stack.enter_context(self.backend.open_app(defaults="1.3", **settings))
         self._define_handlers(app)
         for feature in self.active:
