@@ -32,6 +32,7 @@ ASKS_NOTHING = {
         "declare",
         "every",
         "queue",
+        "customer",
         "partition",
         "tasks",
         "dead_letters",

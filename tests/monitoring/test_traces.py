@@ -72,7 +72,7 @@ def test_a_trace_goes_from_enqueue_to_run(
     received_spans, receiver = spans
     module = traced(monkeypatch, receiver, tmp_path)
     with module.app:
-        tasks = [module.work.enqueue(True), module.awaits.enqueue()]
+        tasks = [module.work.using(partition="acme", ordered_by="7").enqueue(True), module.awaits.enqueue()]
         with module.app.worker(pool=pool, concurrency=1, import_as=f"{NAME}:app") as worker:
             assert worker.drain(60)
     names = {span.name: span for span in received_spans}
@@ -94,6 +94,8 @@ def test_a_trace_goes_from_enqueue_to_run(
         "messaging.message.id": tasks[0].id,
         "taskmq.attempt": 1,
         "taskmq.priority": 0,
+        "taskmq.customer": "acme",
+        "messaging.destination.partition.id": "!7",
         "error.type": "ValueError",
     }
 

@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq._actions.endings import cancel_tasks
+from taskmq._actions.partitions import waiting_customers
 from taskmq._actions.retries import retry_tasks
 from taskmq._diagnostics.backlogs import complete_partitions, complete_stats
 from taskmq._protocol import store_api, strict_json
@@ -192,6 +193,9 @@ async def partitions(call: Call) -> Reply:
             page = store.partitions(
                 queue_id, body.codes, stopped=body.stopped, after=body.after, limit=body.limit, by=body.by
             )
+            if body.with_customers and body.codes and not body.stopped:
+                page += waiting_customers(store, queue_id, set(body.codes) - {info.code for info in page})
+                page = sorted(page, key=lambda info: info.code)[: body.limit]
             partition_infos += complete_partitions(store, page, body.limit and MAX_COUNTED)
         workers = call.node.worker_names([info.worker for info in partition_infos if info.worker])
         return data_reply(

@@ -282,6 +282,8 @@ def encode_dispatch(
         tail["deadline_in_ms"] = max(0, (parse_time(extras["deadline"]) - now) // 1000)
     if delivery.partition is not None:
         tail["partition"] = delivery.partition
+        if delivery._customer is not None:
+            tail["customer"] = delivery._customer
     if run is not None:
         tail["run"] = run
     if delivery.limit_key is not None:

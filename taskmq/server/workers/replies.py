@@ -92,6 +92,7 @@ class Dispatched(_Options, kw_only=True):  # type: ignore[misc,valid-type,call-a
     deadline: Time | UnsetType = UNSET
     deadline_in_ms: Milliseconds | UnsetType = UNSET
     partition: str | UnsetType = UNSET
+    customer: str | UnsetType = UNSET
     run: Run | UnsetType = UNSET
     resource_key: str | UnsetType = UNSET
     schedule_id: Id | UnsetType = UNSET

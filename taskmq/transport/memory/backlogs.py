@@ -71,6 +71,9 @@ class _Reader:
         seqs = (seq for _, seq, code in self._queue.due.irange(maximum=(self._now + 1, -1, None)) if code is None)
         return [_ready_task(self._queue.tasks[seq]) for seq in islice(seqs, count)]
 
+    def parked_tasks(self, count: int) -> list[ReadyTask]:
+        return [_ready_task(task) for task in self._queue.tasks.values() if task.location == task.PARKED]
+
     def outside_ready_lists(self, codes: Sequence[str], maximum: int | None) -> list[PartitionBacklog]:
         counts: dict[str, int] = {}
         times: dict[str, int] = {}

@@ -28,7 +28,7 @@ from taskmq.server.http.routes.submit import queue_of
 from taskmq.server.http.serializers import is_reserved, state_of, stored_states
 from taskmq.server.task_waiters import MAX_POLL_INTERVAL, MIN_POLL_INTERVAL, wait_for
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Found, Line
+from taskmq.transport.base import MAX_COUNTED, Found, Line
 from taskmq.transport.protocols.server_store import Revival, Search, ServingStore
 
 SCAN_LIMIT, SCAN_TIMEOUT = 5000, 2.0
@@ -289,11 +289,14 @@ async def replay_many(call: Call) -> Reply:
 
     def work() -> dict[str, Any]:
         limit = call.body.limit
-        failed_tasks = read_permitted(Line(queue=queue.queue_id, state=TaskState.FAILED, backwards=True))
+        line = Line(queue=queue.queue_id, state=TaskState.FAILED, partition=call.body.partition or None, backwards=True)
+        failed_tasks = read_permitted(line)
         tasks = list(islice(failed_tasks, limit))
         # The tasks of an order can fail at the same time, and the listing does not keep their sequence.
         tasks += takewhile(lambda task: task.finished_at == tasks[-1].finished_at, failed_tasks)
         replayed_count = sum(retry_tasks(store, failed_ids_in_retry_order(tasks)[:limit]))
+        if line.partition is not None:
+            return {"replayed": replayed_count, "remaining": sum(1 for _ in islice(read_permitted(line), MAX_COUNTED))}
         stats = store.stats([queue.queue_id])
         return {"replayed": replayed_count, "remaining": stats[0].dead if stats else 0}
 

@@ -66,6 +66,7 @@ class Work(msgspec.Struct, array_like=True, gc=False):
     token: int | str | None = None
     """The store's token, with which the child writes checkpoints. Other types are not sent."""
     monotonic_offset: float | None = None
+    order_customer: str | None = None
 
 
 class Batch(msgspec.Struct, array_like=True, tag=1):
@@ -229,6 +230,7 @@ def work(number: int, usable_until: float, delivery: Delivery) -> Work:
         [work(number, usable_until, item) for item in delivery.items] if type(delivery) is BatchDelivery else None,
         delivery.token if type(delivery.token) in (int, str) else None,
         delivery._monotonic_offset,
+        delivery._order_customer,
     )
 
 
@@ -254,4 +256,5 @@ def delivery(work: Work) -> Delivery:
         version=work.version,
         token=work.token,
         _monotonic_offset=work.monotonic_offset,
+        _order_customer=work.order_customer,
     )

@@ -1,0 +1,190 @@
+"""``taskmq customer`` and ``app.customer()`` on each store, and where a running task's customer is visible."""
+
+from __future__ import annotations
+
+import json
+import uuid
+
+import pytest
+from click.testing import CliRunner
+
+from taskmq import App, InvalidArgument, Limit, QueueConfig, current
+from taskmq._protocol.credentials import FORMAT
+from taskmq.cli.main import cli
+from taskmq.outcome import Dead, Retry, Yield
+from taskmq.transport.base import Reserve, Settle, Settlement
+from tests.server.kit import Socket, running
+from tests.support.mariadb_server import mariadb_server
+from tests.support.redis_cluster import redis_cluster
+from tests.support.servers import redis_server
+from tests.support.sql_servers import postgres_server
+
+URLS = {
+    "sqlite": lambda folder: f"sqlite:///{folder}/tasks.db",
+    "redis": lambda folder: redis_server().url(f"{uuid.uuid4().hex}:"),
+    "redis-cluster": lambda folder: redis_cluster().url(f"{uuid.uuid4().hex}:"),
+    "postgresql": lambda folder: postgres_server().url(postgres_server().place(str(folder))),
+    "mariadb": lambda folder: mariadb_server().url(mariadb_server().place(str(folder))),
+}
+QUEUES = {"default": QueueConfig(partition_max_running=4, on_dead="hold"), "mail": QueueConfig()}
+without_server = pytest.mark.parametrize("app", URLS, indirect=True)
+on_sqlite = pytest.mark.parametrize("app", ["sqlite"], indirect=True)
+
+
+@pytest.fixture
+def server(tmp_path):
+    with running(tmp_path) as server:
+        yield server
+
+
+@pytest.fixture(params=[*URLS, "server"])
+def app(request, tmp_path, monkeypatch):
+    if request.param == "server":
+        server = request.getfixturevalue("server")
+        (file := tmp_path / "credentials.json").write_text(json.dumps({"format": FORMAT, "token": server.token}))
+        file.chmod(0o600)
+        monkeypatch.setenv("TASKMQ_CREDENTIALS_FILE", str(file))
+    monkeypatch.setenv("TASKMQ_URL", server.url if request.param == "server" else URLS[request.param](tmp_path))
+    with App(defaults="1.3", queues=QUEUES) as app:
+        _ = app.store
+        yield app
+
+
+def customer(*arguments, exit_code=0, **options):
+    result = CliRunner().invoke(cli, ["customer", *arguments], **options)
+    assert result.exit_code == exit_code, result.output
+    return result
+
+
+def rows(*arguments):
+    return [json.loads(line) for line in customer(*arguments, "--json").stdout.splitlines()]
+
+
+def claim(app, outcome=None):
+    deliveries = app.store.reserve(Reserve(queues=list(QUEUES), limit=20, worker="w", runs=False)).deliveries
+    if outcome is not None and deliveries:
+        app.store.settle(Settle(items=[Settlement(delivery, outcome) for delivery in deliveries]))
+    return deliveries
+
+
+def test_plan_and_pause_cover_all_queues_unless_one_is_named(app):
+    for queue in [*QUEUES] * 6:
+        app.ref("send", queue=queue, partition="acme").enqueue()
+    counts = []
+    for command in (
+        "configure --max-running 1",
+        "reset --queue mail",
+        "reset",
+        "pause",
+        "resume --queue mail",
+        "resume",
+    ):
+        customer(*command.split(), "acme")
+        counts.append(len(claim(app, Yield())))
+    assert counts == [2, 7, 10, 0, 6, 10]
+
+
+def test_customer_whose_orders_are_all_stopped_is_listed_and_explained(app):
+    for number in range(10):
+        app.ref("send", partition="acme", ordered_by=f"acme/{number % 2}").enqueue()
+    claim(app, Dead("invalid", "error"))
+    app.enqueue_many(app.ref("send", ordered_by=number).message() for number in range(30))
+    app.customer(" idle", queue="mail").configure(weight=2)
+    assert {row["customer"]: row["waiting"] for row in rows("list")} == {"acme": 8, " idle": 0}
+    (row,) = rows("show", "acme")
+    assert (row["waiting"], row["max_running"]) == (8, 4)
+    assert row["cause"].startswith("Blocked by a failed task (order !acme/")
+    assert "basic: max_running 4" in customer("list").stdout
+
+
+@without_server
+@pytest.mark.parametrize("limit", [Limit("crm", 1), Limit("crm", rate="1/h"), Limit("crm", budget="9/h", cost=5)])
+def test_customer_whose_tasks_are_parked_has_waited_longest(app, limit):
+    app.ref("call", limit=limit).enqueue()
+    claim(app)
+    for number in range(3):
+        app.ref("call", partition="zeta", ordered_by=number, limit=limit).enqueue()
+    claim(app)
+    app.ref("send", partition="bolt").enqueue()
+    assert [row["customer"] for row in rows("list")] == ["zeta", "bolt"]
+    assert "more customers" in customer("list", "--limit", "1").stderr
+
+
+@without_server
+def test_erase_covers_tasks_steps_children_schedules_and_the_plan(app):
+    push = app.task(name="push", queue="mail")(lambda: None)
+
+    @app.task
+    def sync() -> list[None]:
+        push.using(delay="1h").enqueue()
+        current().spawn("child", push.message())
+        return [push.step(), push.using(ordered_by="contact").step()]
+
+    for name in ("ac%", "acme"):
+        sync.using(partition=name).enqueue()
+        app.schedule(f"nightly-{len(name)}", sync.using(partition=name).message(), every="365d")
+        app.customer(name).configure(weight=2)
+    with app.worker(queues=["default"]) as worker:
+        worker.drain(30)
+    customer("erase", "ac%", input="n\n", exit_code=1)
+    for name in ("ac", "ac*", "ACME"):
+        customer("erase", name, "--yes", exit_code=3)
+    assert rows("erase", "ac%", "--yes") == [
+        {"tasks": 5, "schedules": ["nightly-3"], "queues": [*QUEUES], "remaining": []}
+    ]
+    assert [task.customer or task.partition for task in app.tasks()] == ["acme"] * 5
+    assert (app.customer("ac%").info(), app.schedule("nightly-4").info().status) == ([], "waiting")
+
+
+@on_sqlite
+def test_erase_names_a_running_task_and_can_be_repeated(app):
+    app.ref("send", partition="acme").enqueue()
+    (delivery,) = claim(app)
+    assert f"1 task not finished yet, such as {delivery.id}" in customer("erase", "acme", "--yes", exit_code=1).stdout
+    app.store.settle(Settle(items=[Settlement(delivery, Retry(0, "error"))]))
+    assert app.customer("acme").erase() == (1, [], [], [])
+
+
+@on_sqlite
+def test_action_on_an_unknown_customer_says_so(app):
+    for command in ("show", "reset", "resume"):
+        assert "nobody" in customer(command, "nobody", exit_code=3).stderr
+    assert "unknown or idle" in customer("pause", "nobody").stderr
+    with pytest.raises(InvalidArgument, match="is an order"):
+        app.customer("!acme/1")
+
+
+@pytest.mark.parametrize("app", ["server"], indirect=True)
+def test_http_lists_and_retries_one_customer(app, server):
+    handles = [app.ref("send", partition=name, ordered_by=f"{name}/1").enqueue() for name in ("acme", "bolt") * 2]
+    claim(app, Dead("invalid", "error"))
+    queue_id = server.http.get(f"/v1/tasks/{handles[0].id}").json()["data"]["queue_id"]
+    waiting, query = [], {"limit": 1}
+    for _ in range(4):
+        page = server.http.get(f"/v1/queues/{queue_id}/partitions", params=query).json()["data"]
+        waiting += [(item["partition"], item["waiting"]) for item in page["items"]]
+        query["cursor"] = page.get("next_cursor")
+    assert (waiting, query["cursor"]) == ([("!acme/1", 1), ("!bolt/1", 1), ("acme", 1), ("bolt", 1)], None)
+    response = server.http.post("/v1/tasks:replay", json={"queue": "default", "state": "FAILED", "partition": "bolt"})
+    assert response.json()["data"] == {"replayed": 1, "remaining": 0}
+    assert [handle.state() for handle in handles[:2]] == ["FAILED", "QUEUED"]
+
+
+def test_running_task_and_its_log_records_name_the_customer(app, caplog):
+    @app.task
+    def report() -> str | None:
+        current().log.warning("working")
+        return current().customer
+
+    positions = [{}, {"ordered_by": "7"}, {"partition": "acme"}, {"partition": "bolt", "ordered_by": "bolt/7"}]
+    with app.worker():
+        customers = [report.using(**options).enqueue().result(30) for options in positions]
+    assert customers == [None, None, "acme", "bolt"]
+    assert [record.customer for record in caplog.records if record.message == "working"] == customers
+
+
+def test_remote_worker_gets_the_customer(server):
+    server.submit("key", handler="send", partition="acme", ordered_by="acme/1")
+    with Socket(server) as worker:
+        worker.hello("send")
+        assert [(task["partition"], task["customer"]) for task in worker.claim()] == [("!acme/1", "acme")]
