@@ -1,7 +1,7 @@
 """Test sizes and samples.
 
-CI uses the small sizes and a sample that the commit chooses, so that successive commits run every case.
-``make test`` runs the files in ``CORE_FILES``, except for their extended tests. ``make test-extended`` runs the rest.
+``make test`` always runs the same tests: a fixed sample of the files in ``CORE_FILES``, without their extended tests.
+``make test-extended`` runs a sample of the rest that the commit chooses, so that successive commits run every case.
 ``make test-all`` sets TASKMQ_TEST_ALL and runs everything.
 """
 
@@ -31,7 +31,9 @@ def _current_commit() -> str:
 
 TEST_ALL = bool(os.environ.get("TASKMQ_TEST_ALL"))
 SAMPLE = os.environ["TEST_SAMPLE"] = os.environ.get("TEST_SAMPLE") or _current_commit()
-"""The seed of every sample. All processes of a test run inherit it."""
+"""The seed of the extended run's samples. All processes of a test run inherit it."""
+CORE_SAMPLE = "core"
+"""The seed of the samples of ``make test``."""
 
 _CORE_PATTERNS = (
     *(f"{folder}/test_*.py" for folder in ("config", "importer", "policy", "utils")),
@@ -79,13 +81,13 @@ def sample(name: str, population: Sequence[T], count: int) -> Sequence[T]:
     return size(Random(f"{SAMPLE} {name}").sample(population, count), population)
 
 
-def every_nth(name: str, population: Sequence[T], step: int) -> Sequence[T]:
-    """Return every n-th item, and at least one, from a position that the commit chooses."""
-    return population[_hash(name) % min(step, len(population)) :: step]
+def every_nth(name: str, population: Sequence[T], step: int, seed: str) -> Sequence[T]:
+    """Return every n-th item, and at least one, from a position that the seed chooses."""
+    return population[_hash(name, seed) % min(step, len(population)) :: step]
 
 
-def omitted_tests(items: Sequence[pytest.Item]) -> Iterator[pytest.Item]:
-    """Yield the tests that only ``make test-all`` runs at this commit.
+def omitted_tests(items: Sequence[pytest.Item], seed: str) -> Iterator[pytest.Item]:
+    """Yield the tests that the sample of this seed leaves out.
 
     Besides the marked tests, these are the cases on a variant store, for two of three tests that run on other stores
     too. An extended test keeps those cases.
@@ -98,11 +100,11 @@ def omitted_tests(items: Sequence[pytest.Item]) -> Iterator[pytest.Item]:
         cases = [case for case in cases if not case.get_closest_marker("exhaustive")]
         variants = [case for case in cases if hasattr(case, "callspec") and _VARIANT_STORE.search(case.callspec.id)]
         if cases and (marker := cases[0].get_closest_marker("every_nth_case")):
-            selected_cases = set(every_nth(test, cases, marker.args[0]))
+            selected_cases = set(every_nth(test, cases, marker.args[0], seed))
             yield from (case for case in cases if case not in selected_cases)
-        elif len(variants) < len(cases) and _hash(test) % _VARIANT_SHARE:
+        elif len(variants) < len(cases) and _hash(test, seed) % _VARIANT_SHARE:
             yield from (case for case in variants if not case.get_closest_marker("extended"))
 
 
-def _hash(name: str) -> int:
-    return zlib.crc32(f"{SAMPLE} {name}".encode())
+def _hash(name: str, seed: str) -> int:
+    return zlib.crc32(f"{seed} {name}".encode())
