@@ -57,7 +57,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
     build, final = re.split(r"^FROM .*\n", CONTAINERFILE, flags=re.MULTILINE)[1:]
     steps = re.findall(r"^RUN (.+)$", build, re.MULTILINE)
     assert len(steps) == 2
-    assert "COPY --from=build /opt/taskmq /opt/taskmq" in final
+    assert final.index("useradd") < final.index("COPY --from=build --chown=taskmq /opt/taskmq /opt/taskmq")
     for step in steps:
         shell_command = re.sub(r"/(src|opt)\b", rf"{root}/\1", step)
         shell_command = re.sub(r"^python ", "python3 ", shell_command)  # unlike the base image, Debian has no python
