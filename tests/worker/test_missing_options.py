@@ -92,3 +92,10 @@ def test_call_is_a_duplicate_after_the_worker_has_added_the_limit(app, caplog, l
     first = app.ref("charge", key="charge-7").enqueue()
     assert reported_options(app, caplog) == []
     assert charge.using(key="charge-7").enqueue().id == first.id
+
+
+def test_one_task_without_a_partition_is_found_among_many(app, caplog):
+    charge = app.task(name="charge", partition="acme", priority=5)(lambda: None)
+    app.enqueue_many(charge.message() for _ in range(60))
+    app.ref("charge", priority=1).enqueue()
+    assert reported_options(app, caplog) == ["partition"]

@@ -1,7 +1,7 @@
 """Compare claimed tasks with the options that their handlers declare, and that only a sender can apply.
 
-A delivery does not show its key, customer or retention. The fetch loop therefore only keeps the latest tasks of each
-kind, and the maintenance thread reads their records about once a second.
+A delivery does not show its key, customer or retention. The fetch loop therefore only keeps some tasks of each
+handler, and the maintenance thread reads their records about once a second.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
+from taskmq._handlers.partition_options import POSITION_OPTIONS
 from taskmq._utils import envelope
 from taskmq._utils.ids import is_step
 from taskmq._utils.paging import pages_of
@@ -27,8 +28,18 @@ from taskmq.transport.base import MAX_PAGE_SIZE, Store
 log = logging.getLogger("taskmq.worker")
 
 SAMPLE_SIZE = 20
-"""The number of tasks of each kind that one check compares."""
+"""The number of tasks that one check compares for each handler and filter."""
 _RECORD_OPTIONS = frozenset(("key", "debounce", "retention"))
+
+_FILTERS: Sequence[tuple[Collection[str], str, object]] = (
+    (["queue"], "queue", DEFAULT_QUEUE),
+    (["priority"], "priority", 0),
+    (["expires"], "expires_at", None),
+    (["limit"], "limit_key", None),
+    (POSITION_OPTIONS, "partition", None),
+    ([*POSITION_OPTIONS, *_RECORD_OPTIONS], "epoch", 1),
+)
+"""Options, and the field and value of a delivery that may lack them. The last filter selects every new task."""
 
 _handler = attrgetter("handler")
 
@@ -39,21 +50,26 @@ class MissingOptions:
     def __init__(self, store: Store, handlers: Mapping[str, Task[..., Any]]) -> None:
         self._store = store
         self._handlers = handlers
-        self.checked_handlers = {name for name, task in handlers.items() if task._sender_options}
-        self._samples: defaultdict[tuple[Any, ...], deque[Delivery]] = defaultdict(partial(deque, maxlen=SAMPLE_SIZE))
+        self._filters = [
+            (names, attrgetter(field), value)
+            for options, field, value in _FILTERS
+            if (names := {name for name, task in handlers.items() if not task._sender_options.isdisjoint(options)})
+        ]
+        self._samples: defaultdict[object, deque[Delivery]] = defaultdict(partial(deque, maxlen=SAMPLE_SIZE))
         self._unfinished: list[Delivery] = []
         """The tasks to compare again, because only a finished task shows its retention."""
         self.by_handler: Mapping[str, Sequence[str]] = {}
 
     def sample(self, deliveries: Sequence[Delivery]) -> None:
-        """Keep tasks at their first claim. Tasks that differ visibly are kept apart, so a rare sender is noticed."""
-        if self.checked_handlers.isdisjoint(map(_handler, deliveries)):
-            return
-        for task in deliveries:
-            if task.epoch == 1 and task.handler in self.checked_handlers:
-                is_ordered = task.partition and task.partition[0] == "!"
-                kind = task.handler, is_ordered, task.priority, not task.expires_at, not task.version
-                self._samples[kind].append(task)
+        """Keep tasks at their first claim. This runs for every claim, so a full sample costs no loop over its tasks."""
+        for names, read_field, value in self._filters:
+            if value not in map(read_field, deliveries):
+                continue
+            for name in sorted(names.intersection(map(_handler, deliveries))):
+                if len(sample := self._samples[name, read_field]) < SAMPLE_SIZE:
+                    sample += [
+                        task for task in deliveries if (task.handler, task.epoch, read_field(task)) == (name, 1, value)
+                    ]
 
     def check(self) -> bool:
         """Compare the kept tasks, and return whether ``by_handler`` has changed. Raises TransportError."""
