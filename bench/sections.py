@@ -188,6 +188,7 @@ OTHER_BENCHMARKS = {
     "idle_customers": "a claim, `doctor` and a scrape with 10,000 configured idle customers, relative to none",
     "replay": "the waits of light and heavy customers in a log of tasks, under each rule of fairness",
     "customer_backlogs": "a customer's page and a scrape of the metrics, with a million tasks and with 20,000",
+    "retrying_tasks": "the overview, `doctor` and a scrape, with a million retrying tasks and with 20,000",
     "dashboard_customers": "each dashboard page with many partitions and a large workflow",
     "search": "searches among a million finished tasks",
     "tenants": "a light application on a server that another one floods",

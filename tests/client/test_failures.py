@@ -53,3 +53,11 @@ def test_scheduled_run_is_superseded(tenant: Running) -> None:
         assert response.status_code == 201, response.text
         with app.worker():
             until(lambda: any(task.reason == "superseded" for task in app.tasks(state="failed")))
+
+
+def test_doctor_names_the_key_that_a_sender_has_omitted(tenant: Running) -> None:
+    with App(tenant.url, credentials=tenant.credentials()) as app:
+        app.task(name="charge", queue="initial", key=lambda invoice: f"charge-{invoice}")(lambda invoice: None)
+        app.ref("charge", queue="initial").enqueue(7)
+        with app.worker():
+            until(lambda: any("charge have run without the key" in finding.text for finding in app.doctor()))

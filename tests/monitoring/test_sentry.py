@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 import sentry_sdk
+from cryptography.fernet import Fernet
 from sentry_sdk.integrations.logging import LoggingIntegration
 from sentry_sdk.transport import Transport
 
-from taskmq import App, Dead, Retry
+from taskmq import App, Dead, Encrypted, Retry
 from taskmq.sentry import instrument
+from taskmq.testing import Sandbox
 
 
 @pytest.fixture
@@ -93,3 +95,22 @@ def test_event_has_nothing_of_another_task(events: list[dict[str, Any]], pool: s
     # The SDK runs git to find the release, and version 2.0 records that as a breadcrumb.
     crumbs = [crumb for crumb in event["breadcrumbs"]["values"] if crumb.get("category") != "subprocess"]
     assert [crumb["message"] for crumb in crumbs] == ["billing bob"]
+
+
+def test_storm_of_retries_is_one_early_event_without_encrypted_values(
+    events: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
+) -> None:
+    secret = Fernet.generate_key().decode()
+    with App("memory://", defaults="1.3", encryption_keys=[Fernet.generate_key().decode()]) as app:
+        instrument(app)
+
+        @app.task
+        def charge(card: Annotated[str, Encrypted]) -> None:
+            raise KeyError("amount")
+
+        with Sandbox(app) as sandbox:
+            handles = app.enqueue_many(charge.message(secret) for _ in range(20))
+            sandbox.run("10s", raise_errors=False)
+            reports = [str(events), caplog.text, str(app.doctor()), app.why(handles[0].id)]
+    assert len(events) == 1
+    assert all("KeyError" in report and secret not in report for report in reports)

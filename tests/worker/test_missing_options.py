@@ -36,8 +36,11 @@ def declare(app, **options):
 def reported_options(app, caplog):
     with app.worker(queues=["default", "billing"], concurrency=8):
         time.sleep(12)
+        findings = "\n".join(finding.text for finding in app.doctor())
     assert {task.state for task in app.tasks()} == {"SUCCEEDED"}
-    return re.findall(r"runs without the (\w+) that its handler charge declares", caplog.text)
+    options = re.findall(r"runs without the (\w+) that its handler charge declares", caplog.text)
+    assert re.findall(r"tasks of charge have run without the (\w+)", findings) == options
+    return options
 
 
 @pytest.mark.parametrize("option", OPTIONS)
