@@ -1,8 +1,8 @@
-"""Run the shop for a few seconds: two producers, two workers. Then tell what happened, and draw it.
+"""Run one workload on real workers, without and with customers. Then compare the waits, and draw both runs.
 
     make demo        or        python -m examples.demo.demo [--out DIR]
 
-Exit code 0: everything went as promised.
+The exit code is 1 if a promise was broken.
 """
 
 from __future__ import annotations
@@ -12,107 +12,86 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 from examples.demo.picture import draw
-from examples.demo.story import Story, read_story
+from examples.demo.results import SLOT_COUNT, Run, compare, read_run
+from examples.demo.shop import FLOOD_SIZE, STEPS
 from taskmq import App
 
 ROOT = Path(__file__).parents[2]
-WORKERS = ("1", "2")
-SLOTS = 3
-ALERT_AFTER = 0.9
-LONGEST = 25.0
+WORKER_COUNT = 2
+TIMEOUT = 40.0
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m examples.demo.demo", description=__doc__.split("\n")[0])
     parser.add_argument("--out", metavar="DIR", type=Path, default=Path("build/demo"), help="[build/demo]")
-    out = parser.parse_args().out
-    sys.stdout.reconfigure(encoding="utf-8")  # type: ignore[union-attr]  # redirected output on Windows lacks "→"
-    out.mkdir(parents=True, exist_ok=True)
-    for old in (*out.glob("shop.db*"), *records(out).values(), out / "workers.log"):
-        old.unlink(missing_ok=True)
-    print(f"Two workers with {SLOTS} slots each, two producers, one SQLite file. This takes about five seconds …\n")
-    with App(f"sqlite:///{(out / 'shop.db').resolve()}") as app:
-        run(app, out)
-        story = read_story(app, records(out), SLOTS)
-    picture = out / "timeline.svg"
-    picture.write_text(draw(story), encoding="utf-8")
-    print("\n".join(story.lines()))
-    print(f"\nThe picture of it: {picture}\n  {picture.resolve().as_uri()}\n")
-    print_next(out, story)
-    return 1 if story.faults else 0
+    folder = parser.parse_args().out.resolve()
+    folder.mkdir(parents=True, exist_ok=True)
+    print(f"One customer enqueues {FLOOD_SIZE} orders. Three small customers then enqueue one order each.")
+    print(f"{WORKER_COUNT} workers with {SLOT_COUNT} slots in all run this twice on SQLite, in about 15 seconds.\n")
+    runs = [run_workload(folder, with_customers=with_customers) for with_customers in (False, True)]
+    print(*compare(runs), "", sep="\n")
+    faults = [f"FAULT: {run.title}: {fault}" for run in runs for fault in run.find_faults()]
+    print(*faults or [f"The steps of each order ran in sequence: {', '.join(STEPS)}."], sep="\n")
+    print("The second run differs only by partition=customer, in examples/demo/shop.py.")
+    picture = folder / "timeline.svg"
+    picture.write_text(draw(runs), encoding="utf-8")
+    print(f"\nA picture of both runs: {picture.as_uri()}\n")
+    print_next_commands(folder / "shop.db")
+    return 1 if faults else 0
 
 
-def records(out: Path) -> dict[str, Path]:
-    """Return the file that each worker records in, by the worker's name."""
-    return {name: (out / f"record-{name}.jsonl").resolve() for name in WORKERS}
-
-
-def run(app: App, out: Path) -> None:
-    """Run the shop until every task has finished."""
-    environment = {**os.environ, "TASKMQ_URL": app.config.url}
-    workers = start_workers(out, environment)
-    try:
-        wait_until(lambda: len(app.store.workers()) == len(workers), workers, out)
-        enqueue(environment)
-        wait_until(lambda: all(task.state.terminal for task in app.tasks(queue="shop")), workers, out)
-    finally:
-        for process in workers.values():
-            process.terminate()
-        for process in workers.values():
-            process.wait()
-
-
-def start_workers(out: Path, environment: dict[str, str]) -> dict[str, subprocess.Popen[bytes]]:
-    """Two ``taskmq worker`` processes, by name."""
-    command = [sys.executable, "-m", "taskmq", "worker", "examples.demo.record:app", "--concurrency", str(SLOTS)]
-    with (out / "workers.log").open("wb") as log:
-        return {
-            name: subprocess.Popen(
-                [*command, "--name", f"worker-{name}"],
-                cwd=ROOT,
-                env={**environment, "DEMO_RECORD": str(record)},
-                stderr=log,
+def run_workload(folder: Path, *, with_customers: bool) -> Run:
+    """Run the shop on an empty store until every task has finished."""
+    record_files, log_file = (
+        [folder / f"record-{number}.jsonl" for number in range(WORKER_COUNT)],
+        folder / "workers.log",
+    )
+    for old_file in (*folder.glob("shop.db*"), *record_files):
+        old_file.unlink(missing_ok=True)
+    environment = os.environ | {"TASKMQ_URL": f"sqlite:///{folder / 'shop.db'}"}
+    worker_command = [sys.executable, "-m", "taskmq", "worker", "examples.demo.record:app"]
+    worker_command += ["--concurrency", str(SLOT_COUNT // WORKER_COUNT)]
+    with App(environment["TASKMQ_URL"]) as app, log_file.open("wb") as log, ExitStack() as stack:
+        workers = []
+        for file in record_files:
+            worker = subprocess.Popen(
+                worker_command, cwd=ROOT, env=environment | {"DEMO_RECORD": str(file)}, stderr=log
             )
-            for name, record in records(out).items()
-        }
+            workers.append(stack.enter_context(worker))
+            stack.callback(worker.terminate)
+        wait_until(lambda: len(app.workers()) == WORKER_COUNT, workers, log_file)
+        options = ["--with-customers"] if with_customers else []
+        subprocess.run([sys.executable, "-m", "examples.demo.shop", *options], cwd=ROOT, env=environment, check=True)
+        wait_until(lambda: all(task.state.terminal for task in app.tasks()), workers, log_file)
+        return read_run(app, record_files, has_customers=with_customers)
 
 
-def enqueue(environment: dict[str, str]) -> None:
-    """Two producers at once; and when the queue is full of photos, the alert."""
-    command = [sys.executable, "-m", "examples.demo.shop"]
-    producers = [subprocess.Popen([*command, what], cwd=ROOT, env=environment) for what in ("photos", "orders")]
-    time.sleep(ALERT_AFTER)
-    for producer in producers:
-        if producer.wait():
-            sys.exit("a producer failed")
-    subprocess.run([*command, "freezer"], cwd=ROOT, env=environment, check=True)
-
-
-def wait_until(condition: Callable[[], bool], workers: dict[str, subprocess.Popen[bytes]], out: Path) -> None:
-    """Wait; leave with a word if a worker ends by itself or it takes too long."""
-    deadline = time.monotonic() + LONGEST
+def wait_until(condition: Callable[[], bool], workers: Sequence[subprocess.Popen[bytes]], log_file: Path) -> None:
+    """Poll a condition. Exit if a worker ends or the timeout passes."""
+    deadline = time.monotonic() + TIMEOUT
     while not condition():
-        for name, process in workers.items():
-            if process.poll() is not None:
-                sys.exit(f"worker {name} ended with code {process.returncode}: see {out / 'workers.log'}")
+        for worker in workers:
+            if worker.poll() is not None:
+                sys.exit(f"a worker ended with code {worker.returncode}: see {log_file}")
         if time.monotonic() > deadline:
-            sys.exit(f"still not finished after {LONGEST:.0f} s: see {out / 'workers.log'}")
-        time.sleep(0.05)
+            sys.exit(f"the demo has not finished after {TIMEOUT:.0f} s: see {log_file}")
+        time.sleep(0.2)
 
 
-def print_next(out: Path, story: Story) -> None:
-    """Commands to try on what the run has left behind."""
-    command = Path(sys.executable).with_name("taskmq")
-    taskmq = os.path.relpath(command) if command.is_relative_to(Path.cwd()) else str(command)
-    file = (out / "shop.db").resolve()
-    url = f"--url sqlite:///{(os.path.relpath(file) if file.drive == Path.cwd().drive else file)}"
+def print_next_commands(database: Path) -> None:
+    """Print commands that inspect the second run."""
+    program, path = (
+        os.path.relpath(file) if file.is_relative_to(Path.cwd()) else file
+        for file in (Path(sys.executable).with_name("taskmq"), database)
+    )
     print("What to try next:")
-    for words in ("web", "status", "failed list", f"task show {story.dead[0]}" if story.dead else "task list"):
-        print(f"  {taskmq} {words} {url}")
+    for arguments in ("web", "status", "failed list", "task list --partition acme"):
+        print(f"  {program} {arguments} --url sqlite:///{path}")
 
 
 if __name__ == "__main__":

@@ -1,61 +1,53 @@
-"""A small shop, as a user of taskmq writes it.
-
-    python -m examples.demo.shop photos      # enqueue: thumbnails of many photos
-    python -m examples.demo.shop orders      # enqueue: the steps of two orders, and a card to be charged
-    python -m examples.demo.shop freezer     # enqueue: an alert
-    taskmq worker examples.demo.shop:app     # work
-
-Each of them in a process of its own, as many as you like; ``TASKMQ_URL`` tells all of them where the tasks are.
-"""
+"""A service that ships the orders of several customers. ``TASKMQ_URL`` names its store."""
 
 import sys
 import time
 
 from taskmq import App, Retry
 
-app = App(lease=5.0)
+app = App(defaults="1.3")
+
+LARGE_CUSTOMER, FLOOD_SIZE = "giant", 240
+SMALL_CUSTOMERS = ("acme", "bolt", "cask")
+STEPS = ("pack", "label", "send")
 
 
-@app.task(queue="shop")
-def thumbnail(photo: int) -> None:
-    time.sleep(0.08)
+@app.task
+def ship(customer: str, order: int, step: str) -> None:
+    time.sleep(0.1)
 
 
-@app.task(queue="shop")
-def process(order: str, step: str) -> None:
-    time.sleep(0.25)
+@app.task(priority=9)
+def alert(text: str) -> None:
+    time.sleep(0.1)
 
 
-@app.task(queue="shop", priority=9)
-def alert(text: str) -> str:
-    time.sleep(0.3)
-    return f"somebody was told: {text}"
-
-
-@app.task(queue="shop", priority=1, retry=Retry(max_attempts=3, base=0.5, jitter=False))
+@app.task(priority=1, retry=Retry(max_attempts=3, base=0.5, jitter=False))
 def charge(card: str) -> None:
-    time.sleep(0.12)
+    time.sleep(0.1)
     raise ConnectionError("the bank does not answer")
 
 
-def photos() -> None:
-    """Many tasks at once, none of them urgent."""
-    app.enqueue_many(thumbnail.message(photo) for photo in range(1, 201))
+def enqueue_workload(*, with_customers: bool) -> None:
+    """Enqueue a flood of orders, and then one order of each small customer, a failing payment and an alert."""
 
+    def enqueue_orders(customer: str, count: int, steps: tuple[str, ...]) -> None:
+        partition = customer if with_customers else None  # the only difference between the two runs
+        app.enqueue_many(
+            ship.using(partition=partition, ordered_by=f"{customer}/{order}").message(customer, order, step)
+            for order in range(count)
+            for step in steps
+        )
 
-def orders() -> None:
-    """Two orders whose steps must come one after the other, and a card that will not work."""
-    for step in ("check", "pack", "label", "weigh", "send"):
-        for order in ("A", "B"):
-            process.using(ordered_by=order).enqueue(order, step)
+    enqueue_orders(LARGE_CUSTOMER, FLOOD_SIZE, ("send",))
+    for customer in SMALL_CUSTOMERS:
+        time.sleep(0.4)
+        enqueue_orders(customer, 1, STEPS)
     charge.enqueue("4000-0000")
-
-
-def freezer() -> None:
-    """One task that cannot wait."""
+    time.sleep(0.4)
     alert.enqueue("the freezer is warm")
 
 
 if __name__ == "__main__":
-    {"photos": photos, "orders": orders, "freezer": freezer}[sys.argv[1]]()
-    app.close()
+    with app:
+        enqueue_workload(with_customers="--with-customers" in sys.argv)
