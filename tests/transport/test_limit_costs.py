@@ -4,7 +4,7 @@ import uuid
 
 import pytest
 
-from taskmq import Limit, Partition
+from taskmq import Limit
 from taskmq.policy import key_line
 from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.sql.operations import reserve

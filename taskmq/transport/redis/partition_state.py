@@ -15,17 +15,21 @@ from taskmq.transport.common.limit_encoding import rate_in
 from taskmq.transport.redis.records import number
 
 ID_LENGTH = 32
-_IDLE_ENDING = b",,,0,0;;;"
-"""How the state of a partition ends that is neither stopped nor running."""
+_is_idle = re.compile(rb"0,\d+,\d+,\d*,0,,,0,0;;;").fullmatch
+"""Matches the state of a partition that has no tasks and is not stopped: IDLE_PARTITION in format.lua."""
+
+
+def without_idle(fields: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
+    """Return the codes and states in a reply from ``flows:<q>``, except those of idle configured partitions."""
+    return [(code, text) for code, text in zip(fields[::2], fields[1::2], strict=True) if not _is_idle(text)]
 
 
 def possibly_stopped(fields: Sequence[bytes]) -> Iterator[tuple[bytes, PartitionState]]:
-    """Decode the fields and values of ``flows:<q>``, and yield the partitions that are blocked, paused or held."""
-    for code, text in zip(fields[::2], fields[1::2], strict=True):
-        if not text.endswith(_IDLE_ENDING):
-            state = PartitionState(text)
-            if state.blocked_until or state.paused or state.held_by:
-                yield code, state
+    """Yield the partitions in a reply from ``flows:<q>`` that are blocked, paused or held."""
+    for code, text in without_idle(fields):
+        state = PartitionState(text)
+        if state.blocked_until or state.paused or state.held_by:
+            yield code, state
 
 
 def _detail_values(text: bytes | None, letter: bytes) -> list[str]:
