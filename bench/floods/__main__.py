@@ -17,9 +17,11 @@ import time
 from bench.common import Median, duration, report, seconds
 from bench.floods.routes import ROUTES, Shop
 from bench.floods.runs import run_flood
-from bench.stores import STORES, new_url, read_words
+from bench.stores import STORES, new_url, read_words, server_of
 
 MAX_STEPS = 20_000
+BUFFER_POOL_BYTES = 512 * 2**20
+"""Enough for MariaDB to keep a flood in memory."""
 
 
 def report_time(row: str, store: str, figure: float, base: float | None = None) -> None:
@@ -62,6 +64,8 @@ def main() -> None:
     stores, size = read_words([word for word in arguments.words if word not in parts], 50_000, STORES)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the processes of a run are stopped too
     for store in stores:
+        if store == "mariadb":
+            server_of(store).execute(f"SET GLOBAL innodb_buffer_pool_size={BUFFER_POOL_BYTES}")
         measure_routes(store, [part for part in parts if part in ROUTES], size, arguments.relative_to)
         if "steps" in parts:
             measure_steps(store, min(size, MAX_STEPS))

@@ -8,7 +8,7 @@ from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import in_namespace
 
 UNFINISHED = f"""
-SELECT t.id, t.seq, q.name FROM taskmq_tasks t JOIN taskmq_queues q USING (queue_id)
+SELECT t.id, t.seq, (SELECT name FROM taskmq_queues q WHERE q.queue_id=t.queue_id) FROM taskmq_tasks t
 WHERE t.id IN @ids AND {in_namespace("t")}
 """
 
