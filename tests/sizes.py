@@ -40,11 +40,10 @@ _CORE_PATTERNS = (
     *(f"conformance/test_{store}.py" for store in ("memory", "sqlite", "postgresql", "mariadb", "redis")),
     *(f"conformance/test_{store}.py" for store in ("redis_cluster", "amqp", "server")),
     *(f"docs/test_{name}.py" for name in ("claims", "readme", "rules")),
-    *(f"handlers/test_{name}.py" for name in ("context", "conversion", "long_tasks", "signature")),
-    *(
-        f"test_{name}.py"
-        for name in ("app", "bad_inputs", "handle", "orders_within_customers", "public_surface", "task")
-    ),
+    *(f"handlers/test_{name}.py" for name in ("context", "conversion", "signature")),
+    *(f"app/test_{name}.py" for name in ("app", "bad_inputs", "handle", "orders_within_customers", "task")),
+    "long_tasks/test_long_tasks.py",
+    "packaging/test_public_surface.py",
     *(
         f"worker/test_{name}.py"
         for name in ("executor", "leases", "local_queue", "order", "outcome_buffer", "prefetch")

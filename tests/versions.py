@@ -51,7 +51,8 @@ _POSTGRESQL = (
 _MYSQL = ("tests/conformance/test_mariadb.py", *_SERVED)
 _AMQP = ("tests/conformance/test_amqp.py", "tests/conformance/test_amqp_state.py", "tests/transport/amqp")
 _PYTHON = (
-    *sorted(f"tests/{path.name}" for path in HOME.glob("tests/test_*.py")),
+    *(f"tests/{name}" for name in ("actions", "app", "long_tasks", "scheduling")),
+    *("tests/diagnostics/test_search.py", "tests/packaging/test_public_surface.py"),
     *(f"tests/{name}" for name in ("cli", "config", "handlers", "importer", "policy", "testing", "utils", "worker")),
     *("tests/conformance/test_sqlite.py", "tests/client/test_client.py", "tests/client/test_worker.py"),
 )

@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
+from tests.celery.django_settings import SETTINGS, database_settings
 from tests.celery.project import Project
-from tests.celery.test_transactions import SETTINGS, database_settings
 
 CELERY_PROJECT = """
 import os, signal

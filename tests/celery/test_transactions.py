@@ -2,15 +2,10 @@
 
 import pytest
 
+from tests.celery.django_settings import SETTINGS, database_settings
 from tests.celery.project import Project
 from tests.sizes import every_nth_case
-from tests.support.sql_servers import postgres_server
 
-SETTINGS = """
-SECRET_KEY = "test"
-DATABASES = {{"default": {database!r}}}
-CELERY_BROKER_URL = "taskmq://"
-"""
 PROJECT = """
 import os
 import taskmq.celery
@@ -56,19 +51,6 @@ delegate.delay().get(timeout=30, interval=0.05)
 write.delay("last").get(timeout=60, interval=0.05)
 print(revoked.state)
 """
-
-
-def database_settings(vendor, folder):
-    if vendor == "sqlite":
-        options = {"timeout": 60, "transaction_mode": "IMMEDIATE"}
-        return {"ENGINE": "django.db.backends.sqlite3", "NAME": str(folder / "django.db"), "OPTIONS": options}
-    from psycopg.conninfo import conninfo_to_dict
-
-    server = postgres_server()
-    server.execute(f'CREATE DATABASE "{folder.name}"')
-    parameters = conninfo_to_dict(server.dsn())
-    address = {name.upper(): parameters.get(name, "") for name in ("host", "port", "user", "password")}
-    return {"ENGINE": "django.db.backends.postgresql", "NAME": folder.name, **address}
 
 
 @pytest.mark.parametrize(("vendor", "reply"), [("postgresql", "awaited"), ("sqlite", "cannot wait for a task before")])

@@ -6,7 +6,7 @@ import re
 
 from taskmq._doctor import checks
 from taskmq.cli import errors, main
-from tests.cli.test_doctor import FAULTS
+from tests.cli.doctor_faults import FAULTS
 from tests.docs.pages import PAGES
 
 PAGE = "".join(PAGES[name].read_text() for name in ("operators.md", "troubleshooting.md"))

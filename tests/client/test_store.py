@@ -30,6 +30,7 @@ from taskmq.server.claims.driver import ClaimRefused
 from taskmq.server.database import tenants
 from taskmq.server.permissions import WORKER, Grant
 from taskmq.transport.base import Extend, Find, Publish, Renewal, Reserve, Settle, Settlement, WorkerInfo
+from tests.client.names import own_name
 from tests.server.kit import LOOPBACK, Running, running
 
 CLAIM = Reserve(queues=["initial"], limit=1, worker="w")
@@ -228,12 +229,6 @@ def worker_of(queue: str) -> WorkerInfo:
     return WorkerInfo(
         id="w", host="h", pid=1, queues=[queue], pool="solo", concurrency=1, version="0", started_at=0, handlers=["h"]
     )
-
-
-def own_name(tenant: Running) -> str:
-    """The environment's name."""
-    with Client(tenant.url, tenant.credentials()) as api:
-        return api.whoami().environment
 
 
 @pytest.mark.parametrize(

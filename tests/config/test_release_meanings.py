@@ -14,7 +14,7 @@ import pytest
 from taskmq import App, Config, Dead, Encrypted, IdempotencyConflict, MessageConflict, Retry, current
 from taskmq._defaults import BY_VERSION, STANDARD
 from taskmq.testing import Sandbox
-from tests.handlers.test_replay_cases import run
+from tests.long_tasks.long_task_kit import run
 from tests.support.waiting import until
 
 BEFORE_1_2 = ("1.0", "1.1")

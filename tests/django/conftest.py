@@ -1,12 +1,16 @@
 """The example project, which a process can set up only once."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from importlib import import_module
 from typing import Any
 
 import pytest
 
-from tests.django.test_backend import DJANGO
+from taskmq import (
+    App,
+)
+from tests.django.databases import DJANGO
 
 
 @pytest.fixture(scope="session")
@@ -22,3 +26,25 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
         call_command("migrate", verbosity=0)
         yield example
         connections.close_all()
+
+
+@pytest.fixture
+def tasks(site: Any) -> Any:
+    return import_module("tests.django.django_tasks")
+
+
+@pytest.fixture
+def backend(tasks: Any) -> Callable[..., Any]:
+    """Have these OPTIONS in TASKS; gives the app."""
+
+    @contextmanager
+    def settings(**options: Any) -> Iterator[App]:
+        from django.test import override_settings
+
+        from taskmq.django.framework import task_backends
+
+        chosen = {"BACKEND": "taskmq.django.TaskmqBackend", "QUEUES": ["default", "mail"], "OPTIONS": options}
+        with override_settings(TASKS={"default": chosen}), task_backends["default"].app as app:
+            yield app
+
+    return settings

@@ -8,7 +8,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from datetime import UTC, date, datetime, timedelta
 from functools import partial
 from importlib import import_module
@@ -33,50 +33,14 @@ from taskmq import (
     current,
 )
 from taskmq.testing import Sandbox
-from tests.support.mariadb_server import mariadb_server
+from tests.django.databases import DJANGO, add_database, django_test_run, mariadb, postgresql, sqlite
 from tests.support.mysqldb import need_mysqldb
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
-from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
-DJANGO = "examples.with_django"
 
 Settings = Callable[..., AbstractContextManager[App]]
-
-
-@pytest.fixture
-def tasks(site: Any) -> Any:
-    return import_module("tests.django.django_tasks")
-
-
-@pytest.fixture
-def backend(tasks: Any) -> Settings:
-    """Have these OPTIONS in TASKS; gives the app."""
-
-    @contextmanager
-    def settings(**options: Any) -> Iterator[App]:
-        from django.test import override_settings
-
-        from taskmq.django.framework import task_backends
-
-        chosen = {"BACKEND": "taskmq.django.TaskmqBackend", "QUEUES": ["default", "mail"], "OPTIONS": options}
-        with override_settings(TASKS={"default": chosen}), task_backends["default"].app as app:
-            yield app
-
-    return settings
-
-
-@contextmanager
-def django_test_run() -> Iterator[None]:
-    """Set up the process as Django's test runner and pytest-django do."""
-    from django.test.utils import setup_test_environment, teardown_test_environment
-
-    setup_test_environment()
-    try:
-        yield
-    finally:
-        teardown_test_environment()
 
 
 def work_off(app: App) -> None:
@@ -99,34 +63,6 @@ def test_example_project_runs(site: Any) -> None:
     assert worker.returncode == 0
     assert client.get(f"/checks/{check}").json() == {"status": "SUCCESSFUL", "errors": 0}
     assert site.User.objects.get(username="Ada").is_active
-
-
-def sqlite(folder: Path) -> dict[str, Any]:
-    return {"ENGINE": "django.db.backends.sqlite3", "NAME": folder / "t.db"}
-
-
-def postgresql(_: Path) -> dict[str, Any]:
-    server, name = postgres_server(), f"django{uuid.uuid4().hex}"
-    server.execute(f"CREATE SCHEMA {name}")
-    options = {"options": f"-csearch_path={name}"}
-    connection_settings = {"HOST": server.folder, "USER": "postgres", "NAME": "postgres", "OPTIONS": options}
-    return {"ENGINE": "django.db.backends.postgresql", **connection_settings}
-
-
-def mariadb(_: Path) -> dict[str, Any]:
-    need_mysqldb()
-    server, name = mariadb_server(), f"django{uuid.uuid4().hex}"
-    server.execute(f"CREATE DATABASE {name}")
-    connection_settings = {"HOST": server.socket, "USER": "root", "NAME": name}
-    return {"ENGINE": "django.db.backends.mysql", **connection_settings}
-
-
-def add_database(alias: str, database: dict[str, Any]) -> Any:
-    """Make it one of Django's DATABASES; its connection."""
-    from django.db import connections
-
-    connections.settings[alias] = connections.configure_settings({"default": {}, alias: database})[alias]
-    return connections[alias]
 
 
 @pytest.mark.parametrize("database", [sqlite, postgresql, mariadb])

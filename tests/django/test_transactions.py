@@ -13,13 +13,10 @@ from taskmq.outcome import Dead, Defer
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Settle, Settlement
 from taskmq.transport.registry import open_schema
-from tests.django import test_backend
-from tests.django.test_backend import add_database, django_test_run, mariadb, postgresql, sqlite
+from tests.django.databases import add_database, django_test_run, mariadb, postgresql, sqlite
 from tests.support.mariadb_server import mariadb_server
 from tests.support.sql_servers import postgres_server
 from tests.transport.sql.helpers import claim, work_off
-
-tasks, backend = test_backend.tasks, test_backend.backend
 
 
 def url_of(settings):

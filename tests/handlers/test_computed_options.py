@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import date
 from typing import Any
 
@@ -10,12 +9,6 @@ import pytest
 
 from taskmq import App, InvalidArgument, Limit, Partition
 from taskmq.message import Message
-
-
-@pytest.fixture
-def app() -> Iterator[App]:
-    with App("memory://") as app:
-        yield app
 
 
 def bill(account: int, day: date = date(2026, 3, 1), *, copies: int = 1) -> int:

@@ -13,7 +13,7 @@ from taskmq.metrics import of_store
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
-from tests.monitoring.test_metrics import MONITORING, promtool
+from tests.monitoring.promtool import MONITORING, promtool
 from tests.stores import STORES
 from tests.web.shop import worker
 

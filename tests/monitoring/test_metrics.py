@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -17,17 +16,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from taskmq import App, Defer, IdempotencyConflict, Retry
 from taskmq.metrics import as_text, count_published, of_store, of_worker
 from taskmq.server.metrics import Metrics
-from tests.support.servers import missing
-
-HERE = Path(__file__).parent
-MONITORING = HERE.parents[1] / "monitoring"
-
-
-def promtool(*arguments: str, stdin: bytes = b"") -> str:
-    program = shutil.which("promtool") or missing("promtool", "apt-get install prometheus")
-    ran = subprocess.run([program, *arguments], input=stdin, capture_output=True, cwd=HERE, check=False)
-    assert ran.returncode == 0, (ran.stdout + ran.stderr).decode()
-    return (ran.stdout + ran.stderr).decode()
+from tests.monitoring.promtool import MONITORING, promtool
 
 
 @pytest.fixture

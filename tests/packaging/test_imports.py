@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from graphlib import TopologicalSorter
+from pathlib import Path
 
 import grimp
 
@@ -15,3 +17,8 @@ def test_modules_have_no_import_cycles() -> None:
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
     imports["taskmq"] = set()  # it only re-exports names, on first use
     assert len([*TopologicalSorter(imports).static_order()]) == len(imports)  # CycleError names the modules
+
+
+def test_no_module_imports_a_test_file():
+    pattern = re.compile(r"^ *from tests[\w.]*(\.| import )test_", re.MULTILINE)
+    assert [path for path in Path(__file__).parents[1].rglob("*.py") if pattern.search(path.read_text("utf-8"))] == []

@@ -159,19 +159,19 @@ FAULTS = {
         "_long_tasks/children.py",
         "(outcome is None or (outcome.state, outcome.epoch) != (task.state, task.epoch))",
         "outcome is None",
-        tests("handlers/test_child_failures.py", "test_"),
+        tests("long_tasks/test_child_failures.py", "test_"),
     ),
     "worker: a parent is not shown as waiting for its retried child": PlantedFault(
         "_long_tasks/listing.py",
         "state is TaskState.RETRYING and awaited_ids <= reported_ids",
         "False",
-        tests("handlers/test_child_failures.py", "is_shown_as_waiting"),
+        tests("long_tasks/test_child_failures.py", "is_shown_as_waiting"),
     ),
     "worker: a parent waits for a report that has already arrived": PlantedFault(
         "_long_tasks/children.py",
         "self.reported + due_count",
         "self.reported + len(unfinished_tasks)",
-        tests("handlers/test_child_failures.py", "just_after_the_read"),
+        tests("long_tasks/test_child_failures.py", "just_after_the_read"),
     ),
     # ── endings ──
     "endings: a parent is not told": PlantedFault(
@@ -190,7 +190,7 @@ FAULTS = {
         "transport/memory/core.py",
         "if reports_death and state is TaskState.FAILED:",
         "if False:",
-        tests("test_endings.py", "failed_attempt_reaches_the_hook_of_its_record and memory"),
+        tests("actions/test_endings.py", "failed_attempt_reaches_the_hook_of_its_record and memory"),
     ),
     "endings: a lost attempt writes Celery's result": PlantedFault(
         "celery/fencing.py",
@@ -374,7 +374,7 @@ FAULTS = {
         "_long_tasks/first_wait.py",
         "return arrival.time, arrival.rank",
         "return 0, 0",
-        tests("handlers/test_replay_rule.py", "safe_forms"),
+        tests("long_tasks/test_replay_rule.py", "safe_forms"),
     ),
     "a hidden partition gets turns at a key": PlantedFault(
         "policy/key_line.py",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -12,12 +12,6 @@ from taskmq import App
 from taskmq.errors import ConfigError
 
 RunCell = Callable[[str], dict[str, Any]]
-
-
-@pytest.fixture
-def app() -> Iterator[App]:
-    with App("memory://") as app:
-        yield app
 
 
 @pytest.fixture(params=["<stdin>", "/tmp/ipykernel_1/2.py"])

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from tests.releases.test_shared_limit_keys import Driver
+from tests.releases.driver import Driver
 from tests.releases.upgrade import ROLLBACK_RELEASES, ROOT, STORES, Deployment, extract
 from tests.sizes import extended
 

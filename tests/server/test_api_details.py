@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from tests.server.http_kit import JSON, error
 from tests.server.kit import Running, Socket, token
-from tests.server.test_http import JSON, error
 
 
 def batch(tenant: Running, *items: dict[str, Any]) -> list[dict[str, Any]]:

@@ -13,8 +13,8 @@ import pytest
 from taskmq import App
 from taskmq.server.database import migrations, tenants
 from taskmq.server.database.engine import Database
+from tests.server.commands import ROOT
 from tests.server.databases import database
-from tests.server.test_command_line import ROOT
 from tests.sizes import every_nth_case
 from tests.support.guarded import GuardedProcess, freeze
 from tests.support.servers import redis_server

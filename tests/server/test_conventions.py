@@ -17,9 +17,9 @@ from taskmq.server.app import ROUTES
 from taskmq.server.http.requests import FORMS
 from taskmq.server.permissions import Grant
 from taskmq.server.workers.messages import KINDS
+from tests.server.http_kit import JSON, TASK, error
 from tests.server.kit import Running, Socket, running, token
-from tests.server.test_failures import faulty
-from tests.server.test_http import JSON, TASK, error
+from tests.server.store_faults import faulty
 
 KEY = {"Idempotency-Key": "k"}
 

@@ -25,9 +25,9 @@ from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.server.claims.scheduler import ClaimPool, Start
 from taskmq.transport.base import Publish
+from tests.server.commands import ROOT
 from tests.server.databases import database
 from tests.server.kit import Running, Socket, running, token
-from tests.server.test_command_line import ROOT
 from tests.sizes import extended
 
 LINES = "submitted_priorities=0,9,4 executed_priorities=9,4,0\ncompleted=3 attempts_per_task=1 worker_drained=true\n"

@@ -16,9 +16,9 @@ from taskmq.server.database.tables import audit
 from taskmq.server.environments import NotEmpty
 from taskmq.server.permissions import BOOTSTRAP, Grant
 from taskmq.transport.base import Publish
+from tests.server.http_kit import error
 from tests.server.kit import Running
-from tests.server.test_http import error
-from tests.server.test_tokens import READ, make, pages
+from tests.server.token_kit import READ, make, pages
 from tests.support.waiting import until
 
 DAY = 86_400_000_000

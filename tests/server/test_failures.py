@@ -2,38 +2,21 @@
 
 from __future__ import annotations
 
-import sqlite3
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
 from taskmq._protocol.codes import CODES
 from taskmq.errors import ConfigError
 from taskmq.server.errors import as_api_error
-from taskmq.testing.faulty import Faulty
-from taskmq.transport.base import Store
-from taskmq.transport.protocols.server_store import ServingStore
-from taskmq.transport.sql.sqlite.connection import Settings as Url
+from tests.server.commands import environment, server
 from tests.server.kit import Running, Socket, running, token
-from tests.server.test_command_line import environment, server
-from tests.server.test_loss_points import end_lease
+from tests.server.store_faults import end_lease, faulty, locked
 from tests.support.waiting import until
 
 TASK = {"queue": "initial", "handler": "h"}
-
-
-@contextmanager
-def locked(tenant: Running) -> Iterator[None]:
-    """Block all writes to the database."""
-    path = Url(tenant.settings.database_url).path
-    with closing(sqlite3.connect(path, isolation_level=None)) as lock:
-        lock.execute("BEGIN IMMEDIATE")
-        yield
-        lock.execute("ROLLBACK")
 
 
 def test_tasks_claimed_for_closed_socket_are_released(tenant: Running) -> None:
@@ -49,18 +32,6 @@ def test_tasks_claimed_for_closed_socket_are_released(tenant: Running) -> None:
         other.hello()
         (task,) = other.claim()
         assert (task["epoch"], task["attempt"]) == (2, 1)
-
-
-@contextmanager
-def faulty(tenant: Running) -> Iterator[Faulty]:
-    """The environment's store, which can be told to fail."""
-    stores, real = tenant.application.node.stores, tenant.store
-    wrapped = Faulty(cast(Store, real))
-    stores._open[tenant.environment] = cast(ServingStore, wrapped)
-    try:
-        yield wrapped
-    finally:
-        stores._open[tenant.environment] = real
 
 
 @pytest.mark.parametrize(

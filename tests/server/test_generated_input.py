@@ -10,14 +10,9 @@ from typing import Any
 import pytest
 
 from tests.server import databases
+from tests.server.http_kit import ODD
 from tests.server.kit import Running, running
 from tests.sizes import size
-
-ODD: list[Any] = [
-    None, True, False, 0, -1, 1, 9, 10, 2**31, 2**53, 2**63, 10**30, 0.5, 1e308, "", "x", "\u0000", "ü" * 300, "0" * 32,
-    "a" * 129, "2030-01-01T00:00:00Z", "9999-12-31T23:59:59.999999Z", "2030-02-30T00:00:00Z", [], [None], {}, {"x": 1},
-    "SUCCEEDED", "../..", "%00", "🦉",
-]  # fmt: skip
 
 
 @pytest.fixture(scope="module", params=size(databases.KINDS[:1], databases.KINDS))

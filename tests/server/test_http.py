@@ -9,31 +9,13 @@ from typing import Any
 
 import httpx2
 import pytest
-from sqlalchemy import select
 
 from taskmq.server.app import ROUTES
 from taskmq.server.auth import Bucket
-from taskmq.server.database.tables import environments
 from taskmq.server.permissions import MATRIX, SCOPES, Grant
+from tests.server.http_kit import JSON, TASK, directory_name, error, post
 from tests.server.kit import Running, Socket, token
 from tests.sizes import every_nth_case
-
-JSON = {"Content-Type": "application/json"}
-
-
-def error(response: httpx2.Response) -> tuple[int, str, str | None]:
-    content = response.json()["error"]
-    assert content["request_id"] == response.headers["request-id"]
-    return response.status_code, content["code"], content.get("field")
-
-
-def post(tenant: Running, body: Any, key: str | None = "k", **headers: str) -> httpx2.Response:
-    data = body if isinstance(body, (bytes, str)) else json.dumps(body)
-    sent = {**JSON, **({} if key is None else {"Idempotency-Key": key}), **headers}
-    return tenant.http.post("/v1/tasks", content=data, headers=sent)
-
-
-TASK = {"queue": "initial", "handler": "h"}
 
 
 def test_every_response_has_required_headers(tenant: Running) -> None:
@@ -432,13 +414,6 @@ def test_a_scope_opens_exactly_its_routes(server: Running, scope: str) -> None:
             allowed = MATRIX[route.name].get(scope, "&") != "&"
             with http.stream(route.method, path, content=b"{", headers=JSON) as response:  # a stream has no end
                 assert (response.status_code != 403) is allowed, f"{route.name}: {response.read()!r}"
-
-
-def directory_name(tenant: Running) -> str:
-    """How the environment of these tests is called."""
-    with tenant.database.read() as connection:
-        query = select(environments.c.name).where(environments.c.environment_id == tenant.environment)
-        return str(connection.execute(query).scalar_one())
 
 
 def test_a_scope_for_one_queue_does_not_reach_another(tenant: Running) -> None:

@@ -14,8 +14,8 @@ from websockets.sync.client import connect
 from websockets.sync.server import ServerConnection, serve
 
 from taskmq._protocol.codes import SUBPROTOCOL
-from taskmq.transport.base import Maintain
 from tests.server.kit import LOOPBACK, Running, Socket, token
+from tests.server.store_faults import end_lease
 
 
 @contextmanager
@@ -170,10 +170,3 @@ def test_expired_reservation_costs_no_attempt(tenant: Running) -> None:
         assert socket.ask("start", **token(task))["code"] == "LEASE_LOST"
         (redelivered,) = socket.claim()
         assert (redelivered["epoch"], redelivered["attempt"]) == (2, 1)
-
-
-def end_lease(tenant: Running, task_id: str) -> None:
-    """Its time is over, and the sweeper comes."""
-    with tenant.database.write() as connection:
-        connection.exec_driver_sql("UPDATE taskmq_tasks SET due_at=1 WHERE id=? AND state=2", (task_id,))
-    tenant.store.maintain(Maintain())

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from taskmq.client import Client, Execution, Worker
+from tests.server.commands import PLACE, ROOT, run, server
 from tests.server.databases import database
-from tests.server.test_command_line import PLACE, ROOT, run, server
 from tests.sizes import exhaustive
 from tests.support.servers import free_port, missing
 from tests.support.waiting import until

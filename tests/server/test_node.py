@@ -18,11 +18,11 @@ from taskmq import App
 from taskmq.client import Client, Worker
 from taskmq.server.claims import listener
 from taskmq.server.permissions import Grant
+from tests.server.commands import environment, server
 from tests.server.databases import KINDS, database
+from tests.server.http_kit import directory_name
 from tests.server.kit import Running, Socket, running, token
-from tests.server.test_command_line import environment, server
-from tests.server.test_failures import locked
-from tests.server.test_http import directory_name
+from tests.server.store_faults import locked
 from tests.support.servers import openssl
 from tests.support.waiting import until
 
@@ -236,7 +236,7 @@ def test_doctor_sees_the_workers_of_a_server(tenant: Running) -> None:
 
 def test_tls_from_end_to_end(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """Client and worker reach a server that was started with a certificate, and verify it; else the log says why."""
-    from tests.server.test_command_line import PLACE, run
+    from tests.server.commands import PLACE, run
 
     openssl(tmp_path, "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "key.pem", "-out", "cert.pem",
             "-days", "1", "-subj", "/CN=127.0.0.1", "-addext", "subjectAltName=IP:127.0.0.1")  # fmt: skip

@@ -26,10 +26,10 @@ from taskmq.server.push import connections as lines
 from taskmq.server.push import manager, pusher
 from taskmq.server.push.allowlist import SETTING, Allowlist
 from taskmq.server.push.responses import retry_after
+from tests.server.commands import ROOT
 from tests.server.databases import database
 from tests.server.kit import Running, running
 from tests.server.receiver import OK, Answer, Request, receiving, say
-from tests.server.test_command_line import ROOT
 from tests.sizes import every_nth_case
 from tests.support.servers import free_port
 from tests.support.waiting import until

@@ -14,8 +14,8 @@ from taskmq._diagnostics.explain import why
 from taskmq._utils.ids import new_id
 from taskmq.client import Client, Quotas, RevisionConflict, Usage, Worker
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
+from tests.server.http_kit import TASK, error, post
 from tests.server.kit import Running, Socket, running, token
-from tests.server.test_http import TASK, error, post
 from tests.support.waiting import until
 
 HOURLY = {"count": 2, "period_ms": 3_600_000}

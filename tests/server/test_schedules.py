@@ -9,8 +9,8 @@ import httpx2
 import pytest
 
 from taskmq.server.permissions import Grant
+from tests.server.http_kit import data, directory_name, error
 from tests.server.kit import Running, Socket
-from tests.server.test_http import directory_name, error
 from tests.support.waiting import until
 
 TASK = {
@@ -27,11 +27,6 @@ EACH_SECOND = {"type": "interval", "every_ms": 1000}
 def make(tenant: Running, name: str = "nightly", trigger: Any = None, **fields: Any) -> httpx2.Response:
     definition = {"task": TASK, "trigger": trigger or DAILY, **fields}
     return tenant.http.post("/v1/schedules", json={"name": name, "definition": definition})
-
-
-def data(response: httpx2.Response, status: int = 200) -> Any:
-    assert response.status_code == status, response.text
-    return response.json()["data"]
 
 
 def when(text: str) -> datetime:

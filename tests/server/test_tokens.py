@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
 import pytest
 
 from taskmq._utils.clock import SystemClock
 from taskmq.server.database import tenants
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
+from tests.server.http_kit import directory_name, error
 from tests.server.kit import Running, Socket
-from tests.server.test_http import directory_name, error
+from tests.server.token_kit import READ, SUBMIT, make, pages
 from tests.support.waiting import until
-
-READ, SUBMIT = {"scope": "tasks:read", "queues": "*"}, {"scope": "tasks:submit", "queues": "*"}
 
 
 @pytest.fixture
@@ -25,27 +23,6 @@ def manager(tenant: Running) -> Iterator[Running]:
     seen = tenant.seen_by(*tenant.grant(*grants, environment=directory_name(tenant)))
     yield seen
     seen.http.close()
-
-
-def make(manager: Running, *scopes: Any, name: str = "t", **fields: Any) -> dict[str, Any]:
-    """A new token, as the answer has it."""
-    response = manager.http.post("/v1/tokens", json={"name": name, "scopes": scopes or (READ,), **fields})
-    assert response.status_code == 201, response.text
-    data: dict[str, Any] = response.json()["data"]
-    assert response.headers["location"] == f"/v1/tokens/{data['token_id']}"
-    return data
-
-
-def pages(manager: Running, path: str, **query: Any) -> list[dict[str, Any]]:
-    """All items of a list, two at a time."""
-    items: list[dict[str, Any]] = []
-    query["limit"] = 2
-    while True:
-        page = manager.http.get(path, params=query).json()["data"]
-        items += page["items"]
-        if "next_cursor" not in page:
-            return items
-        query["cursor"] = page["next_cursor"]
 
 
 def test_token_is_created_narrowed_and_rotated(manager: Running) -> None:

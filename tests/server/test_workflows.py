@@ -21,10 +21,9 @@ from taskmq.outcome import Ack, Outcome
 from taskmq.server.permissions import Grant
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.worker.execution.workflows import publish
-from tests.docs.test_manual import blocks
+from tests.docs.code_blocks import blocks
+from tests.server.http_kit import data, error
 from tests.server.kit import Running
-from tests.server.test_http import error
-from tests.server.test_schedules import data
 
 Steps = list[dict[str, Any]]
 

@@ -1,4 +1,4 @@
-"""Run the generated handlers of the replay rule's checker (tests/handlers/programs.py) on the simulated workers."""
+"""Run the generated handlers of the replay rule's checker (tests/long_tasks/programs.py) on the simulated workers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from taskmq import App, Dead, Retry, TaskMQError, current
-from tests.handlers import programs
+from tests.long_tasks import programs
 from tests.simulation.history import WorkerProcess
 from tests.simulation.operators import persist
 

@@ -2,16 +2,10 @@
 
 import pytest
 
-from taskmq import App, TaskNotFound, TaskState
+from taskmq import TaskNotFound, TaskState
 from taskmq.testing.signals import TIMEOUT
 from tests.support.waiting import until
 from tests.web.shop import opened, text
-
-
-@pytest.fixture
-def app():
-    with App("memory://") as app:
-        yield app
 
 
 def test_workflow_stays_readable_after_a_step_is_erased(app):

@@ -8,7 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from taskmq import App
 from tests.stores import rabbitmq
+from tests.support.mariadb_server import mariadb_server
+from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.sql_servers import postgres_server
 from tests.transport.amqp.real_time import RealTime
 
 
@@ -19,3 +23,21 @@ def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealTime]:
     folder.mkdir()
     with RealTime(folder, getattr(request, "param", rabbitmq)) as real_time_kit:
         yield real_time_kit
+
+
+def _state(kind: str, folder: Path) -> str:
+    if kind == "postgresql":
+        server = postgres_server()
+        return server.url(server.place(str(folder)))
+    if kind == "mariadb":
+        return mariadb_server().url(mariadb_server().place(str(folder)))
+    return f"sqlite:///{folder}/state.db"
+
+
+@pytest.fixture
+def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
+    kind = getattr(request, "param", "sqlite")
+    app = App(rabbitmq_server().url(state=_state(kind, tmp_path)), namespace=uuid.uuid4().hex, lease=1.5)
+    yield app
+    app.store.flush()
+    app.close()

@@ -10,13 +10,13 @@ import pytest
 
 from taskmq import Retry, TaskState, outcome
 from taskmq.errors import TransportUnavailable
+from taskmq.policy.schedule import HOUR
 from taskmq.transport.amqp import state_db
 from taskmq.transport.amqp.records import EVICTED, encode
 from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Settlement
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
-from tests.transport.amqp.test_state import HOUR, app  # noqa: F401
 
 pytestmark = GROUP
 FAILURE = outcome.Dead("permanent", "OSError")
@@ -24,12 +24,12 @@ RESENT_COPY = 7
 
 
 @pytest.fixture
-def store(app):  # noqa: F811
+def store(app):
     return app.store
 
 
 @pytest.fixture
-def send(app):  # noqa: F811
+def send(app):
     return app.ref("send")
 
 

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from types import ModuleType
+import re
+from pathlib import Path
 
 from taskmq.testing.conformance.suite import FAMILIES, scenarios
 from taskmq.transport.amqp.limitations import BROKER_ONLY, CLOCK, WITH_STATE_DB
-from tests.transport.amqp import test_delays, test_expiry, test_keys, test_leases
 from tests.transport.amqp.omitted_scenarios import NOT_ASKED
 
 
-def _tests(*modules: ModuleType) -> set[str]:
-    return {name.removeprefix("test_") for module in modules for name in vars(module) if name.startswith("test_")}
+def _tests(*files: str) -> set[str]:
+    source = "".join(Path(__file__).with_name(file).read_text(encoding="utf-8") for file in files)
+    return set(re.findall(r"^def test_(\w+)", source, re.MULTILINE))
 
 
 def test_clock_dependent_scenarios_have_real_time_variants() -> None:
     clock_limited = {name for table in (BROKER_ONLY, WITH_STATE_DB) for name, why in table.items() if why == CLOCK}
     limited = {name for name in clock_limited if name not in FAMILIES}
     limited |= set(scenarios([family for family in FAMILIES if family in clock_limited]))
-    covered = _tests(test_delays, test_expiry, test_keys, test_leases)
+    covered = _tests("test_delays.py", "test_expiry.py", "test_keys.py", "test_leases.py")
     assert limited - covered == set(NOT_ASKED)
     assert covered - limited == {"delay_can_exceed_longest_delay_queue"}

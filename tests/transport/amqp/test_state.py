@@ -5,8 +5,6 @@ from __future__ import annotations
 import gc
 import multiprocessing
 import threading
-import uuid
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
@@ -19,6 +17,7 @@ from sqlalchemy import text, update
 from taskmq import App, Retry, TaskState, outcome
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed, TransportUnavailable
 from taskmq.message import Delivery
+from taskmq.policy.schedule import HOUR
 from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.amqp.records import StoredTask, decode
 from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
@@ -26,37 +25,16 @@ from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
 from tests.stores import rabbitmq_with_state
-from tests.support.mariadb_server import mariadb_server
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
-from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
 pytestmark = GROUP
-HOUR = 3_600_000_000
-
-
-def _state(kind: str, folder: Path) -> str:
-    if kind == "postgresql":
-        server = postgres_server()
-        return server.url(server.place(str(folder)))
-    if kind == "mariadb":
-        return mariadb_server().url(mariadb_server().place(str(folder)))
-    return f"sqlite:///{folder}/state.db"
 
 
 def copy_of(app: App, task_id: str, copy: int) -> StoredTask:
     with app.store._state_db._read() as connection:
         row = connection.execute(tasks.select().where(tasks.c.id == task_id)).one()
     return msgspec.structs.replace(decode(row.body), copy=copy)
-
-
-@pytest.fixture
-def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
-    kind = getattr(request, "param", "sqlite")
-    app = App(rabbitmq_server().url(state=_state(kind, tmp_path)), namespace=uuid.uuid4().hex, lease=1.5)
-    yield app
-    app.store.flush()
-    app.close()
 
 
 @pytest.mark.parametrize("app", ["sqlite", "postgresql", "mariadb"], indirect=True)

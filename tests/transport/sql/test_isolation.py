@@ -13,92 +13,24 @@ from pathlib import Path
 from typing import Any, cast
 
 import psycopg
-import psycopg2
-import pymysql
 import pytest
 
 from taskmq import App, Config, Limit, QueueConfig
 from taskmq.errors import InvalidArgument, QueueFull, TransportError, TransportUnavailable
 from taskmq.handle import Handle
 from taskmq.outcome import Retry
-from taskmq.task import Ref
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.protocols.server_store import RenewLease, ServingStore, StartTask
 from tests.sizes import size
-from tests.support.mariadb_server import mariadb_server
-from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
-from tests.transport.sql.blocking_asyncpg import BlockingAsyncpg
 from tests.transport.sql.helpers import claim, work_off
-from tests.transport.sql.server_faults import FaultableServer, shared_server
-
-AGAIN = "run that transaction again"
-LEVELS = {
-    "mariadb": (),  # REPEATABLE READ
-    "mariadb, snapshot isolation": ("SET SESSION innodb_snapshot_isolation=ON",),
-    "mariadb, serializable": ("SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE",),
-    "postgresql": (),  # READ COMMITTED
-    "postgresql, repeatable read": ("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL REPEATABLE READ",),
-    "postgresql, serializable": ("SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE",),
-}
+from tests.transport.sql.shared_database import AGAIN, LEVELS, SharedDatabase
 
 LEVELS |= {
     level.replace("postgresql", f"postgresql, {driver}"): LEVELS[level]
     for driver in ("psycopg2", "asyncpg")
     for level in size(["postgresql, repeatable read"], [level for level in LEVELS if "postgresql" in level])
 }
-
-
-class SharedDatabase:
-    """A store, and users' connections to its database at one level."""
-
-    def __init__(self, level: str) -> None:
-        self.level, self.settings = level, LEVELS[level]
-        self.kind = level.partition(",")[0]
-        self.side: FaultableServer = shared_server(self.kind)
-        self.schema_name = self.side.new_location()
-        self.app = App(Config(url=self.side.url(self.schema_name)))
-        self.store = self.app.store
-        self.send = self.ref("q")
-        self.send.enqueue()
-        work_off(self.store)
-
-    def ref(self, queue: str, handler: str = "h") -> Ref:
-        return self.app.ref(handler, queue=queue)
-
-    def _connect(self) -> Any:
-        if self.kind == "mariadb":
-            return pymysql.connect(unix_socket=mariadb_server().socket, user="root", database=self.schema_name)
-        if "asyncpg" in self.level:
-            return BlockingAsyncpg(postgres_server(), self.schema_name)
-        driver = psycopg2 if "psycopg2" in self.level else psycopg
-        return driver.connect(postgres_server().dsn(), options=f"-csearch_path={self.schema_name}")
-
-    @contextmanager
-    def user(self) -> Iterator[Any]:
-        """A transaction that has read something."""
-        with closing(self._connect()) as connection, connection.cursor() as cursor:
-            for statement in self.settings:
-                cursor.execute(statement)
-            connection.commit()
-            cursor.execute("SELECT count(*) FROM taskmq_schema")
-            cursor.fetchall()
-            yield connection
-
-    def transact(self, work: Callable[[Any], Handle[Any]]) -> Handle[Any]:
-        """What users do: a transaction, and once more if they are told to."""
-        try:
-            with self.user() as connection:
-                done = work(connection)
-                connection.commit()
-                return done
-        except TransportUnavailable as error:
-            if AGAIN not in str(error):
-                raise
-        with self.user() as connection:
-            done = work(connection)
-            connection.commit()
-            return done
 
 
 @pytest.fixture(params=LEVELS)

@@ -18,7 +18,7 @@ from tests.sizes import extended, size
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 from tests.transport.sql.helpers import work_off
-from tests.transport.sql.test_isolation import SharedDatabase
+from tests.transport.sql.shared_database import SharedDatabase
 
 LEVELS = ["postgresql", "postgresql, repeatable read", "mariadb", "mariadb, snapshot isolation"]
 on_postgresql = pytest.mark.parametrize("db", ["postgresql"], indirect=True)

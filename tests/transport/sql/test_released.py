@@ -18,8 +18,8 @@ from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.constants import ADDED_COLUMNS
 from taskmq.transport.sql.schema.migrations import COLLATIONS
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
+from tests.server.commands import server
 from tests.server.databases import KINDS, database, shape
-from tests.server.test_command_line import server
 from tests.support.mariadb_server import mariadb_server
 from tests.transport.sql.helpers import acknowledge, claim
 

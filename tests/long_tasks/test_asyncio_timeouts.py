@@ -6,15 +6,9 @@ import asyncio
 
 import pytest
 
-from taskmq import App, TaskState, current
+from taskmq import TaskState, current
 from taskmq.testing import Sandbox
 from tests.support.waiting import until
-
-
-@pytest.fixture
-def app():
-    with App("memory://") as app:
-        yield app
 
 
 async def with_timeout(awaitable, seconds):

@@ -12,7 +12,7 @@ from taskmq.outcome import Defer
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
-from tests.handlers.suspended_by_1_0 import run_due_tasks, shop
+from tests.long_tasks.suspended_by_1_0 import run_due_tasks, shop
 
 
 def test_suspended_tasks_continue_without_repeating_a_step(tmp_path):

@@ -32,31 +32,14 @@ from taskmq import (
 from taskmq.testing import Sandbox
 from taskmq.testing.signals import TIMEOUT
 from taskmq.worker.execution import eager
+from tests.long_tasks.long_task_kit import failing
 from tests.support.waiting import until
-
-
-@pytest.fixture
-def app():
-    with App("memory://") as app:
-        yield app
 
 
 class OutOfStock(Exception):
     def __init__(self, item, detail=None):
         super().__init__(f"{item} is out of stock")
         self.item, self.detail = item, detail
-
-
-def failing(errors, calls):
-    """Return a function that raises these errors in turn, and then succeeds."""
-
-    def function():
-        calls.append(len(calls))
-        if errors:
-            raise errors.pop(0)
-        return "done"
-
-    return function
 
 
 # ── failures ──

@@ -5,7 +5,6 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -66,12 +65,6 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> FakeTime:
     fake = FakeTime()
     monkeypatch.setattr(handle, "time", fake)
     return fake
-
-
-@pytest.fixture
-def app() -> Iterator[App]:
-    with App("memory://") as app:
-        yield app
 
 
 def scripted(*states: TaskState | Exception, **last: Any) -> Handle[Any]:

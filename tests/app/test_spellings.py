@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from uuid import UUID
 
 import pytest
@@ -12,12 +11,6 @@ from taskmq import App, InvalidArgument, Limit, Partition, Rate, Retry
 from taskmq.testing import Sandbox
 
 ACCOUNT = UUID("12345678-1234-5678-1234-567812345678")
-
-
-@pytest.fixture
-def app() -> Iterator[App]:
-    with App("memory://") as app:
-        yield app
 
 
 def test_decorator_accepts_ordered_by(app: App) -> None:

@@ -5,7 +5,6 @@ import asyncio
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -20,12 +19,6 @@ from taskmq.message import Message
 from taskmq.outcome import Dead
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
-
-
-@pytest.fixture
-def app() -> Iterator[App]:
-    with App("memory://") as app:
-        yield app
 
 
 def kill(app: App, count: int, queue: str = "mail") -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-from collections.abc import Iterator
 from datetime import date
 from typing import Any
 from uuid import UUID
@@ -42,12 +41,6 @@ ASKS_NOTHING = {
     BoundTask: {"using", "message", "step", "keyless"},
 }
 RUNS_A_WORKER = {"run_worker"}
-
-
-@pytest.fixture
-def app() -> Iterator[App]:
-    with App("memory://") as app:
-        yield app
 
 
 @pytest.mark.parametrize(

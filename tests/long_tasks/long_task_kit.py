@@ -1,14 +1,13 @@
-"""A long task learns of a request to cancel from its own writes, long before the next heartbeat."""
+"""Helpers that run, fail and cancel long tasks."""
 
 from __future__ import annotations
 
 import asyncio
 
-import pytest
-
-from taskmq import App, TaskState, current
-from taskmq.testing.clock import FakeClock
-from tests.stores import STORES
+from taskmq import (
+    current,
+)
+from taskmq.testing import Sandbox
 from tests.support.waiting import until
 
 
@@ -39,19 +38,22 @@ def cancel_during_a_step(app, *, is_async=False, is_last=False):
     return handle.state(), events
 
 
-@pytest.mark.parametrize("store", STORES)
-def test_no_step_follows_one_during_which_the_task_was_cancelled(store, tmp_path):
-    with App("memory://", lease="10m") as app:
-        app._store = STORES[store](FakeClock(), tmp_path)
-        assert cancel_during_a_step(app) == (TaskState.CANCELLED, [])
+def run(app, handler, duration="12h", **options):
+    """Run a handler in a sandbox, and return its task's record."""
+    task = app.task(name="handler", **options)(handler)
+    with Sandbox(app) as tasks:
+        handle = task.enqueue()
+        tasks.run(duration, raise_errors=False)
+        return handle.info()
 
 
-def test_coroutine_is_cancelled_at_its_next_call():
-    with App("memory://", lease="10m") as app:
-        assert cancel_during_a_step(app, is_async=True) == (TaskState.CANCELLED, ["CancelledError"])
+def failing(errors, calls):
+    """Return a function that raises these errors in turn, and then succeeds."""
 
+    def function():
+        calls.append(len(calls))
+        if errors:
+            raise errors.pop(0)
+        return "done"
 
-@pytest.mark.parametrize("is_async", [False, True])
-def test_task_that_is_cancelled_during_its_last_step_succeeds(is_async):
-    with App("memory://", lease="10m") as app:
-        assert cancel_during_a_step(app, is_async=is_async, is_last=True) == (TaskState.SUCCEEDED, [])
+    return function

@@ -7,17 +7,11 @@ import threading
 
 import pytest
 
-from taskmq import App, InvalidArgument, MessageConflict, TaskFinished, TaskNotFound, TaskState, current
+from taskmq import InvalidArgument, MessageConflict, TaskFinished, TaskNotFound, TaskState, current
 from taskmq._long_tasks import streams
 from taskmq._utils.ids import new_id
 from taskmq.testing import Sandbox
 from taskmq.testing.signals import TIMEOUT
-
-
-@pytest.fixture
-def app():
-    with App("memory://") as app:
-        yield app
 
 
 def test_topic_delivers_each_post_once_in_order_and_survives_a_timeout(app):

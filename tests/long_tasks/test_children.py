@@ -25,12 +25,6 @@ def get_quote(cents: int) -> Quote:
 
 
 @pytest.fixture
-def app():
-    with App("memory://") as app:
-        yield app
-
-
-@pytest.fixture
 def quote(app):
     return app.task(get_quote)
 

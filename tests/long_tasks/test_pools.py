@@ -29,8 +29,8 @@ def notes(tmp_path: Path) -> Path:
 def tasks(tmp_path: Path, notes: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     monkeypatch.setenv("LONG_URL", f"sqlite:///{tmp_path / 'q.db'}?synchronous=normal")
     monkeypatch.setenv("LONG_NOTES", str(notes))
-    sys.modules.pop("tests.worker.long_handlers", None)
-    module: Any = importlib.import_module("tests.worker.long_handlers")
+    sys.modules.pop("tests.long_tasks.long_handlers", None)
+    module: Any = importlib.import_module("tests.long_tasks.long_handlers")
     with module.app:
         yield module
 

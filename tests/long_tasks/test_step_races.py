@@ -6,14 +6,8 @@ import asyncio
 
 import pytest
 
-from taskmq import App, TaskState, current
+from taskmq import TaskState, current
 from taskmq.testing import Sandbox
-
-
-@pytest.fixture
-def app():
-    with App("memory://") as app:
-        yield app
 
 
 async def finish(gate=None, error=None):
