@@ -1,7 +1,7 @@
 """Copy a queue's changed plan into its partitions (policy/partition_settings.py), in short transactions.
 
-The queue's row records how far this *rollout* has come. If its process dies, the next worker that starts or the next
-change of the queue continues it.
+The queue's row records how far this *rollout* has come. If its process dies, the next change of the queue continues
+it, and so does the start of a worker whose app configures the queue.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from taskmq.policy import partition_settings
 from taskmq.policy.partition_settings import ROLLOUT_SLICE, Declared
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.locking import locked_queues
+from taskmq.transport.sql.operations.pacing import Pacer
 from taskmq.transport.sql.queue_config import stored_plan
 from taskmq.transport.sql.rows.queues import QueueRow
 from taskmq.transport.sql.session import Session
@@ -53,8 +54,9 @@ def begin_rollout(session: Session, row: QueueRow, plan: Declared) -> None:
 def finish_rollouts(engine: Engine, queues: Sequence[str]) -> None:
     """Complete the rollouts of these queues, and wake the workers."""
     for (queue,) in engine.read(lambda queries: queries.query(_UNFINISHED, names=queues)):
-        while engine.write(partial(_roll_out_slice, queue=queue)):
-            pass
+        pacer, write_slice = Pacer(engine), partial(engine.write, partial(_roll_out_slice, queue=queue))
+        while pacer.run(write_slice):
+            engine.signal()
     engine.signal()
 
 
