@@ -16,7 +16,7 @@ from taskmq.outcome import Leave, Retry, Yield
 from taskmq.policy import claim, queue_rate
 from taskmq.queue import Rate
 from taskmq.transport.base import Settlement
-from taskmq.transport.memory import MemoryTransport
+from taskmq.transport.memory import MemoryTransport, queue_settings
 from taskmq.transport.memory import transport as memory
 from taskmq.transport.memory.records import QueueRecord, TaskRecord
 from tests.conformance.mutants import mutant, wrap
@@ -147,7 +147,7 @@ def rate_keeps_its_level_when_it_changes(patch: pytest.MonkeyPatch) -> None:
         original(queue, *stored)
         queue.level = level
 
-    wrap(patch, QueueRecord, "configure", configure)
+    wrap(patch, queue_settings, "configure", configure)
 
 
 @mutant("rates")
@@ -156,12 +156,12 @@ def rate_starts_full_with_every_configuration(patch: pytest.MonkeyPatch) -> None
         original(queue, *stored)
         queue.level = None
 
-    wrap(patch, QueueRecord, "configure", configure)
+    wrap(patch, queue_settings, "configure", configure)
 
 
 @mutant("gates")
 def operators_leave_no_mark(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, QueueRecord, "configure", lambda f, queue, config, *_: f(queue, config))
+    wrap(patch, queue_settings, "configure", lambda f, queue, config, *_: f(queue, config))
 
 
 @mutant("rates")

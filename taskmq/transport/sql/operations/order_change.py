@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from taskmq.policy.order import SEQ, Key, band_of
-from taskmq.transport.sql.operations.queue_state import QueueState, first_parked
+from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.reordering import partition_ids, rekey, unfinished_seqs
+from taskmq.transport.sql.operations.task_placement import first_parked
 from taskmq.transport.sql.rows.partitions import PartitionRow
 
 
