@@ -57,7 +57,7 @@ SUMMARY_COLUMNS = {
     "cpu": "worker CPU per task",
 }
 """The column of the comparisons that fills each placeholder of ``SUMMARY``."""
-GROUP_ROWS = {"ordered groups: throughput": "groups", "ordered groups: enqueue": "group_enqueue"}
+GROUP_ROWS = {"ordered groups: highest throughput": "groups", "ordered groups: enqueue": "group_enqueue"}
 """The placeholder that each of the fleet's comparisons fills."""
 SUMMARIZED = (FLEET, COMPARISON, REALISTIC)
 

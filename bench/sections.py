@@ -51,11 +51,19 @@ FLEET = Section(
     "trip takes 1 ms, and a handler waits 50 to 500 ms. Each of 1,000 customers has orders of three tasks and a limit. "
     "The workers on a backlog have four slots each. With ordered groups, each customer has one endless order and no "
     "limit. The ratio in a row that names a library is taskmq's figure divided by that library's. All processes share "
-    "the machine's cores, so the enqueues of an overload take CPU time from the workers.",
-    ["fleet postgresql 5000", "fleet mariadb customers 5000", "fleet redis customers peers 5000"],
+    "the machine's cores, so the enqueues of an overload take CPU time from the workers. For the highest throughputs "
+    "and the overload, eight producers offer rising rates to four workers with 192 slots each.",
+    ["fleet postgresql 5000", "fleet mariadb customers highest 5000", "fleet redis customers highest peers 5000"],
 )
 SECTIONS = (
     FLEET,
+    Section(
+        "Floods",
+        "The longest wait of a small customer's task or an urgent one, while 50,000 ordered tasks of a large customer "
+        "arrive or leave. Two workers have eight slots each, and a task takes about 0.1 s. A ratio is relative to the "
+        "wait beside an existing backlog.",
+        _each_store("floods", 50000, 50000),
+    ),
     COMPARISON,
     REALISTIC,
     Section(
@@ -118,8 +126,8 @@ SECTIONS = (
 SUMMARY = """\
 **Customers, orders and limits cost little throughput at a moderate load.** [A fleet](#many-customers) that serves a \
 thousand customers runs {fleet[PostgreSQL]} times as many tasks as with plain tasks on PostgreSQL, {fleet[MariaDB]} \
-times as many on MariaDB, and {fleet[Redis]} times as many on Redis. It runs ordered groups at \
-{groups[graphile-worker]} times the rate of graphile-worker, {groups[procrastinate]} times that of Procrastinate, and \
+times as many on MariaDB, and {fleet[Redis]} times as many on Redis. Its highest rate of ordered groups is \
+{groups[graphile-worker]} times that of graphile-worker, {groups[procrastinate]} times that of Procrastinate, and \
 {groups[groupmq]} times that of GroupMQ. An enqueue takes {group_enqueue[groupmq]} times as long as with GroupMQ. On a \
 SQL store, the highest rate of such a fleet is far below that of plain tasks.
 

@@ -2,9 +2,9 @@
 
 python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rounds N]
 
-The parts are customers, backlog, overload, idle, peers and share. MILLISECONDS is the measured time of each run. With
-``--against``, that git revision runs too. The ratio in a row that names a revision or a library is the working tree's
-figure divided by that row's.
+The parts are customers, highest, backlog, overload, idle, peers and share. MILLISECONDS is the measured time of each
+run. With ``--against``, that git revision runs too. The ratio in a row that names a revision or a library is the
+working tree's figure divided by that row's.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from bench.stores import STORES, new_url, read_words, redis_of, server_of
 
 FOLDER = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")
-PARTS = ("customers", "backlog", "overload", "idle", "peers")
+PARTS = ("customers", "highest", "backlog", "overload", "idle", "peers")
 EXTRA_PARTS = ("share",)
 """The parts that run only if they are named."""
 MEASURES: dict[str, tuple[str, Format]] = {
@@ -36,9 +36,11 @@ MEASURES: dict[str, tuple[str, Format]] = {
     "round_trips_per_task": ("round trips per task", "{:.1f}".format),
 }
 """The label and the format of each reported field of ``Figures``."""
-RATE_STEP, MAX_RATE_STEPS, KEPT_UP_SHARE = 1.3, 5, 0.9
+RATE_STEP, MAX_RATE_STEPS, KEPT_UP_SHARE = 1.5, 7, 0.9
 """The search for the highest throughput changes the offered rate by this factor, until the workers start or stop
 running this share of it."""
+AMPLE_FLEET = Fleet(workers=4, slots=192, producers=8, rate=600, warm_up_time=2.0)
+"""The fleet with which that search begins. Its slots suffice for about 2,800 tasks a second."""
 OVERLOAD_TIME = 10.0
 
 Runs = Sequence[Figures]
@@ -135,23 +137,36 @@ class Benchmark:
             fleet = Fleet(workers=workers, slots=4, producers=0, backlog=backlog, round_trip=0.005)
             self.compare(f"{workers} workers on a backlog at 5 ms", fleet, self.programs, ["throughput"])
 
-    def find_maximum(self) -> Figures:
+    def find_maximum(self, program: Program, shape: str) -> Figures:
         """Return the run with the highest throughput among several offered rates."""
-        fleet, runs, has_kept_up = Fleet(), list[Figures](), set[bool]()
+        fleet, runs, has_kept_up = AMPLE_FLEET._replace(shape=shape), list[Figures](), set[bool]()
         while len(has_kept_up) < 2 and len(runs) < MAX_RATE_STEPS:
-            runs.append(self.run(self.programs[0], fleet))
+            runs.append(self.run(program, fleet))
             keeps_up = runs[-1].throughput >= KEPT_UP_SHARE * fleet.rate
             has_kept_up.add(keeps_up)
             fleet = fleet._replace(rate=round(fleet.rate * RATE_STEP if keeps_up else fleet.rate / RATE_STEP))
         return max(runs, key=lambda run: run.throughput)
 
+    def compare_maxima(self, title: str, shape: str, programs: Sequence[Program]) -> None:
+        """Report each program's highest throughput. A ratio is the working tree's divided by that program's."""
+        rounds = [[self.find_maximum(program, shape) for program in programs] for _ in range(self.rounds)]
+        own_runs, *other_runs = zip(*rounds, strict=True)
+        self.report(f"{title}: highest {{}}", "throughput", own_runs)
+        for program, runs in zip(programs[1:], other_runs, strict=True):
+            self.report(f"{title}: highest {{}}, {program.name}", "throughput", runs, (own_runs, runs))
+
+    def measure_highest(self) -> None:
+        """Measure the highest throughput of plain tasks and of the tasks of customers."""
+        self.compare_maxima("plain tasks", "plain", self.programs)
+        self.compare_maxima("customers", "customers", self.programs)
+
     def measure_overload(self) -> None:
         """Measure the throughput while twice the maximum is offered, and directly afterwards."""
-        best_run = self.find_maximum()
+        best_run = self.find_maximum(self.programs[0], "customers")
         maximum = round(best_run.throughput)
-        overload = Fleet(rate=2 * maximum, warm_up_time=OVERLOAD_TIME)
+        overload = AMPLE_FLEET._replace(rate=2 * maximum, warm_up_time=OVERLOAD_TIME)
         recovery = overload._replace(warm_up_rate=overload.rate, rate=maximum // 2)
-        self.report("customers: highest {}", "throughput", [best_run])
+        self.report("before an overload: highest {}", "throughput", [best_run])
         all_runs = self.alternate([(self.programs[0], fleet) for fleet in (overload, recovery)])
         for title, runs in zip(("twice that rate offered", "half of it offered afterwards"), all_runs, strict=True):
             self.report(f"{title}: {{}}", "throughput", runs, (runs, [best_run] * self.rounds))
@@ -170,7 +185,8 @@ class Benchmark:
         """Compare ordered groups with those of the other libraries."""
         if peers := peer_programs(self.store):
             programs = [self.programs[0], *peers]
-            self.compare("ordered groups", Fleet(shape="groups"), programs, ["throughput", "enqueue_time"])
+            self.compare_maxima("ordered groups", "groups", programs)
+            self.compare("ordered groups", Fleet(shape="groups"), programs, ["enqueue_time"])
 
 
 def main() -> None:

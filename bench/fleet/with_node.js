@@ -29,7 +29,7 @@ function openGroupQueue() {
 const { startWorker, connectProducer } = {
   "graphile-worker": {
     startWorker: () => library.run({
-      ...graphileOptions(), concurrency: settings.slots, maxPoolSize: settings.slots + 1, pollInterval: 100,
+      ...graphileOptions(), concurrency: settings.slots, maxPoolSize: 10, pollInterval: 100,
       noHandleSignals: true, crontab: "#", taskList: { ship },
     }),
     async connectProducer() {

@@ -1,4 +1,4 @@
-"""The fleet on taskmq. It also runs on earlier revisions."""
+"""The fleet on taskmq. It also runs on earlier revisions, from 1.3 on."""
 
 # mypy: ignore-errors
 import signal
@@ -9,7 +9,7 @@ from workload import SETTINGS, backlog, produce, record, run_processes, task_dur
 
 from taskmq import App, Limit
 
-app = App(SETTINGS["url"])
+app = App(SETTINGS["url"], defaults="1.3")
 
 
 @app.task(name="ship")
