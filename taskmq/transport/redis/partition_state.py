@@ -82,8 +82,8 @@ class PartitionState:
             for booked_until, parking_booked_until in _detail_numbers(details, b"u"):
                 self.rate_usage = RateUsage(booked_until, parking_booked_until, windows)
         if self.is_configured:
-            texts = (declared or b",").split(b",")
-            self.declared_weight, self.declared_max_running = (int(text) if text else None for text in texts)
+            fields = (declared or b",").split(b",")
+            self.declared_weight, self.declared_max_running = (int(text) if text else None for text in fields)
             for terms in _detail_values(details, b"R"):
                 self.declared_rate = rate_in(terms) or NO_MAXIMUM
 

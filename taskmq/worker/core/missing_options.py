@@ -1,6 +1,6 @@
 """Compare claimed tasks with the options that their handlers declare, and that only a sender can apply.
 
-A delivery does not show its key, customer or retention. The fetch loop therefore only keeps some tasks of each
+A delivery does not show its key or retention. The fetch loop therefore only keeps some tasks of each
 handler, and the maintenance thread reads their records about once a second.
 """
 

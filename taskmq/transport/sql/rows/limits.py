@@ -96,7 +96,7 @@ class DueList(NamedTuple):
 
 
 def lists_to_serve(due_lists: list[DueList], *, is_paused: bool) -> list[DueList]:
-    """Return those of a queue's first due lists whose keys a claim must load."""
+    """Return a queue's due lists whose keys a claim must load."""
     return [min(due_lists)] if serves_one_key(len(due_lists), is_paused=is_paused) else due_lists
 
 

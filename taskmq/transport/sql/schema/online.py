@@ -15,7 +15,7 @@ from taskmq.transport.sql.schema.migrations import ALLOW_LOCK_WAITS, LIMIT_LOCK_
 PASSES, PAUSE = 2400, 0.05
 """How often a backfill returns to a page with locked rows, and the seconds between attempts to get a lock."""
 
-_LEFT_OPEN = "a long transaction is open (taskmq doctor names it); try again, completed steps are kept"
+_LOCK_ADVICE = "a long transaction is open (taskmq doctor names it); try again, completed steps are kept"
 _POSTGRESQL_DEADLOCK, _LOCK_NOT_AVAILABLE, _DUPLICATE_COLUMN = "40P01", "55P03", "42701"
 _MYSQL_DEADLOCK, _LOCK_WAIT_TIMEOUT, _RECORD_CHANGED = 1213, 1205, 1020
 _ALREADY_APPLIED = (1060, 1061, 1091, 1826, 3822)
@@ -57,7 +57,7 @@ class _CursorBackend:
 
 
 def _table_in_use() -> TransportUnavailable:
-    return TransportUnavailable(f"a table was in use for {TRIES * 2 * LOCK:.0f} s: {_LEFT_OPEN}")
+    return TransportUnavailable(f"a table was in use for {TRIES * 2 * LOCK:.0f} s: {_LOCK_ADVICE}")
 
 
 class PostgresqlBackend(_CursorBackend):
@@ -107,7 +107,7 @@ class PostgresqlBackend(_CursorBackend):
             ):
                 return
             time.sleep(PAUSE)
-        raise TransportUnavailable(f"rows of {fill.table} were locked for {PASSES * PAUSE:.0f} s: {_LEFT_OPEN}")
+        raise TransportUnavailable(f"rows of {fill.table} were locked for {PASSES * PAUSE:.0f} s: {_LOCK_ADVICE}")
 
     def alone(self, statements: Sequence[str]) -> None:
         """Run statements outside a transaction, without a lock timeout, and start again after a deadlock.
