@@ -90,6 +90,25 @@ def test_other_waits_do_not_hide_a_failing_handler(app):
     assert "handler sync" in finding
 
 
+def test_rate_does_not_hide_a_failing_handler(app):
+    def report(minutes_ago, succeeded, failed):
+        attempts = {"sync": handler_stats.Attempts(succeeded, failed), "without-tasks": handler_stats.Attempts(0, 50)}
+        handler_stats.add(app.store, handler_stats.HOUR, attempts, app.store.now() - minutes_ago * handler_stats.MINUTE)
+
+    app.queue("default").configure(partition_rate="20/h")
+    run(app, "sync", 20, RetryOutcome(0, "KeyError: 1"))
+    report(9, 500, 30)
+    report(5, 0, 19)
+    assert findings(app) == []
+    report(1, 0, 1)
+    assert len(findings(app)) == 1
+    with opened(app) as visitor:
+        for path in ("/", "/failures"):
+            assert "sync keeps failing: its last 20 attempts failed" in text(visitor.get(path))
+    report(0, 1, 1)
+    assert findings(app) == []
+
+
 def test_task_list_shows_the_error_of_a_retrying_task(app, capsys, monkeypatch):
     run(app, "sync", 1, RetryOutcome(HOUR, "KeyError: \x1b[2J"))
     echo_tasks(app.tasks(), as_json=True)
