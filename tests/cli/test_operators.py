@@ -53,6 +53,13 @@ def test_queue_settings_change_and_stay(shell: Shell) -> None:
     assert shell("queue", "configure", "q", "--order", "sideways").exit_code == 2
 
 
+def test_none_removes_the_rates_of_a_queue(shell: Shell) -> None:
+    shell.app.queue("q").configure(rate="9/s", partition_rate="5/h")
+    assert shell("queue", "configure", "q", "--rate", "none", "--partition-rate", "none").exit_code == 0
+    config = shell.app.queue("q").stats().config
+    assert (config.rate, config.partition_rate) == (None, None)
+
+
 def test_unknown_queue_warning_suggests_closest_name(shell: Shell) -> None:
     """A queue may be paused ahead of its first task; but the name may be mistyped, so the nearest one is named."""
     shell.app.ref("h", queue="mail").enqueue()
