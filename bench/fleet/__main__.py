@@ -19,11 +19,11 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.common import Format, Median, duration, rate, report
 from bench.fleet.runs import Figures, Fleet, Program, run_fleet
-from bench.instructions import checkout_of
+from bench.instructions.plain import checkout_of
 from bench.peers import HOME, PEERS
-from bench.stores import STORES, new_url, read_words, redis_of, server_of
+from bench.support.common import Format, Median, duration, rate, report
+from bench.support.stores import STORES, new_url, read_words, redis_of, server_of
 
 FOLDER = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")

@@ -14,10 +14,10 @@ import os
 import signal
 import time
 
-from bench.common import Median, duration, report, seconds
 from bench.floods.routes import ROUTES, Shop
 from bench.floods.runs import run_flood
-from bench.stores import STORES, new_url, read_words, server_of
+from bench.support.common import Median, duration, report, seconds
+from bench.support.stores import STORES, new_url, read_words, server_of
 
 MAX_STEPS = 20_000
 BUFFER_POOL_BYTES = 512 * 2**20

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from bench.common import claim, seconds
+from bench.support.common import claim, seconds
 from taskmq import App
 from taskmq.message import Message
 from taskmq.outcome import Dead

@@ -1,4 +1,4 @@
-"""DBOS, for PostgreSQL: workflows of ten empty steps, compared by ``bench.long_tasks``.
+"""DBOS, for PostgreSQL: workflows of ten empty steps, compared by ``bench.features.long_tasks``.
 
 ``python with_dbos.py WAY`` prints workflows per second, from the first enqueue or start to the last result. The ways
 are ``queued``, through a queue that is polled every 10 ms, and ``direct``, which calls workflows from threads.

@@ -1,4 +1,4 @@
-"""The workload of ``bench.realistic``, shared by each library's program.
+"""The workload of ``bench.comparison.realistic``, shared by each library's program.
 
 A handler waits 10 ms. Every twentieth task fails on its first attempt and is retried after 100 ms. Every second task
 has 2 KB of arguments and, where the library supports them, an idempotency key and one of 1,000 ordered partitions.

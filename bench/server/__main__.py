@@ -6,7 +6,7 @@ import sys
 
 from bench.server import claims, dispatch, latency, memory, submits, worker
 from bench.server.served import served
-from bench.stores import read_words
+from bench.support.stores import read_words
 
 if __name__ == "__main__":
     stores, seconds = read_words(sys.argv[1:], 2, ("sqlite", "postgresql"))

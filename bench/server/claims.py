@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import statistics
 
-from bench.common import BODY, CLAIMS, alternate, duration, fill, report, seconds
 from bench.server.served import Served
+from bench.support.common import BODY, CLAIMS, alternate, duration, fill, report, seconds
 from taskmq._utils.durations import Moment
 from taskmq._utils.ids import new_id
 from taskmq.message import Delivery, Message

@@ -8,9 +8,9 @@ from __future__ import annotations
 import asyncio
 import time
 
-from bench.common import BODY, alternate, fill, report, work_off
 from bench.server.served import Served
 from bench.server.sockets import workers
+from bench.support.common import BODY, alternate, fill, report, work_off
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
 

@@ -7,8 +7,8 @@ import threading
 import time
 from typing import Any
 
-from bench.common import Median, duration, report
 from bench.server.served import Served
+from bench.support.common import Median, duration, report
 from taskmq._utils.ids import new_id
 from taskmq.client import Client, Worker
 

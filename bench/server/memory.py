@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from bench.common import Median, memory, report
 from bench.server.served import Served
 from bench.server.sockets import workers
-from bench.workers import own_memory
+from bench.support.common import Median, memory, report
+from bench.support.worker_processes import own_memory
 
 CONNECTIONS = 100
 

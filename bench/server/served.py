@@ -14,7 +14,7 @@ from pathlib import Path
 
 from sqlalchemy import Connection
 
-from bench.stores import NAMES, new_url
+from bench.support.stores import NAMES, new_url
 from taskmq.client import Client
 from taskmq.server.database import tenants
 from taskmq.server.database.engine import Database

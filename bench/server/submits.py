@@ -13,8 +13,8 @@ from contextlib import closing
 from functools import partial
 from urllib.parse import urlsplit
 
-from bench.common import ARGUMENT, BODY, alternate, report, seconds
 from bench.server.served import SERVER, Served
+from bench.support.common import ARGUMENT, BODY, alternate, report, seconds
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.transport.base import Publish

@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 import time
 
-from bench.common import BODY, Median, fill, report
 from bench.server.served import Served
+from bench.support.common import BODY, Median, fill, report
 from taskmq._utils.ids import new_id
 from taskmq.client import Execution, Worker
 from taskmq.message import Message

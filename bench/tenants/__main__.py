@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from bench.server.served import served
-from bench.stores import read_words
+from bench.support.stores import read_words
 from bench.tenants import future, light, many, nodes
 
 if __name__ == "__main__":

@@ -14,8 +14,8 @@ import threading
 import time
 from types import TracebackType
 
-from bench.common import ARGUMENT
 from bench.server.served import Served
+from bench.support.common import ARGUMENT
 from taskmq._protocol.credentials import Credentials
 from taskmq._utils.ids import new_id
 from taskmq.client import Client, Execution, Worker

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from bench.common import BODY, alternate, duration, fill, report
 from bench.server.claims import FEW, ROUNDS, claims
 from bench.server.served import Served
+from bench.support.common import BODY, alternate, duration, fill, report
 from taskmq._utils.durations import Moment
 from taskmq._utils.ids import new_id
 from taskmq.message import Message

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import statistics
 
-from bench.common import Median, duration, report
 from bench.server.latency import waits
 from bench.server.served import Served
+from bench.support.common import Median, duration, report
 from bench.tenants.flood import Flood
 
 RATE, ROUNDS = 50.0, 5

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit
 
-from bench.common import Median, alternate, duration, memory, report, seconds
 from bench.server.served import QUEUE, Served
-from bench.workers import own_memory
+from bench.support.common import Median, alternate, duration, memory, report, seconds
+from bench.support.worker_processes import own_memory
 from taskmq._utils.ids import new_id
 
 FEW, TASKS, ROUNDS = 10, 100, 3

@@ -8,11 +8,11 @@ from contextlib import ExitStack, closing
 
 from sqlalchemy import Connection, text
 
-from bench.common import BODY, Median, alternate, duration, fill, rate, report
 from bench.server.served import QUEUE, Served
 from bench.server.sockets import Worker, workers
+from bench.support.common import BODY, Median, alternate, duration, fill, rate, report
+from bench.support.worker_processes import processor
 from bench.tenants.flood import Flood
-from bench.workers import processor
 from taskmq._utils.ids import new_id
 from taskmq.message import Message
 from taskmq.server.database.engine import Database

@@ -8,11 +8,11 @@ from xml.etree import ElementTree
 
 import pytest
 
+from bench.comparison.realistic import VARIANTS
 from bench.fleet.__main__ import PARTS
-from bench.page import PAGE, SUMMARIZED, Cell, chart_text, ratios, run, section_text, summary, with_section
-from bench.realistic import VARIANTS
-from bench.sections import OTHER_BENCHMARKS, SECTIONS, Section
-from bench.stores import NAMES
+from bench.report.page import PAGE, SUMMARIZED, Cell, chart_text, ratios, run, section_text, summary, with_section
+from bench.report.sections import OTHER_BENCHMARKS, SECTIONS, Section
+from bench.support.stores import NAMES
 from tests.docs.pages import PAGES
 
 COMPARISON = [

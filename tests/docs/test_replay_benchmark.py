@@ -1,4 +1,4 @@
-"""``python -m bench.replay`` reads a user's log, and replays it exactly."""
+"""``python -m bench.customers.replay`` reads a user's log, and replays it exactly."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.replay import Entry, read_log, replay
+from bench.customers.replay import Entry, read_log, replay
 
 HEADER = "arrival,customer,duration\n"
 

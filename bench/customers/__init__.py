@@ -1,0 +1,1 @@
+"""Do customers affect each other? ``floods`` and ``fleet`` measure that under load."""

@@ -1,0 +1,1 @@
+"""What does a feature cost, relative to plain tasks?"""

@@ -1,0 +1,5 @@
+"""Count the instructions of a plain task; see ``plain.py``."""
+
+from bench.instructions.plain import main
+
+main()

@@ -1,0 +1,1 @@
+"""Run the benchmarks, and write their page of the manual."""

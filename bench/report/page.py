@@ -1,0 +1,287 @@
+"""Run the benchmarks of ``bench/report/sections.py``, and write ``docs/reference/benchmarks.md`` and its chart.
+
+A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
+Omissions and failed commands are listed below the table. A run takes 25 to 60 minutes on two cores.
+
+    python -m bench.report.page [--try] [--section TITLE]
+
+``--try`` uses very few tasks, to check that every script works, and prints the page instead of writing it.
+``--section`` measures only one section, and replaces it on the page.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import platform
+import re
+import shutil
+import sqlite3
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from bench.comparison.others import WAYS
+from bench.report.chart import bar_chart
+from bench.report.sections import (
+    COMPARISON,
+    FLEET,
+    LIMITS,
+    METHOD,
+    OTHER_BENCHMARKS,
+    REALISTIC,
+    SECTIONS,
+    SEPARATE_MEASUREMENTS,
+    SUMMARY,
+    Section,
+)
+from tests.support.servers import binary
+from tests.support.sql_servers import programs
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE, CHART = ROOT / "docs/reference/benchmarks.md", ROOT / "docs/images/benchmarks.svg"
+COMMAND_TIMEOUT = 900
+TRIAL_SIZE = 1000
+NEXT_HEADING = "\n## "
+SUMMARY_COLUMNS = {
+    "idle": WAYS["work"],
+    "single": WAYS["single"],
+    "flushed": "single enqueue, flushed to disk",
+    "throughput": "throughput",
+    "latency": "median start latency",
+    "cpu": "worker CPU per task",
+}
+"""The column of the comparisons that fills each placeholder of ``SUMMARY``."""
+GROUP_ROWS = {"ordered groups: highest throughput": "groups", "ordered groups: enqueue": "group_enqueue"}
+"""The placeholder that each of the fleet's comparisons fills."""
+SUMMARIZED = (FLEET, COMPARISON, REALISTIC)
+
+
+class Cell(NamedTuple):
+    """A figure with its range."""
+
+    row: str
+    column: str
+    text: str
+
+    @property
+    def value(self) -> float:
+        """The rate or the duration in this cell, in tasks per second or in seconds."""
+        number, unit = re.findall(r"([\d,.]+) ?(/s|µs|ms|s)", self.text)[0]
+        return float(number.replace(",", "")) * {"µs": 1e-6, "ms": 1e-3}.get(unit, 1)
+
+    @property
+    def library(self) -> str:
+        """The library in a comparison's row, which is named ``library, store``."""
+        return self.row.rpartition(", ")[0]
+
+    @property
+    def store(self) -> str:
+        """The store in a comparison's row."""
+        return self.row.rpartition(", ")[2]
+
+    @property
+    def ratio(self) -> float | None:
+        """The ratio that follows the figure, if there is one."""
+        match = re.search(r", ([\d.]+) ×", self.text)
+        return float(match[1]) if match else None
+
+
+Output = Sequence[Cell | str]
+"""The cells of a table, and the sentences about omissions."""
+
+# ── running ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def parse(line: str) -> Iterator[Cell | str]:
+    """Yield the cell or the omission in a line of a script's output, if it has one."""
+    if line.startswith("| "):
+        row, column, figure, spread = (word.strip() for word in line.strip().strip("|").split("|"))
+        yield Cell(row, column, f"{figure} ({spread})" if spread else figure)
+    elif line.startswith("! "):
+        yield line[2:].strip()
+
+
+def run(command: str) -> Iterator[Cell | str]:
+    """Run a script, show its output, and yield its cells and omissions."""
+    script, *arguments = command.split()
+    print(f"== {time.strftime('%H:%M:%S')} python -m bench.{command}", flush=True)
+    program = ["timeout", str(COMMAND_TIMEOUT), sys.executable, "-m", f"bench.{script}", *arguments]
+    with tempfile.TemporaryFile("w+") as errors:
+        with subprocess.Popen(program, cwd=ROOT, stdout=subprocess.PIPE, stderr=errors, text=True) as process:
+            assert process.stdout is not None
+            for line in process.stdout:
+                print(line, end="", flush=True)
+                yield from parse(line)
+        if process.returncode:
+            errors.seek(0)
+            error = errors.read().strip()
+            print(error, flush=True)
+            reason = f"timed out after {COMMAND_TIMEOUT} s" if process.returncode == 124 else error.rpartition("\n")[2]
+            yield f"`python -m bench.{command}` failed: {reason}"
+
+
+def machine() -> str:
+    """Describe the processor."""
+    model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return f"{os.cpu_count()} cores ({model[1] if model else platform.machine()})"
+
+
+def versions() -> str:
+    """List the versions of Python and of the installed servers."""
+    postgres = programs()
+    servers = {
+        "Redis": binary(),
+        "PostgreSQL": postgres and postgres / "postgres",
+        "MariaDB": shutil.which("mariadbd") or shutil.which("mariadbd", path="/usr/sbin"),
+    }
+    version_texts = [f"Python {platform.python_version()}", f"SQLite {sqlite3.sqlite_version}"]
+    for name, program in servers.items():
+        if program:
+            printed = subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout
+            version_texts.append(f"{name} {re.findall(r'[0-9]+[.][0-9.]*[0-9]', printed)[0]}")
+    return ", ".join(version_texts)
+
+
+# ── writing ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _cells(output: Output, column: str | None = None) -> list[Cell]:
+    return [cell for cell in output if isinstance(cell, Cell) and column in (None, cell.column)]
+
+
+def _table(rows: Sequence[Sequence[str]]) -> str:
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [rows[0], ["---"] * len(rows[0]), *rows[1:]])
+
+
+def section_text(section: Section, output: Output) -> str:
+    """Return a section with its table, whose corner names the scripts that measured it."""
+    cells = {(cell.row, cell.column): cell.text for cell in _cells(output)}
+    rows, columns = (list(dict.fromkeys(key[side] for key in cells)) for side in (0, 1))
+    scripts = dict.fromkeys(command.split()[0] for command in section.commands)
+    table = [[", ".join(f"`python -m bench.{script}`" for script in scripts), *columns]]
+    table += [[row, *(cells.get((row, column), "") for column in columns)] for row in rows]
+    omissions = "\n".join(f"* {text}" for text in dict.fromkeys(text for text in output if isinstance(text, str)))
+    return "\n\n".join(filter(None, [f"## {section.title}", section.introduction, _table(table), omissions]))
+
+
+def ratios(comparison: Output, realistic: Output) -> dict[str, dict[str, float]]:
+    """Return taskmq's figures divided by those of each ``library, store``, for each column of the comparisons."""
+    own_values = {(cell.store, cell.column): cell.value for cell in _cells(realistic) if cell.library == "taskmq"}
+    cell_ratios = {cell: cell.ratio for cell in _cells(comparison) if cell.ratio is not None}
+    for cell in _cells(realistic):
+        if cell.library != "taskmq" and (cell.store, cell.column) in own_values:
+            cell_ratios[cell] = own_values[cell.store, cell.column] / cell.value
+    columns: dict[str, dict[str, float]] = defaultdict(dict)
+    for cell, ratio in cell_ratios.items():
+        library = re.sub(r" [\d.]+", "", cell.library)
+        columns[cell.column][f"{library}, {cell.store}"] = ratio
+    return columns
+
+
+def _format_ratio(ratio: float) -> str:
+    """Format a ratio with two significant digits."""
+    text = f"{ratio:#.2g}"
+    return text if float(text) < 10 else f"{float(text):.0f}"
+
+
+def _fleet_ratios(fleet: Output) -> Iterator[tuple[str, str, float]]:
+    """Yield the placeholder, the store or library, and the ratio of each cell of the fleet that ``SUMMARY`` names."""
+    for cell in _cells(fleet):
+        if cell.ratio is None:
+            continue
+        measure, _, library = cell.row.rpartition(", ")
+        if cell.row == "customers, relative to plain tasks: throughput":
+            yield "fleet", cell.column, cell.ratio
+        elif measure in GROUP_ROWS:
+            yield GROUP_ROWS[measure], library, cell.ratio
+
+
+def summary(fleet: Output, comparison: Output, realistic: Output) -> str:
+    """Return the introduction with this run's ratios. A question mark stands for one that was not measured."""
+    columns = ratios(comparison, realistic)
+    placeholders: dict[str, dict[str, str]] = {
+        name: defaultdict(lambda: "?") for name in (*SUMMARY_COLUMNS, *GROUP_ROWS.values(), "fleet")
+    }
+    for name, subject, ratio in _fleet_ratios(fleet):
+        placeholders[name][subject] = _format_ratio(ratio)
+    for name, column in SUMMARY_COLUMNS.items():
+        placeholders[name].update({row: _format_ratio(ratio) for row, ratio in columns[column].items()})
+    return SUMMARY.format(**placeholders)
+
+
+def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
+    """Return the page, given the output of each section by its title."""
+    other_rows = [[f"`python -m bench.{script}`", subject] for script, subject in OTHER_BENCHMARKS.items()]
+    parts = [
+        "# Benchmarks",
+        summary(*(outputs[section.title] for section in SUMMARIZED)),
+        "## Method",
+        METHOD.format(minutes=minutes, machine=machine(), versions=versions()),
+        *(section_text(section, outputs[section.title]) for section in SECTIONS),
+        "## What limits the speed",
+        LIMITS,
+        "## Separate measurements",
+        SEPARATE_MEASUREMENTS,
+        "## Other benchmarks",
+        "These take several minutes each, and are not part of `make bench`.",
+        _table([["command", "measures"], *other_rows]),
+    ]
+    return "\n\n".join(parts) + "\n"
+
+
+def with_section(page: str, section: Section, output: Output) -> str:
+    """Return the page with a new table for one of its sections."""
+    before, heading, rest = page.partition(f"## {section.title}\n")
+    if not heading:
+        raise ValueError(f"the page has no section {section.title!r}; measure the whole page")
+    note = f"This table was measured separately, on {machine()}."
+    return f"{before}{section_text(section, [*output, note])}\n{rest[rest.index(NEXT_HEADING) :]}"
+
+
+def chart_text(comparison: Output) -> str:
+    """Return the chart of the comparison."""
+    titles = {WAYS["work"]: "One worker, tasks per second", WAYS["single"]: "Single enqueues per second"}
+    return bar_chart(
+        {title: {cell.row: cell.value for cell in _cells(comparison, column)} for column, title in titles.items()}
+    )
+
+
+def _with_trial_size(command: str) -> str:
+    *arguments, size = command.split()
+    return " ".join([*arguments, str(min(int(size), TRIAL_SIZE))])
+
+
+def main() -> None:
+    """Run every section, then write or print the page."""
+    parser = argparse.ArgumentParser(prog="make bench", description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--try", dest="trial", action="store_true", help="use very few tasks, and only print the page")
+    separate_sections = {section.title: section for section in SECTIONS if section not in SUMMARIZED}
+    parser.add_argument("--section", choices=separate_sections, metavar="TITLE", help="measure only this section")
+    arguments, began = parser.parse_args(), time.monotonic()
+    trial, only_section = arguments.trial, separate_sections.get(arguments.section)
+    outputs = {
+        section.title: [
+            item for command in section.commands for item in run(_with_trial_size(command) if trial else command)
+        ]
+        for section in ([only_section] if only_section else SECTIONS)
+    }
+    if only_section:
+        text = with_section(PAGE.read_text(), only_section, outputs[only_section.title])
+    else:
+        text = page_text(outputs, (time.monotonic() - began) / 60)
+    if trial:
+        print(text)
+    else:
+        PAGE.write_text(text)
+    if not trial and not only_section:
+        CHART.write_text(chart_text(outputs[COMPARISON.title]))
+
+
+if __name__ == "__main__":
+    main()

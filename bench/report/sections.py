@@ -1,0 +1,289 @@
+"""The text of ``docs/reference/benchmarks.md``, and the commands that fill its tables."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from bench.support.stores import STORES
+
+
+class Section(NamedTuple):
+    """A heading, its introduction, and the commands whose output forms its table."""
+
+    title: str
+    introduction: str
+    commands: Sequence[str]
+
+
+def _each_store(script: str, size: int, mariadb: int) -> list[str]:
+    """Return a command for each store. MariaDB is slower, so it has its own size."""
+    return [f"{script} {store} {mariadb if store == 'mariadb' else size}" for store in STORES]
+
+
+COMPARISON = Section(
+    "Comparison with other libraries",
+    "Handlers do nothing. A ratio says how many times as fast taskmq is. taskmq's worker has its default settings, and "
+    "the others have eight threads or a hundred coroutines. A library without a batch call enqueues in a loop. On "
+    "SQLite, only the last column flushes each commit to disk; in the others `synchronous` is NORMAL, and OFF for "
+    "huey. On RabbitMQ, both libraries use quorum queues and publisher confirms.\n\n"
+    "![Tasks per second of each library, for one worker and for single enqueues](../images/benchmarks.svg)",
+    [
+        "comparison.others redis 10000",
+        "comparison.others sqlite 5000",
+        "comparison.others postgresql 20000",
+        "comparison.others rabbitmq 20000",
+    ],
+)
+REALISTIC = Section(
+    "A realistic workload",
+    "Handlers wait 10 ms, and 5% of the tasks fail once. Half of the tasks have 2 KB of arguments, an idempotency key "
+    "and one of 1,000 ordered partitions. Celery and Dramatiq have neither keys nor partitions, and pgqueuer has no "
+    "partitions, so they do less work. Each library has one worker process with 64 slots, which caps the throughput at "
+    "about 6,000 tasks a second, and its default logging. Start latency is measured separately, at 200 tasks a second. "
+    "In the rows with the same work, taskmq also runs coroutines and has no partitions. In the rows at 1 and 5 ms, a "
+    "proxy adds that round-trip time.",
+    [
+        "comparison.realistic redis 6000",
+        "comparison.realistic postgresql postgresql-same 4000",
+        "comparison.realistic postgresql-1ms postgresql-5ms 3000",
+        "comparison.realistic sqlite 4000",
+    ],
+)
+FLEET = Section(
+    "Many customers",
+    "Sixteen producers enqueue 250 tasks a second singly, and sixteen workers with eight slots each run them. A round "
+    "trip takes 1 ms, and a handler waits 50 to 500 ms. Each of 1,000 customers has orders of three tasks and a limit. "
+    "The workers on a backlog have four slots each. With ordered groups, each customer has one endless order and no "
+    "limit. The ratio in a row that names a library is taskmq's figure divided by that library's. All processes share "
+    "the machine's cores, so the enqueues of an overload take CPU time from the workers. For the highest throughputs "
+    "and the overload, eight producers offer rising rates to four workers with 192 slots each.",
+    ["fleet postgresql 5000", "fleet mariadb customers highest 5000", "fleet redis customers highest peers 5000"],
+)
+SECTIONS = (
+    FLEET,
+    Section(
+        "Floods",
+        "The longest wait of a small customer's task or an urgent one, while 50,000 ordered tasks of a large customer "
+        "arrive or leave. Two workers have eight slots each, and a task takes about 0.1 s. A ratio is relative to the "
+        "wait beside an existing backlog.",
+        _each_store("floods", 50000, 50000),
+    ),
+    COMPARISON,
+    REALISTIC,
+    Section(
+        "Production conditions",
+        "A proxy adds the round-trip time. `commit_delay` imitates a disk that needs 20 ms for a flush. The open "
+        "transaction is read-only, like a backup, and tasks are claimed eight at a time meanwhile. taskmq adapts to "
+        "it after 30 seconds.",
+        ["throughput.production 20000"],
+    ),
+    Section(
+        "The ceiling of one queue",
+        "Six claimers settle and claim tasks of one queue on PostgreSQL without a pause, so that its lock is always "
+        "held. A proxy adds the round-trip time. A slower disk lowers these rates, because the lock is held until the "
+        "commit is flushed.",
+        ["throughput.queue_lock 20000"],
+    ),
+    Section("Enqueueing", "One process enqueues the tasks.", _each_store("throughput.publish", 1000, 300)),
+    Section(
+        "Workers",
+        "Handlers do nothing, so these rates are the limits of taskmq and the store.",
+        _each_store("throughput.worker", 20_000, 4_000),
+    ),
+    Section(
+        "Start latency",
+        "The time from calling `enqueue()` to the handler's first line in another process. The flood keeps eight "
+        "threads busy with short tasks.",
+        [*_each_store("throughput.start", 100, 100), "throughput.start rabbitmq 100"],
+    ),
+    Section(
+        "Ordered partitions",
+        "A task in an ordered partition starts only after the previous task's outcome is stored. A "
+        "[batch handler](../guides/batches.md) takes up to 100 consecutive tasks per call.",
+        [*_each_store("throughput.ordered", 10_000, 3_000), *_each_store("throughput.batches", 5_000, 2_000)],
+    ),
+    Section(
+        "Large backlogs",
+        "A cycle enqueues, claims and settles ten tasks. The full store has a million tasks (MariaDB: 100,000), which "
+        "are ready, in separate partitions or delayed. The nearly empty store has a thousand.",
+        _each_store("scaling.large_queue", 1_000_000, 100_000),
+    ),
+    Section(
+        "Cost per task",
+        "[Capacity planning](../operation/capacity.md) uses these figures. SQLite runs in the calling process, "
+        "whose CPU time includes it.",
+        _each_store("throughput.costs", 30_000, 10_000),
+    ),
+    Section(
+        "Redis Cluster",
+        "Three masters with twelve queues, relative to one server. All of them share this machine's cores, so the "
+        "table shows the client's overhead, not the capacity of a cluster.",
+        ["throughput.cluster 3000"],
+    ),
+    Section(
+        "The server",
+        "Tasks go over HTTP and WebSocket. The bare app is a Starlette app that runs one INSERT per request.",
+        ["server sqlite 2", "server postgresql 2"],
+    ),
+)
+
+SUMMARY = """\
+**Customers, orders and limits cost little throughput at a moderate load.** [A fleet](#many-customers) that serves a \
+thousand customers runs {fleet[PostgreSQL]} times as many tasks as with plain tasks on PostgreSQL, {fleet[MariaDB]} \
+times as many on MariaDB, and {fleet[Redis]} times as many on Redis. Its highest rate of ordered groups is \
+{groups[graphile-worker]} times that of graphile-worker, {groups[procrastinate]} times that of Procrastinate, and \
+{groups[groupmq]} times that of GroupMQ. An enqueue takes {group_enqueue[groupmq]} times as long as with GroupMQ. On a \
+SQL store, the highest rate of such a fleet is far below that of plain tasks.
+
+**With short tasks, a worker of taskmq is faster than those of the other libraries.** If the handlers do nothing, it \
+runs {idle[celery, Redis]} times as many tasks as Celery on Redis, and {idle[dramatiq, Redis]} times as many as \
+Dramatiq. The closest library is BullMQ on Redis, huey on SQLite and pgqueuer on PostgreSQL. taskmq is \
+{idle[bullmq, Redis]}, {idle[huey, SQLite]} and {idle[pgqueuer, PostgreSQL]} times as fast as these.
+
+**The difference shrinks when handlers do real work.** With [a realistic workload](#a-realistic-workload) on Redis, \
+taskmq runs {throughput[celery, Redis]} times as many tasks as Celery, and {throughput[dramatiq, Redis]} times as \
+many as Dramatiq. On PostgreSQL, it runs {throughput[pgqueuer, PostgreSQL]} times as many as pgqueuer on one machine, \
+and {throughput[pgqueuer, PostgreSQL at 5 ms]} times as many if a round trip takes 5 ms.
+
+**Some libraries are better at single tasks.** On PostgreSQL, a task takes {latency[pgqueuer, PostgreSQL]} times as \
+long to start as with pgqueuer, and the worker needs {cpu[pgqueuer, PostgreSQL]} times the CPU time. Single enqueues \
+run at {single[pgqueuer, PostgreSQL]} times pgqueuer's rate. They run at {single[huey, Redis]} times huey's rate on \
+Redis, and on SQLite at {single[huey, SQLite]} times its rate, or {flushed[huey, SQLite]} times if both flush each \
+commit to disk. With such flushes, they run at {flushed[taskmq-py, SQLite]} times the rate of taskmq-py.
+
+To estimate what your own store sustains, see [Capacity planning](../operation/capacity.md)."""
+"""The page's introduction. Each placeholder is taskmq's figure divided by that of a library, or of plain tasks."""
+
+METHOD = """\
+`make bench` wrote this page in one run of {minutes:.0f} minutes. The machine had {machine}, which producers, workers \
+and stores shared. It ran {versions}. Tasks have 100 bytes of arguments unless a section says otherwise. SQLite \
+flushes each commit to disk. PostgreSQL and MariaDB have their durable settings, but their data directories are in \
+memory. Redis has no persistence. Expect lower rates for single calls across a network and on slower disks.
+
+A figure is the median of several rounds, with the lowest and the highest round in brackets. For latencies of single \
+calls, the brackets hold the 1st and the 99th percentile. A figure such as *0.97 ×* is a ratio, and the brackets then \
+hold its range. The two sides of a ratio take turns, so ratios are more reliable than rates. A ratio is the median of \
+the rounds' ratios, and can differ from the quotient of the two rates. The command in the first cell of a table \
+measures that table again; it also accepts store names and a size."""
+
+LIMITS = """\
+* An urgent task waits for a free worker slot, because taskmq does not interrupt running tasks.
+* `max_running`: claims from such a queue take its lock one at a time.
+* Each queue with a rate or a limit adds to the cost of a claim. So does each queue in a claim that names handlers.
+* SQLite: a single `enqueue()` waits for the disk. One process writes at a time, so more workers add little.
+* PostgreSQL and MariaDB: a claim from thousands of queues reads their rows, and the rows of all queues that were
+  created between them. It inspects every queue while dozens of them hold tasks that are more urgent than the claimed
+  ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
+* PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
+* PostgreSQL: a partition that always has a backlog, and a limit key with a rate or with waiting tasks, get slower
+  while [a transaction stays open](../operation/capacity.md#open-transactions).
+* MariaDB plans every statement again and has no notifications, so an idle worker polls every 40 ms.
+* Redis: when hundreds of thousands of tasks become due together, single scripts block the server for up to 10 ms.
+* Redis with `?lua=off`: concurrent claims from one queue conflict, so several processes are no faster than one.
+* Redis Cluster: a claim runs one script for each queue that it takes tasks from. Give each worker few queues.
+* The server: an application has one claim in the database at a time, and a node accepts 128 worker connections by
+  default. Claim in batches."""
+
+OTHER_BENCHMARKS = {
+    "scaling.limit_keys": "a claim among 10,000 limit keys, relative to one among 20",
+    "scaling.large_store": "every store operation among 10,000 queues and two million tasks",
+    "features.workflows": "workflow steps, relative to plain tasks",
+    "customers.documents": (
+        "the use of a budget, a small customer's wait and the calls after a 429, in `examples/documents`"
+    ),
+    "features.schedules": "thousands of schedules that are due at the same time",
+    "features.long_tasks": "checkpoints, messages and sleeping tasks; with `dbos`, a comparison with DBOS",
+    "instructions.feature_costs": (
+        "the instructions of a step and of an encrypted task; with `--against`, relative to a commit"
+    ),
+    "features.children": "children relative to a workflow, and the delay of events",
+    "comparison.celery_bridge": "a Celery project on taskmq, relative to Celery's own worker",
+    "scaling.dashboard": "each dashboard page among two million tasks",
+    "customers.idle_customers": (
+        "a claim, `doctor` and a scrape with 10,000 configured idle customers, relative to none"
+    ),
+    "customers.replay": "the waits of light and heavy customers in a log of tasks, under each rule of fairness",
+    "customers.customer_backlogs": (
+        "a customer's page and a scrape of the metrics, with a million tasks and with 20,000"
+    ),
+    "scaling.retrying_tasks": "the overview, `doctor` and a scrape, with a million retrying tasks and with 20,000",
+    "scaling.search": "searches among a million finished tasks",
+    "tenants": "a light application on a server that another one floods",
+    "throughput.soak": "memory, store size and claim latency over millions of tasks",
+}
+
+SEPARATE_MEASUREMENTS = """\
+`make bench` does not repeat these measurements. They come from two AMD EPYC cores that other programs shared, so \
+compare the figures only within a table.
+
+### Waits of light and heavy customers
+
+`python -m bench.customers.replay` runs a generated day of 11,805 tasks on four slots, in simulated time. Of \
+200 customers, 12
+heavy ones bring half of the work. To replay your own log, pass a CSV file with the columns `arrival`, `customer` and
+`duration`, and your number of `--slots`.
+
+| wait | light: mean | light: 99th percentile | heavy: mean |
+| --- | --- | --- | --- |
+| no partitions | 174 s | 1,268 s | 361 s |
+| turns | 99 s | 1,372 s | 504 s |
+| `share="time"` | 29 s | 275 s | 352 s |
+
+### Celery projects
+
+One app runs on both workers in turn, with the same Redis. The first four rows are medians of three rounds with two \
+children (`--tasks 3000`). The others are one round with four children, of a project that loads 200 MB \
+(`--children --rounds 1`).
+
+| `python -m bench.comparison.celery_bridge` | Celery's prefork worker | taskmq |
+| --- | --- | --- |
+| tasks that do nothing | 1,052/s | 1,683/s |
+| the same with `--acks-late` | 1,219/s | 8,061/s |
+| one `delay()` | 530 µs | 520 µs |
+| worker's memory before and after 100,000 tasks delayed by a day |  | 141.9 and 142.1 MiB |
+| memory of all processes (PSS) | 407 MiB | 306 MiB |
+| CPU time to start | 5.6 s | 3.5 s |
+| CPU time per task, with `worker_max_tasks_per_child = 1` | 286 ms | 53 ms |
+
+In one run of 338 of Celery 5.7.0's integration tests, 297 passed, 5 were skipped or expected to fail, and 36 failed. \
+Of these, 19 also fail with Celery's worker in its own process, 10 use protocol 1, 6 use rejected remote commands, \
+and one test of a chord's error link passed when it was repeated.
+
+### Long runs
+
+One worker runs tasks with a retention of ten seconds. A sample follows each tenth of the tasks, and the ranges cover \
+the samples from the third on.
+
+| `python -m bench.throughput.soak` | tasks | worker's memory | size of the store | size of its indexes | a \
+claim of ten |
+| --- | --- | --- | --- | --- | --- |
+| Redis | 10 million in 21 minutes | 42.4 to 43.4 MiB | 34 to 54 MiB |  | 0.5 to 15 ms |
+| PostgreSQL | 1 million in 17 minutes | 35.2 to 35.3 MiB | 87 to 119 MiB | 41 to 44 MiB | 5 to 24 ms |
+
+### Searches
+
+The store has a million finished tasks, a tenth of them with tags. No command blocks Redis for more than 2 ms.
+
+| `python -m bench.scaling.search` | SQLite | Redis | PostgreSQL |
+| --- | --- | --- | --- |
+| a complete search by tag | 26 ms | 1 ms | 330 ms |
+| tasks that a text search covers | 310,000/s | 70,000/s | 540,000/s |
+
+### Free-threaded Python
+
+A CPU-bound handler runs on Redis with free-threaded Python 3.14.7. The ranges cover three runs.
+
+| `python -m bench.throughput.free_threading URL` | GIL | one thread | two threads | time blocked, two threads |
+| --- | --- | --- | --- | --- |
+| the extra `redis-pure` | off | 31 to 42/s | 45 to 62/s | 0% |
+| the extra `redis` | on | 33 to 44/s | 30 to 42/s | 24 to 25% |
+
+### Overheads and stalls
+
+| command | subject | result |
+| --- | --- | --- |
+| `python -m bench.instructions.metrics` | a worker's counters, relative to a task that does nothing | at most 1% |
+| `python -m bench.server.event_loop` | the longest stall of a server's event loop during the largest requests | 45 ms |
+| `python -m tests.transport.sql.online_migration` | a worker's longest transaction while `migrate up` updates a \
+million waiting tasks | 0.9 s |"""

@@ -1,0 +1,1 @@
+"""Does a call cost more in a large store?"""

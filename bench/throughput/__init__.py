@@ -1,0 +1,1 @@
+"""How many tasks does a store carry, and at what cost?"""
