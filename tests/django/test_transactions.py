@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from taskmq import IdempotencyConflict, InvalidArgument, QueueFull, ScheduleNotFound, TaskState, ended
+from taskmq import ConfigError, IdempotencyConflict, InvalidArgument, QueueFull, ScheduleNotFound, TaskState, ended
 from taskmq.outcome import Dead, Defer
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Settle, Settlement
@@ -396,3 +396,24 @@ def test_purge_starts_no_step_in_another_queue(shop):
     with shop.atomic():
         shop.app.queue("q").purge()
     assert [step.state for step in workflow.steps()] == ["CANCELLED", "CANCELLED"]
+
+
+def test_erasing_a_customer_is_rejected_inside_a_transaction(shop):
+    handle = shop.send.using(partition="acme").enqueue()
+    with shop.atomic(), pytest.raises(ConfigError, match="on_commit"):
+        shop.app.customer("acme").erase()
+    assert handle.state() == "QUEUED"
+    assert shop.app.customer("acme").erase() == (1, [], [], [])
+
+
+@pytest.mark.parametrize("shop", [postgresql], indirect=True)
+def test_cancelling_a_workflow_takes_each_lock_once(shop, monkeypatch):
+    lock_names = []
+    monkeypatch.setattr(
+        "taskmq.transport.sql.postgresql.session._insert_lock", lambda name: lock_names.append(name) or 1
+    )
+    workflow = shop.app.start([shop.send.step(number) for number in range(300)])
+    with shop.atomic():
+        workflow.cancel()
+    _root_lock, *step_locks = lock_names
+    assert len(step_locks) == len(set(step_locks)) > 0

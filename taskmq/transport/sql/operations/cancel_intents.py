@@ -47,6 +47,10 @@ class SqlCancelIntents:
         """Add an intent in the caller's transaction for each task that is still waiting, and return their ids."""
 
         def add(session: Session) -> set[str]:
+            assert session.caller is not None
+            session.caller.may_need_rollback = lambda: False
+            for lock_name in sorted({_lock_name(task.id) for task in tasks}):
+                session.announce_insert(lock_name)
             pages = pages_of(sorted(tasks, key=lambda task: task.id), PAGE_SIZE)  # sorted to avoid deadlocks
             return {task_id for page in pages for task_id in _add_intents(session, page, action)}
 
@@ -59,9 +63,6 @@ class SqlCancelIntents:
 
 def _add_intents(session: Session, tasks: Sequence[TaskInfo], action: Action) -> set[str]:
     assert session.caller is not None
-    session.caller.may_need_rollback = lambda: False
-    for lock_name in sorted({_lock_name(task.id) for task in tasks}):
-        session.announce_insert(lock_name)
     added_tasks = []
     for replays in sorted({task.replays for task in tasks}):
         group = {task.id: task for task in tasks if task.replays == replays}
