@@ -13,7 +13,7 @@ from contextlib import closing
 
 import pytest
 
-from taskmq._long_tasks import concurrency, replay
+from taskmq._long_tasks import replay, supervisor
 from tests.long_tasks.harness import Execution, Harness
 from tests.long_tasks.programs import (
     Program,
@@ -112,7 +112,7 @@ def test_step_that_finishes_after_its_task_group_has_failed_follows_the_rule(is_
         (replay.Replay, "_make_final", lambda *_: None),
         (replay.Replay, "cancel", lambda *_: None),
         (replay.Order, "is_due", lambda *_: True),
-        (concurrency, "is_busy", lambda *_: False),
+        (supervisor, "is_busy", lambda *_: False),
     ],
     ids=["no failure is final", "cancellations are forgotten", "any order", "a plain await counts as waiting"],
 )

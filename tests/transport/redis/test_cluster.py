@@ -561,11 +561,11 @@ def test_a_dead_master_stops_only_its_own_queues(
     maimed: tuple[str, RedisCluster], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What the others store is acknowledged or told, and their tasks can be claimed."""
-    monkeypatch.setattr("taskmq.transport.redis.client.cluster.RETRY_TIMEOUT", 0.3)
     url, cluster = maimed
     store = open_store(url)
     for queue in QUEUES:
         publish(store, queue)
+    monkeypatch.setattr("taskmq.transport.redis.client.cluster.RETRY_TIMEOUT", 0.3)
     index = cluster.node_of(key_slot(b"taskmq:queues"))
     broken = next(node for node in cluster.nodes if node is not index)
     (well, *_), (ill, *_) = _on(cluster, index.port), _on(cluster, broken.port)
