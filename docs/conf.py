@@ -35,11 +35,13 @@ autodoc_default_options = {"exclude-members": ",".join(_INTERNAL_MEMBERS)}
 
 
 ENTRY = re.compile(r"(``\w+``(?:(?:, | and )``\w+``)*)\s+(.*)")
+WARNING_BOX = re.compile(r"^> \[!WARNING\]\n((?:>.*\n)+)", re.MULTILINE)
 
 
 def setup(app: Sphinx) -> None:
     """Register the steps that generate pages and format docstrings."""
     app.connect("source-read", fill_in)
+    app.connect("source-read", convert_warnings)
     app.connect("autodoc-process-docstring", make_lists)
 
 
@@ -50,6 +52,16 @@ def fill_in(app: Sphinx, page: str, source: list[str]) -> None:
     if page == "development/store":
         for name, table in tables().items():
             source[0] = source[0].replace(f"<!-- {name} -->", table)
+
+
+def convert_warnings(app: Sphinx, page: str, source: list[str]) -> None:
+    """Convert the warning boxes that repository browsers render to Sphinx's directive."""
+
+    def build_directive(box: re.Match[str]) -> str:
+        body = re.sub(r"^> ?", "", box[1], flags=re.MULTILINE)
+        return f"````{{warning}}\n{body}````\n"
+
+    source[0] = WARNING_BOX.sub(build_directive, source[0])
 
 
 def make_lists(app: Sphinx, kind: str, name: str, what: Any, options: Any, lines: list[str]) -> None:

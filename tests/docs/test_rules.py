@@ -66,3 +66,7 @@ def test_each_promise_has_a_check() -> None:
 
 def test_reliability_page_describes_every_fault() -> None:
     assert [name for name in (*FAULTS, *INCIDENTS, *WORKLOADS) if f"`{name}`" not in MARKDOWN["reliability.md"]] == []
+
+
+def test_warnings_use_the_syntax_of_repository_browsers() -> None:
+    assert [name for name, text in MARKDOWN.items() if "{warning}" in text or "**Warning" in text] == []
