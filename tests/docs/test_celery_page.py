@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
 import pytest
+from celery import Celery
 
+from taskmq.celery import app_for
 from taskmq.testing import Sandbox
 
 PAGE = Path(__file__).parents[2] / "docs/guides/celery.md"
@@ -23,3 +26,14 @@ def test_documented_handler_runs(monkeypatch: pytest.MonkeyPatch) -> None:
         busy = page["send"].enqueue("bob@busy.example")
         tasks.run("1m")
         assert (busy.result(), busy.info().attempt) == ("plain to bob@busy.example", 2)
+
+
+def test_customers_with_the_same_account_have_separate_orders(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TASKMQ_URL", "memory://")
+    (code,) = re.findall(r"^    @app.task\(partition=.+\n.+", PAGE.read_text(), re.MULTILINE)
+    with Celery(broker="taskmq://", set_as_current=False, fixups=[]) as celery_app, app_for(celery_app) as app:
+        page: dict[str, Any] = {"__name__": "page", "app": celery_app}
+        exec(dedent(code).replace("task(", "task(shared=False, "), page)  # a shared task would reach other tests' apps
+        for customer in ("acme", "bolt"):
+            page["sync"].delay(customer, 7)
+        assert {task.customer: task.partition for task in app.tasks()} == {"acme": "!acme/7", "bolt": "!bolt/7"}
