@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import uuid
 
 import pytest
@@ -188,3 +189,18 @@ def test_remote_worker_gets_the_customer(server):
     with Socket(server) as worker:
         worker.hello("send")
         assert [(task["partition"], task["customer"]) for task in worker.claim()] == [("!acme/1", "acme")]
+
+
+def test_customer_from_the_record_factory_of_the_application_is_kept(app, caplog, request):
+    class TenantRecord(logging.LogRecord):
+        def __init__(self, *args):
+            super().__init__(*args)
+            self.customer = "own"
+
+    default_factory = logging.getLogRecordFactory()
+    request.addfinalizer(lambda: logging.setLogRecordFactory(default_factory))
+    logging.setLogRecordFactory(TenantRecord)
+    app.task(name="work", partition="acme")(lambda: current().log.warning("working")).enqueue()
+    with app.worker() as worker:
+        worker.drain()
+    assert [record.customer for record in caplog.records if record.message == "working"] == ["own"]
