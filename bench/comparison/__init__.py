@@ -1,1 +1,1 @@
-"""How fast is taskmq beside other libraries?"""
+"""How fast is taskmq compared with other libraries?"""

@@ -2,7 +2,7 @@
 
 python -m bench.floods [STORE…] [ROUTE…] [steps] [TASKS] [--relative-to TASKS]
 
-The routes are bulk, transaction, fan-out, due, retry, cancel, purge and erase. A ratio is relative to the wait beside
+The routes are bulk, transaction, fan-out, due, retry, cancel, purge and erase. A ratio is relative to the wait with
 an existing backlog, or with ``--relative-to``, to the same route with that many tasks. The part "steps" compares
 cancelling ordered steps with enqueueing them.
 """

@@ -1,4 +1,4 @@
-"""Run one flood beside a small customer, and evaluate the log."""
+"""Run one flood alongside a small customer, and evaluate the log."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ SECTIONS = (
         "Floods",
         "The longest wait of a small customer's task or an urgent one, while 50,000 ordered tasks of a large customer "
         "arrive or leave. Two workers have eight slots each, and a task takes about 0.1 s. A ratio is relative to the "
-        "wait beside an existing backlog.",
+        "wait with an existing backlog.",
         _each_store("floods", 50000, 50000),
     ),
     COMPARISON,

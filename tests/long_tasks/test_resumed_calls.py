@@ -125,7 +125,7 @@ def test_parent_that_uses_as_completed_frees_its_slot(app):
 
 
 @pytest.mark.parametrize("has_own_step", [False, True])
-def test_cursor_resumes_at_once_beside_a_background_task(app, has_own_step):
+def test_cursor_resumes_immediately_alongside_a_background_task(app, has_own_step):
     failing_pages, copies = {2, 4, 5}, []
 
     async def copy(part, page):

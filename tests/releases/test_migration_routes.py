@@ -77,7 +77,7 @@ def package_folder(request, tmp_path_factory):
 
 @pytest.mark.parametrize("route", [command, printed_script, alembic, django])
 @pytest.mark.parametrize("driver", ["psycopg", "pymysql"])
-def test_upgrade_beside_a_running_worker(route, driver, package_folder, tmp_path):
+def test_upgrade_alongside_a_running_worker(route, driver, package_folder, tmp_path):
     database = Database(driver, tmp_path)
     upgrade = Upgrade(database.url, package_folder, tmp_path)
     upgrade.migrate(upgrade.old)

@@ -64,7 +64,7 @@ def test_unsupported_database_is_rejected():
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg", "pymysql"])
-def test_revision_gives_way_to_a_transaction_that_uses_the_tables_in_another_sequence(driver, tmp_path, monkeypatch):
+def test_revision_yields_to_a_transaction_that_uses_the_tables_in_another_sequence(driver, tmp_path, monkeypatch):
     database = Database(driver, tmp_path)
     database.migrate(taskmq.alembic.upgrade)
     database.run_script("ALTER TABLE taskmq_queues DROP COLUMN share; ALTER TABLE taskmq_flows DROP COLUMN places;")
