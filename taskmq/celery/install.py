@@ -10,6 +10,7 @@ from typing import Any
 from uuid import UUID
 
 import celery
+import celery._state
 import celery.app.base
 import celery.canvas
 import kombu.transport
@@ -34,6 +35,8 @@ def install() -> None:
     require_names("kombu", virtual.Channel, "_purge", "_size")
     for module in (celery.app.base, celery.canvas):
         require_names("Celery", module, "uuid")
+    require_names("Celery", celery.Celery, "_task_from_fun")
+    require_names("Celery", celery._state, "_on_app_finalizers")
     require_names("Celery", celery.canvas, "_prepare_chain_from_options")
     celery.canvas._prepare_chain_from_options = _with_original(celery.canvas._prepare_chain_from_options, prepare_chain)
     kombu.transport.TRANSPORT_ALIASES["taskmq"] = "taskmq.celery.broker:Transport"

@@ -1,0 +1,69 @@
+"""Find a task that the process has imported, but that Celery has not registered yet.
+
+Celery registers decorated tasks when it finalizes the app. ``send_task`` must not finalize it, because a project may
+change its settings or connect to ``on_after_finalize`` after its first message.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any
+
+from celery import _state
+
+Declaration = tuple[Callable[..., Any], Mapping[str, Any]]
+"""A task's function, and the options of its decorator."""
+
+
+class LazyTasks:
+    """Registers the tasks of an app that is not finalized, each when it is first sent."""
+
+    def __init__(self, celery_app: Any) -> None:
+        self._celery = celery_app
+        self._declarations: dict[str, Declaration] = {}
+        self._counts = (0, 0)
+
+    def get(self, name: str) -> Any:
+        """Return the task with this name, or None if the process has not imported it."""
+        celery_app = self._celery
+        if name in celery_app._tasks or celery_app.finalized or not celery_app.autofinalize:
+            return celery_app._tasks.get(name)
+        with celery_app._finalize_mutex:
+            self._read_new_declarations()
+            if name not in self._declarations:
+                return None
+            function, options = self._declarations[name]
+            return celery_app._task_from_fun(function, **options)
+
+    def _read_new_declarations(self) -> None:
+        celery_app = self._celery
+        # An app that only sends to another service must not get the shared tasks of this process.
+        has_shared_tasks = celery_app._pending or celery_app is _state.get_current_app()
+        counts = (len(celery_app._pending), len(_state._on_app_finalizers) if has_shared_tasks else 0)
+        if counts == self._counts:
+            return
+        self._counts = counts
+        for function, options in (
+            *(_shared_declarations() if has_shared_tasks else ()),
+            *_own_declarations(celery_app),
+        ):
+            name = options.get("name") or celery_app.gen_task_name(function.__name__, function.__module__)
+            self._declarations[name] = function, options
+
+
+def _own_declarations(celery_app: Any) -> Iterator[Declaration]:
+    """Yield the declarations of ``@app.task``, which Celery keeps in a proxy until it registers the task."""
+    for proxy in list(celery_app._pending):
+        with suppress(AttributeError):
+            (function,) = object.__getattribute__(proxy, "_Proxy__args")
+            yield function, object.__getattribute__(proxy, "_Proxy__kwargs")
+
+
+def _shared_declarations() -> Iterator[Declaration]:
+    """Yield the declarations of ``@shared_task``, which Celery keeps only in the closures of its callbacks."""
+    for callback in list(_state._on_app_finalizers):
+        if inspect.isfunction(callback) and callback.__qualname__.startswith("shared_task."):
+            variables = inspect.getclosurevars(callback).nonlocals
+            yield variables["fun"], variables["options"]
