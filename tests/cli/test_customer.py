@@ -137,6 +137,16 @@ def test_erase_covers_tasks_steps_children_schedules_and_the_plan(app):
     assert (app.customer("ac%").info(), app.schedule("nightly-4").info().status) == ([], "waiting")
 
 
+@without_server
+def test_only_other_customers_start_tasks_during_an_erasure(app):
+    app.ref("send", partition="acme").enqueue()
+    app.ref("send", partition="acme", ordered_by="acme/1", queue="mail").enqueue()
+    other_task, deliveries = app.ref("send", partition="bolt").enqueue(), []
+    assert app.customer("acme")._erase(lambda progress: deliveries.extend(claim(app))) == (2, [], [], [])
+    assert [delivery.id for delivery in deliveries] == [other_task.id]
+    assert app.customer("acme").info() == []
+
+
 @on_sqlite
 def test_erase_names_a_running_task_and_can_be_repeated(app):
     app.ref("send", partition="acme").enqueue()
