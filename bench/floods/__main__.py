@@ -41,7 +41,7 @@ def measure_routes(store: str, routes: list[str], size: int, base_size: int | No
             report_time(f"{route}: longest wait", store, figures.wait, base.wait)
             report_time(f"{route}: longest wait of a delayed task", store, figures.delayed_wait, base.wait)
             if route != "due":
-                report_time(f"{route}: duration", store, figures.call_time)
+                print(f"{route}: the call took {duration(figures.call_time)}", flush=True)
 
 
 def measure_steps(store: str, size: int) -> None:

@@ -33,7 +33,6 @@ from bench.report.sections import (
     FLEET,
     LIMITS,
     METHOD,
-    OTHER_BENCHMARKS,
     REALISTIC,
     SECTIONS,
     SEPARATE_MEASUREMENTS,
@@ -45,8 +44,9 @@ from tests.support.sql_servers import programs
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE, CHART = ROOT / "docs/reference/benchmarks.md", ROOT / "docs/images/benchmarks.svg"
-COMMAND_TIMEOUT = 900
+COMMAND_TIMEOUT = 1500
 TRIAL_SIZE = 1000
+NARROW_SPREAD = 1.2
 NEXT_HEADING = "\n## "
 SUMMARY_COLUMNS = {
     "idle": WAYS["work"],
@@ -98,11 +98,17 @@ Output = Sequence[Cell | str]
 # ── running ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+def _is_narrow(spread: str) -> bool:
+    """Return whether a range is too narrow to be shown. The lower end has a unit only if the units differ."""
+    match = re.match(r"([\d.]+) to ([\d.]+)", spread.replace(",", ""))
+    return match is not None and float(match[2]) <= NARROW_SPREAD * float(match[1])
+
+
 def parse(line: str) -> Iterator[Cell | str]:
     """Yield the cell or the omission in a line of a script's output, if it has one."""
     if line.startswith("| "):
         row, column, figure, spread = (word.strip() for word in line.strip().strip("|").split("|"))
-        yield Cell(row, column, f"{figure} ({spread})" if spread else figure)
+        yield Cell(row, column, f"{figure} ({spread})" if spread and not _is_narrow(spread) else figure)
     elif line.startswith("! "):
         yield line[2:].strip()
 
@@ -217,7 +223,6 @@ def summary(fleet: Output, comparison: Output, realistic: Output) -> str:
 
 def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
     """Return the page, given the output of each section by its title."""
-    other_rows = [[f"`python -m bench.{script}`", subject] for script, subject in OTHER_BENCHMARKS.items()]
     parts = [
         "# Benchmarks",
         summary(*(outputs[section.title] for section in SUMMARIZED)),
@@ -228,9 +233,6 @@ def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
         LIMITS,
         "## Separate measurements",
         SEPARATE_MEASUREMENTS,
-        "## Other benchmarks",
-        "These take several minutes each, and are not part of `make bench`.",
-        _table([["command", "measures"], *other_rows]),
     ]
     return "\n\n".join(parts) + "\n"
 

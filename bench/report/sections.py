@@ -161,57 +161,27 @@ and stores shared. It ran {versions}. Tasks have 100 bytes of arguments unless a
 flushes each commit to disk. PostgreSQL and MariaDB have their durable settings, but their data directories are in \
 memory. Redis has no persistence. Expect lower rates for single calls across a network and on slower disks.
 
-A figure is the median of several rounds, with the lowest and the highest round in brackets. For latencies of single \
+A figure is the median of several rounds, with the lowest and the highest round in brackets if they differ by more \
+than 20%. For latencies of single \
 calls, the brackets hold the 1st and the 99th percentile. A figure such as *0.97 ×* is a ratio, and the brackets then \
 hold its range. The two sides of a ratio take turns, so ratios are more reliable than rates. A ratio is the median of \
 the rounds' ratios, and can differ from the quotient of the two rates. The command in the first cell of a table \
-measures that table again; it also accepts store names and a size."""
+measures that table again; it also accepts store names and a size. The folder `bench/` has further \
+benchmarks, each described in its docstring."""
 
 LIMITS = """\
-* An urgent task waits for a free worker slot, because taskmq does not interrupt running tasks.
 * `max_running`: claims from such a queue take its lock one at a time.
 * Each queue with a rate or a limit adds to the cost of a claim. So does each queue in a claim that names handlers.
-* SQLite: a single `enqueue()` waits for the disk. One process writes at a time, so more workers add little.
 * PostgreSQL and MariaDB: a claim from thousands of queues reads their rows, and the rows of all queues that were
   created between them. It inspects every queue while dozens of them hold tasks that are more urgent than the claimed
   ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
 * PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
-* PostgreSQL: a partition that always has a backlog, and a limit key with a rate or with waiting tasks, get slower
-  while [a transaction stays open](../operation/capacity.md#open-transactions).
 * MariaDB plans every statement again and has no notifications, so an idle worker polls every 40 ms.
 * Redis: when hundreds of thousands of tasks become due together, single scripts block the server for up to 10 ms.
 * Redis with `?lua=off`: concurrent claims from one queue conflict, so several processes are no faster than one.
 * Redis Cluster: a claim runs one script for each queue that it takes tasks from. Give each worker few queues.
 * The server: an application has one claim in the database at a time, and a node accepts 128 worker connections by
   default. Claim in batches."""
-
-OTHER_BENCHMARKS = {
-    "scaling.limit_keys": "a claim among 10,000 limit keys, relative to one among 20",
-    "scaling.large_store": "every store operation among 10,000 queues and two million tasks",
-    "features.workflows": "workflow steps, relative to plain tasks",
-    "customers.documents": (
-        "the use of a budget, a small customer's wait and the calls after a 429, in `examples/documents`"
-    ),
-    "features.schedules": "thousands of schedules that are due at the same time",
-    "features.long_tasks": "checkpoints, messages and sleeping tasks; with `dbos`, a comparison with DBOS",
-    "instructions.feature_costs": (
-        "the instructions of a step and of an encrypted task; with `--against`, relative to a commit"
-    ),
-    "features.children": "children relative to a workflow, and the delay of events",
-    "comparison.celery_bridge": "a Celery project on taskmq, relative to Celery's own worker",
-    "scaling.dashboard": "each dashboard page among two million tasks",
-    "customers.idle_customers": (
-        "a claim, `doctor` and a scrape with 10,000 configured idle customers, relative to none"
-    ),
-    "customers.replay": "the waits of light and heavy customers in a log of tasks, under each rule of fairness",
-    "customers.customer_backlogs": (
-        "a customer's page and a scrape of the metrics, with a million tasks and with 20,000"
-    ),
-    "scaling.retrying_tasks": "the overview, `doctor` and a scrape, with a million retrying tasks and with 20,000",
-    "scaling.search": "searches among a million finished tasks",
-    "tenants": "a light application on a server that another one floods",
-    "throughput.soak": "memory, store size and claim latency over millions of tasks",
-}
 
 SEPARATE_MEASUREMENTS = """\
 `make bench` does not repeat these measurements. They come from two AMD EPYC cores that other programs shared, so \
@@ -277,13 +247,4 @@ A CPU-bound handler runs on Redis with free-threaded Python 3.14.7. The ranges c
 | `python -m bench.throughput.free_threading URL` | GIL | one thread | two threads | time blocked, two threads |
 | --- | --- | --- | --- | --- |
 | the extra `redis-pure` | off | 31 to 42/s | 45 to 62/s | 0% |
-| the extra `redis` | on | 33 to 44/s | 30 to 42/s | 24 to 25% |
-
-### Overheads and stalls
-
-| command | subject | result |
-| --- | --- | --- |
-| `python -m bench.instructions.metrics` | a worker's counters, relative to a task that does nothing | at most 1% |
-| `python -m bench.server.event_loop` | the longest stall of a server's event loop during the largest requests | 45 ms |
-| `python -m tests.transport.sql.online_migration` | a worker's longest transaction while `migrate up` updates a \
-million waiting tasks | 0.9 s |"""
+| the extra `redis` | on | 33 to 44/s | 30 to 42/s | 24 to 25% |"""

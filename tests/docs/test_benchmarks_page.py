@@ -10,8 +10,19 @@ import pytest
 
 from bench.comparison.realistic import VARIANTS
 from bench.fleet.__main__ import PARTS
-from bench.report.page import PAGE, SUMMARIZED, Cell, chart_text, ratios, run, section_text, summary, with_section
-from bench.report.sections import OTHER_BENCHMARKS, SECTIONS, Section
+from bench.report.page import (
+    PAGE,
+    SUMMARIZED,
+    Cell,
+    chart_text,
+    parse,
+    ratios,
+    run,
+    section_text,
+    summary,
+    with_section,
+)
+from bench.report.sections import SECTIONS, Section
 from bench.support.stores import NAMES
 from tests.docs.pages import PAGES
 
@@ -32,8 +43,13 @@ def test_command_names_existing_script_and_stores(command: str) -> None:
     assert int(size)
 
 
-def test_other_benchmarks_exist() -> None:
-    assert [script for script in OTHER_BENCHMARKS if not find_spec(f"bench.{script}")] == []
+@pytest.mark.parametrize(
+    ("spread", "is_shown"), [("990 to 1,100/s", False), ("0.50 to 0.61 ×", True), ("913 µs to 20.2 ms", True)]
+)
+def test_only_wide_ranges_are_shown(spread: str, is_shown: bool) -> None:
+    assert list(parse(f"| row | column | 1 | {spread} |")) == [
+        Cell("row", "column", f"1 ({spread})" if is_shown else "1")
+    ]
 
 
 def test_failed_command_is_listed_on_the_page() -> None:
