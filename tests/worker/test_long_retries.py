@@ -100,9 +100,12 @@ def test_an_outage_is_reported_once_and_without_its_message(caplog):
     assert sum(record.levelno == logging.ERROR for record in caplog.records) == 1
 
 
-@pytest.mark.parametrize("overlap", ["skip", "queue"])
-def test_a_failing_run_is_superseded_by_the_next(overlap):
-    app, ticks = make_app(retry=UNTIL_SUPERSEDED), {}
+@pytest.mark.parametrize(
+    ("overlap", "on_dead", "reasons"),
+    [("skip", "hold", ["superseded"]), ("queue", "continue", ["superseded"]), ("queue", "hold", [])],
+)
+def test_a_failing_run_is_superseded_by_the_next(overlap, on_dead, reasons):
+    app, ticks = make_app(retry=UNTIL_SUPERSEDED, queues={"default": QueueConfig(on_dead=on_dead)}), {}
 
     @app.every("5m", overlap=overlap)
     def load():
@@ -111,7 +114,7 @@ def test_a_failing_run_is_superseded_by_the_next(overlap):
 
     with Sandbox(app) as sandbox:
         sandbox.run("6h", raise_errors=False)
-        assert [task.reason for task in app.tasks(state="failed")] == ["superseded"]
+        assert [task.reason for task in app.tasks(state="failed")] == reasons
     assert len(ticks) == 72
 
 
@@ -135,7 +138,7 @@ def test_a_nightly_run_still_outlasts_an_outage():
     [
         ({"retry": UNTIL_SUPERSEDED}, "FAILED"),
         ({}, "SUCCEEDED"),
-        ({"retry": UNTIL_SUPERSEDED, "queues": {"default": QueueConfig(on_dead="hold")}}, "SUCCEEDED"),
+        ({"retry": UNTIL_SUPERSEDED, "queues": {"default": QueueConfig(on_dead="hold")}}, "CANCELLED"),
     ],
 )
 def test_only_an_outdated_call_is_superseded(settings, state):
@@ -149,6 +152,17 @@ def test_only_an_outdated_call_is_superseded(settings, state):
         outage.clear()
         sandbox.run("1h")
         assert (first.state(), last.state()) == (state, "SUCCEEDED")
+
+
+def test_a_task_that_must_hold_its_own_order_is_not_superseded():
+    app = make_app(retry=UNTIL_SUPERSEDED, queues={"default": QueueConfig(on_dead="hold")})
+    index = app.task(name="index", debounce=Debounce("7", wait="5s"), ordered_by="account")(fail)
+    with Sandbox(app) as sandbox:
+        first = index.enqueue()
+        sandbox.run("1m", raise_errors=False)
+        last = index.enqueue()
+        sandbox.run("1h", raise_errors=False)
+        assert (first.state(), last.info().attempt) == ("RETRYING", 0)
 
 
 def test_until_superseded_is_validated():
