@@ -147,6 +147,20 @@ def test_only_other_customers_start_tasks_during_an_erasure(app):
     assert app.customer("acme").info() == []
 
 
+@without_server
+def test_erase_drops_no_call_of_the_aborted_hook(app, monkeypatch):
+    aborted_ids = []
+    app.on("aborted")(lambda task: aborted_ids.append(task.id))
+    send = app.task(name="send")(lambda: None).using(partition="acme", delay="1h")
+    handles = [send.enqueue(), app.start([send.step()], partition="acme")]
+    monkeypatch.setattr("taskmq._actions.pending_reports.PROGRESS_TIMEOUT", 0)
+    assert "whose end no worker has reported" in customer("erase", "acme", "--yes", exit_code=1).stdout
+    monkeypatch.setattr("taskmq._actions.pending_reports.PROGRESS_TIMEOUT", 60)
+    with app.worker():
+        assert app.customer("acme").erase().remaining == []
+    assert set(aborted_ids) == {handle.id for handle in handles}
+
+
 @on_sqlite
 def test_erase_names_a_running_task_and_can_be_repeated(app):
     app.ref("send", partition="acme").enqueue()
