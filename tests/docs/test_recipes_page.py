@@ -63,3 +63,13 @@ def test_outbox_rows_run_once_and_in_sequence_after_a_failed_deletion(page: dict
         sandbox.run("20s")
         assert connection.exec_driver_sql("SELECT * FROM outbox").all() == []
     assert page["documents"].edits == [("customer-1", text) for text in texts]
+
+
+def test_invalid_outbox_row_stops_only_its_customer_and_is_reported(page: dict[str, Any]) -> None:
+    with Sandbox(page["app"]) as sandbox:
+        with page["engine"].begin() as connection:
+            connection.exec_driver_sql("INSERT INTO outbox VALUES (NULL, 1, 'offer', ?)", ("x" * 300_000,))
+            connection.exec_driver_sql("INSERT INTO outbox VALUES (NULL, 2, 'offer', 'sent')")
+        sandbox.run("20s", raise_errors=False)
+        assert any("drain_outbox keeps failing" in finding.text for finding in page["app"].doctor())
+    assert page["documents"].edits == [("customer-2", "sent")]
