@@ -72,7 +72,7 @@ class CeleryExtension:
             self._handlers.register()
             self._declare_schedules()
         except TaskMQError as problem:
-            self._problems.append(checks.error("tasks", str(problem), "change the task's name, queue or time limit"))
+            self._problems.append(checks.error("tasks", str(problem), "correct the task's name or options"))
         app.hooks.add("worker_start", self._on_start)
         app.hooks.add("worker_stop", self._on_stop)
         app._extensions.append(self)
