@@ -13,12 +13,14 @@ from typing import Any
 
 from celery import _state
 
+from taskmq._handlers.partition_options import POSITION_OPTIONS
+
 Declaration = tuple[Callable[..., Any], Mapping[str, Any]]
 """A task's function, and the options of its decorator."""
 
 
 class LazyTasks:
-    """Registers the tasks of an app that is not finalized, each when it is first sent."""
+    """Registers a task with taskmq's options when it is first sent. That copies the app's settings to the task."""
 
     def __init__(self, celery_app: Any) -> None:
         self._celery = celery_app
@@ -26,7 +28,7 @@ class LazyTasks:
         self._counts = (0, 0)
 
     def get(self, name: str) -> Any:
-        """Return the task with this name, or None if the process has not imported it."""
+        """Return the task with this name, or None if it is neither registered nor imported with taskmq's options."""
         celery_app = self._celery
         if name in celery_app._tasks or celery_app.finalized or not celery_app.autofinalize:
             return celery_app._tasks.get(name)
@@ -40,23 +42,24 @@ class LazyTasks:
     def _read_new_declarations(self) -> None:
         celery_app = self._celery
         # An app that only sends to another service must not get the shared tasks of this process.
-        has_shared_tasks = celery_app._pending or celery_app is _state.get_current_app()
-        counts = (len(celery_app._pending), len(_state._on_app_finalizers) if has_shared_tasks else 0)
+        includes_shared_tasks = bool(celery_app._pending) or celery_app is _state.get_current_app()
+        counts = (len(celery_app._pending), len(_state._on_app_finalizers) if includes_shared_tasks else 0)
         if counts == self._counts:
             return
         self._counts = counts
         for function, options in (
-            *(_shared_declarations() if has_shared_tasks else ()),
+            *(_shared_declarations() if includes_shared_tasks else ()),
             *_own_declarations(celery_app),
         ):
             name = options.get("name") or celery_app.gen_task_name(function.__name__, function.__module__)
-            self._declarations[name] = function, options
+            if not options.keys().isdisjoint((*POSITION_OPTIONS, "limit")):
+                self._declarations[name] = function, options
 
 
 def _own_declarations(celery_app: Any) -> Iterator[Declaration]:
     """Yield the declarations of ``@app.task``, which Celery keeps in a proxy until it registers the task."""
     for proxy in list(celery_app._pending):
-        with suppress(AttributeError):
+        with suppress(AttributeError):  # the proxy of a registered task has dropped its arguments
             (function,) = object.__getattribute__(proxy, "_Proxy__args")
             yield function, object.__getattribute__(proxy, "_Proxy__kwargs")
 
