@@ -26,10 +26,10 @@ class PendingReports:
         self._pending_ids: dict[str, set[str]] = {}
         """By queue."""
         self._reported_ids: set[str] = set()
-        for task in filter(self.may_include, tasks):
+        for task in filter(self.may_be_pending, tasks):
             self._pending_ids.setdefault(task.queue, set()).add(task.id)
 
-    def may_include(self, task: TaskInfo) -> bool:
+    def may_be_pending(self, task: TaskInfo) -> bool:
         """Return whether a task needs a report, and is not known to have had it."""
         needs_report = task.state.terminal and TAG in task.tags and is_aborted(task.state, task.error)
         return needs_report and task.id not in self._reported_ids and supports(self._store, ReportsAborted)
