@@ -101,7 +101,11 @@ Output = Sequence[Cell | str]
 def _is_narrow(spread: str) -> bool:
     """Return whether a range is too narrow to be shown. The lower end has a unit only if the units differ."""
     match = re.match(r"([\d.]+) to ([\d.]+)", spread.replace(",", ""))
-    return match is not None and float(match[2]) <= NARROW_SPREAD * float(match[1])
+    if match is None:
+        return False
+    low, high = map(float, match.groups())
+    is_undecided_ratio = spread.endswith("×") and low < 1 < high
+    return high <= NARROW_SPREAD * low and not is_undecided_ratio
 
 
 def parse(line: str) -> Iterator[Cell | str]:

@@ -161,10 +161,10 @@ and stores shared. It ran {versions}. Tasks have 100 bytes of arguments unless a
 flushes each commit to disk. PostgreSQL and MariaDB have their durable settings, but their data directories are in \
 memory. Redis has no persistence. Expect lower rates for single calls across a network and on slower disks.
 
-A figure is the median of several rounds, with the lowest and the highest round in brackets if they differ by more \
-than 20%. For latencies of single \
+A figure is the median of several rounds, with the lowest and the highest round in brackets. For latencies of single \
 calls, the brackets hold the 1st and the 99th percentile. A figure such as *0.97 ×* is a ratio, and the brackets then \
-hold its range. The two sides of a ratio take turns, so ratios are more reliable than rates. A ratio is the median of \
+hold its range. A range within 20% is omitted, unless it lies on both sides of 1 ×. \
+The two sides of a ratio take turns, so ratios are more reliable than rates. A ratio is the median of \
 the rounds' ratios, and can differ from the quotient of the two rates. The command in the first cell of a table \
 measures that table again; it also accepts store names and a size. The folder `bench/` has further \
 benchmarks, each described in its docstring."""
@@ -247,4 +247,9 @@ A CPU-bound handler runs on Redis with free-threaded Python 3.14.7. The ranges c
 | `python -m bench.throughput.free_threading URL` | GIL | one thread | two threads | time blocked, two threads |
 | --- | --- | --- | --- | --- |
 | the extra `redis-pure` | off | 31 to 42/s | 45 to 62/s | 0% |
-| the extra `redis` | on | 33 to 44/s | 30 to 42/s | 24 to 25% |"""
+| the extra `redis` | on | 33 to 44/s | 30 to 42/s | 24 to 25% |
+
+### Migrations
+
+While `migrate up` updates a million waiting tasks, a worker's longest transaction takes 0.9 s \
+(`python -m tests.transport.sql.online_migration`)."""

@@ -22,7 +22,9 @@ def test_every_check_is_on_the_page() -> None:
     assert set(re.findall("`([a-z-]+)`", table)) == {fault.check for fault in FAULTS} | {
         "bookmarks",
         "queue-lock",
+        "failing",
         "fairness",
+        "options",
         "journal",
         "max-running",
         "orders",

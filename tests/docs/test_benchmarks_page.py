@@ -44,7 +44,8 @@ def test_command_names_existing_script_and_stores(command: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("spread", "is_shown"), [("990 to 1,100/s", False), ("0.50 to 0.61 ×", True), ("913 µs to 20.2 ms", True)]
+    ("spread", "is_shown"),
+    [("990 to 1,100/s", False), ("0.50 to 0.61 ×", True), ("0.95 to 1.05 ×", True), ("913 µs to 20.2 ms", True)],
 )
 def test_only_wide_ranges_are_shown(spread: str, is_shown: bool) -> None:
     assert list(parse(f"| row | column | 1 | {spread} |")) == [
