@@ -119,6 +119,17 @@ def test_evenly_spaced_limit_has_the_demand_of_five_minutes(app, clock, partitio
     assert read_metrics(app)["demand"] == demand
 
 
+@pytest.mark.parametrize(
+    "options",
+    [{"ordered_by": "x"}, {"partition": "acme", "ordered_by": "x"}, {"partition": Partition("acme", max_running=1)}],
+)
+def test_ready_and_overdue_tasks_share_the_room_of_their_partition(app, clock, options):
+    enqueue(app, 1, **options)
+    enqueue(app, 1, delay=1, **options)
+    clock.advance(2)
+    assert app.queue("default").stats().startable == 1
+
+
 def test_counts_stop_at_their_ceilings(app):
     enqueue(app, MAX_STARTABLE + 1, partition="acme")
     enqueue(app, 9, partition="bolt", ordered_by="x")
