@@ -53,11 +53,11 @@ def _deny_cleanup() -> None:
         """Return whether an exit function has created the file, or its name has the child's pid."""
         has_own_pid = str(os.getpid()) in re.findall(r"\d+", os.path.basename(str(path)))
         # rmtree deletes through a descriptor, after its folder has passed this check.
-        return has_dir_fd or has_own_pid or str(path).startswith(tuple(temporary_paths))
+        return has_dir_fd or has_own_pid or os.path.abspath(str(path)).startswith(tuple(temporary_paths))
 
     def deny(event: str, arguments: tuple[Any, ...]) -> None:
         if event in ("tempfile.mkstemp", "tempfile.mkdtemp"):
-            temporary_paths.append(str(arguments[0]))
+            temporary_paths.append(os.path.abspath(str(arguments[0])))
         elif event in _SIGNAL_EVENTS or (
             event in _DELETE_EVENTS and not is_own_file(arguments[0], has_dir_fd=arguments[1] not in (None, -1))
         ):
