@@ -136,7 +136,7 @@ INSERT INTO taskmq_tasks(seq, id, body, idem_key, digest, handler, priority, max
 
 COMMIT;
 
-SELECT FROM pg_notify($1, $2);
+SELECT pg_notify($1, $2) WHERE (SELECT due_at=0 AND xmax='0' FROM taskmq_tasks WHERE id=$3) IS NOT TRUE;
 
 -- ── Enqueue a task with a customer and an order: round trip 2 of 5 ──
 
