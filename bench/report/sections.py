@@ -216,9 +216,9 @@ children (`--tasks 3000`). The others are one round with four children, of a pro
 | CPU time to start | 5.6 s | 3.5 s |
 | CPU time per task, with `worker_max_tasks_per_child = 1` | 286 ms | 53 ms |
 
-In one run of 338 of Celery 5.7.0's integration tests, 297 passed, 5 were skipped or expected to fail, and 36 failed. \
-Of these, 19 also fail with Celery's worker in its own process, 10 use protocol 1, 6 use rejected remote commands, \
-and one test of a chord's error link passed when it was repeated.
+Of 337 of Celery 5.7.0's integration tests, 298 pass, three of them only when repeated with one child. Five are \
+skipped or expected to fail, and 34 fail: 16 expect the worker in the test's process, 10 use protocol 1, 7 use \
+rejected remote commands, and one expects a duplicate message to run twice.
 
 ### Long runs
 
