@@ -6,7 +6,7 @@ from __future__ import annotations
 from peer import URL, coroutines, mark
 from procrastinate import App, PsycopgConnector
 
-app = App(connector=PsycopgConnector(conninfo=URL), defaults="1.3")
+app = App(connector=PsycopgConnector(conninfo=URL))
 
 
 @app.task(name="noop")

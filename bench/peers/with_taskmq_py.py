@@ -7,7 +7,7 @@ from peer import FLUSHED, URL, mark, threads
 
 from taskmq import App, Config
 
-app = App(Config(transport=URL), defaults="1.3")
+app = App(Config(transport=URL))
 
 
 @app.task(name="noop")
