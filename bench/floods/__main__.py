@@ -38,9 +38,11 @@ def measure_routes(store: str, routes: list[str], size: int, base_size: int | No
         if route != "backlog" and (store, route) != ("redis", "transaction"):
             base = backlog or run_flood(new_url(store), route, base_size or size)
             figures = run_flood(new_url(store), route, size)
-            report_time(f"{route}: longest wait", store, figures.wait, base.wait)
-            report_time(f"{route}: longest wait of a delayed task", store, figures.delayed_wait, base.wait)
-            if route != "due":
+            if route == "due":
+                report_time("due: longest wait", store, figures.wait, base.wait)
+                report_time("due: longest wait of a delayed task", store, figures.delayed_wait, base.wait)
+            else:
+                report_time(f"{route}: longest wait", store, max(figures.wait, figures.delayed_wait), base.wait)
                 print(f"{route}: the call took {duration(figures.call_time)}", flush=True)
 
 

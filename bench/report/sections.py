@@ -129,12 +129,12 @@ SECTIONS = (
 )
 
 SUMMARY = """\
-**Customers, orders and limits cost little throughput at a moderate load.** [A fleet](#many-customers) that serves a \
+**Customers, orders and limits lower the highest throughput.** At 250 offered tasks a second, \
+[a fleet](#many-customers) that serves a \
 thousand customers runs {fleet[PostgreSQL]} times as many tasks as with plain tasks on PostgreSQL, {fleet[MariaDB]} \
 times as many on MariaDB, and {fleet[Redis]} times as many on Redis. Its highest rate of ordered groups is \
 {groups[graphile-worker]} times that of graphile-worker, {groups[procrastinate]} times that of Procrastinate, and \
-{groups[groupmq]} times that of GroupMQ. An enqueue takes {group_enqueue[groupmq]} times as long as with GroupMQ. On a \
-SQL store, the highest rate of such a fleet is far below that of plain tasks.
+{groups[groupmq]} times that of GroupMQ. An enqueue takes {group_enqueue[groupmq]} times as long as with GroupMQ.
 
 **With short tasks, a worker of taskmq is faster than those of the other libraries.** If the handlers do nothing, it \
 runs {idle[celery, Redis]} times as many tasks as Celery on Redis, and {idle[dramatiq, Redis]} times as many as \
@@ -176,7 +176,7 @@ LIMITS = """\
   created between them. It inspects every queue while dozens of them hold tasks that are more urgent than the claimed
   ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
 * PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
-* MariaDB plans every statement again and has no notifications, so an idle worker polls every 40 ms.
+* MariaDB has no notifications, so an idle worker polls every 40 ms.
 * Redis: when hundreds of thousands of tasks become due together, single scripts block the server for up to 10 ms.
 * Redis with `?lua=off`: concurrent claims from one queue conflict, so several processes are no faster than one.
 * Redis Cluster: a claim runs one script for each queue that it takes tasks from. Give each worker few queues.
@@ -230,15 +230,6 @@ claim of ten |
 | --- | --- | --- | --- | --- | --- |
 | Redis | 10 million in 21 minutes | 42.4 to 43.4 MiB | 34 to 54 MiB |  | 0.5 to 15 ms |
 | PostgreSQL | 1 million in 17 minutes | 35.2 to 35.3 MiB | 87 to 119 MiB | 41 to 44 MiB | 5 to 24 ms |
-
-### Searches
-
-The store has a million finished tasks, a tenth of them with tags. No command blocks Redis for more than 2 ms.
-
-| `python -m bench.scaling.search` | SQLite | Redis | PostgreSQL |
-| --- | --- | --- | --- |
-| a complete search by tag | 26 ms | 1 ms | 330 ms |
-| tasks that a text search covers | 310,000/s | 70,000/s | 540,000/s |
 
 ### Free-threaded Python
 
