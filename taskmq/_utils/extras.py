@@ -27,7 +27,7 @@ EXTRAS = {
     "trace": ("opentelemetry-api>=1.25",),
     "sentry": ("sentry-sdk>=2.0",),
     "encryption": ("cryptography>=42",),
-    "celery": ("celery>=5.3.6,<5.8",),
+    "celery": ("celery>=5.3.6,<5.8", "packaging>=24"),
     "client": ("httpx2>=2.0", "websockets>=14.1"),
     "web": ("jinja2>=3.1", "prometheus-client>=0.20", "uvicorn>=0.52.1"),
 }
