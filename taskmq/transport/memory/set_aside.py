@@ -18,12 +18,12 @@ def update_set_aside(queue: QueueRecord, claim: Reserve, now: int) -> bool:
         return False
     labels = set_aside.labels_in(queue.name, claim.set_aside)
     returned_labels = set_aside.labels_to_return(queue.set_aside, labels, claim.handlers)
-    if returned_labels:
-        _return_tasks(queue, returned_labels[0], now)
-    return _set_tasks_aside(queue, labels, now) or bool(returned_labels)
+    has_returned = any(_return_tasks(queue, label, now) for label in returned_labels)
+    return _set_tasks_aside(queue, labels, now) or has_returned
 
 
-def _return_tasks(queue: QueueRecord, label: str, now: int) -> None:
+def _return_tasks(queue: QueueRecord, label: str, now: int) -> bool:
+    """Make one batch of a handler's timers due. Return whether there were any."""
     until = queue.set_aside[label]
     timers = list(islice(queue.due.irange((until, -1, None), (until + 1, -1, None)), BATCH)) if until > now else []
     for timer in timers:
@@ -36,6 +36,7 @@ def _return_tasks(queue: QueueRecord, label: str, now: int) -> None:
             queue.partitions[code].blocked_until = now
     if len(timers) < BATCH:
         del queue.set_aside[label]
+    return bool(timers)
 
 
 def _set_tasks_aside(queue: QueueRecord, labels: set[str], now: int) -> bool:

@@ -32,8 +32,7 @@ def update_set_aside(queue_state: QueueState, claim: Reserve, now: int) -> bool:
     delays = msgspec.json.decode(row.set_aside or "{}", type=set_aside.Delays)
     labels = set_aside.labels_in(row.name, claim.set_aside)
     returned_labels = set_aside.labels_to_return(delays, labels, claim.handlers)
-    if returned_labels and not _return_tasks(queue_state, delays[returned_labels[0]], now):
-        del delays[returned_labels[0]]
+    has_returned = any(_return_tasks(queue_state, delays, label, now) for label in returned_labels)
     labels_by_id = {
         handler_id: label
         for (name, version, _), handler_id in queue_state.handlers.items()
@@ -44,11 +43,12 @@ def update_set_aside(queue_state: QueueState, claim: Reserve, now: int) -> bool:
         _set_tasks_aside(queue_state, partitions, labels_by_id, delays, now)
     if row.set_aside != (text := json_or_null(delays)):
         row.set_aside, row.dirty = text, True
-    return bool(partitions or returned_labels)
+    return bool(partitions) or has_returned
 
 
-def _return_tasks(queue_state: QueueState, until: int, now: int) -> bool:
-    """Make one batch of the timers that end at ``until`` due. Return whether there may be more."""
+def _return_tasks(queue_state: QueueState, delays: set_aside.Delays, label: str, now: int) -> bool:
+    """Make one batch of a handler's timers due. Return whether there were any."""
+    until = delays.pop(label)
     if until <= now:
         return False
     session = queue_state.session
@@ -60,7 +60,9 @@ def _return_tasks(queue_state: QueueState, until: int, now: int) -> bool:
     for order in (queue_state.by_id[flow_id] for flow_id in flow_ids):
         if order.blocked_until == until:
             order.blocked_until, order.dirty = now, True
-    return max(len(seqs), len(flow_ids)) == session.batch
+    if max(len(seqs), len(flow_ids)) == session.batch:
+        delays[label] = until
+    return bool(seqs or flow_ids)
 
 
 def _hidden_partitions(queue_state: QueueState, labels_by_id: Mapping[int, str]) -> list[PartitionRow]:
