@@ -37,7 +37,7 @@ def _taken(picks: Sequence[claim.Pick]) -> list[tuple[str, claim.Key, float]]:
     return [(queue.name, key, queue.served) for queue, _, key in picks]
 
 
-@settings(max_examples=size(150, 500), derandomize=True, deadline=None)
+@settings(max_examples=size(150, 500))
 @given(QUEUES, st.integers(1, 6))
 def test_top_ranked_queues_give_same_claims_as_all(specs: list[Wanted], n: int) -> None:
     want = _taken(claim.choose([_queue(number, spec) for number, spec in enumerate(specs)], n))

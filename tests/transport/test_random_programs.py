@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from taskmq.testing.clock import FakeClock
@@ -82,8 +82,7 @@ def _compare(opener: Callable[[FakeClock], Store], examples: int = 200, *, apart
         settings=settings(
             max_examples=int(EXAMPLES or size(examples // 8, examples)),
             stateful_step_count=40,
-            deadline=None,
             derandomize=EXAMPLES is None,
-            suppress_health_check=list(HealthCheck),  # they judge the machine's speed
+            phases=[Phase.generate],  # shrinking a program exceeds the timeout, whose error would hide the difference
         ),
     )
