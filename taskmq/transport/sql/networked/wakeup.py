@@ -25,6 +25,8 @@ HAS_WORK = -1
 """The result of a poll that found work."""
 MIN_WATCH_INTERVAL, MAX_WATCH_INTERVAL = 0.010, 0.250
 """The first and the longest interval, in seconds, between polls of an awaited task (settings.md)."""
+OVERDUE_POLL_INTERVAL = 0.025
+"""Seconds between polls while a paused or full queue has a due timer, which hides the timers of other queues."""
 CLAIM_VALIDITY = 0.1
 """Seconds for which a claim that emptied its queues replaces the first poll of a wait."""
 TRUSTED_NOTIFICATIONS = 2
@@ -132,11 +134,11 @@ class Waiters:
         claim, self._last_claim = self._last_claim, None
         if not trusting or (claim and list(claim.queues) != list(queues)):
             claim = None
-        is_first, wakes = True, self._wakes
+        is_first, wakes, polled_at = True, self._wakes, 0
 
         def poll_unless_known() -> int:
-            nonlocal is_first
-            was_first, is_first = is_first, False
+            nonlocal is_first, polled_at
+            was_first, is_first, polled_at = is_first, False, now()
             # A changed stamp means that these queues were signalled after the claim began.
             is_signalled = claim is not None and self.stamp(queues) != claim.stamp
             if trusting and self._is_on_standby and (is_signalled or not was_first) and self._wakes == wakes:
@@ -152,6 +154,8 @@ class Waiters:
             return claim.next_due if is_recent and now() < claim.next_due else poll()
 
         def seconds(due: int) -> float:
+            if due <= polled_at:
+                return min(pause(), OVERDUE_POLL_INTERVAL)
             return pause() if due == NEVER else min(pause(), (due - now()) / 1e6)
 
         return self._until(poll_unless_known, queues, timeout, seconds)
