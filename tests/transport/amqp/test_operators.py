@@ -151,3 +151,8 @@ def test_a_queue_that_may_have_delayed_tasks_is_not_deleted(kit: RealTime) -> No
     kit.publish("A", delay=3600)
     with pytest.raises(ConfigError, match="while tasks of any queue are delayed"):
         kit.store.delete_queue("q")
+
+
+def test_erasing_a_customer_is_rejected(app):
+    with pytest.raises(ConfigError, match="cannot find the tasks of 'acme'"):
+        app.customer("acme").erase()
