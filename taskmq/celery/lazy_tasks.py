@@ -13,7 +13,7 @@ from typing import Any
 
 from celery import _state
 
-from taskmq._handlers.partition_options import POSITION_OPTIONS
+from taskmq.celery.options import DECORATOR_OPTIONS
 
 Declaration = tuple[Callable[..., Any], Mapping[str, Any]]
 """A task's function, and the options of its decorator."""
@@ -52,7 +52,7 @@ class LazyTasks:
             *_own_declarations(celery_app),
         ):
             name = options.get("name") or celery_app.gen_task_name(function.__name__, function.__module__)
-            if not options.keys().isdisjoint((*POSITION_OPTIONS, "limit")):
+            if not options.keys().isdisjoint(DECORATOR_OPTIONS):
                 self._declarations[name] = function, options
 
 
