@@ -34,14 +34,15 @@ class PendingReports:
         needs_report = task.state.terminal and TAG in task.tags and is_aborted(task.state, task.error)
         return needs_report and task.id not in self._reported_ids and supports(self._store, ReportsAborted)
 
-    def wait(self) -> None:
-        """Return when all tasks are reported, or when no worker is reporting the tasks of their queues."""
+    def wait(self) -> int:
+        """Wait while workers are reporting the tasks of these queues. Return how many reports may still be missing."""
         listed_ids, give_up_at = self._refresh(), monotonic() + PROGRESS_TIMEOUT
         while any(self._pending_ids.values()) and monotonic() < give_up_at:
             time.sleep(POLL_INTERVAL)
             previous_ids, listed_ids = listed_ids, self._refresh()
             if previous_ids - listed_ids:
                 give_up_at = monotonic() + PROGRESS_TIMEOUT
+        return sum(map(len, self._pending_ids.values()))
 
     def _refresh(self) -> set[str]:
         """Read one page of each queue's unreported tasks, and return their ids."""

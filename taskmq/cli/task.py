@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 import click
@@ -14,6 +14,7 @@ from taskmq._actions.deletions import delete_tasks
 from taskmq._actions.early_start import run_now
 from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.erased_limit_keys import remaining_limit_keys
+from taskmq._actions.pending_reports import PendingReports
 from taskmq._actions.replays import discarded_names
 from taskmq._diagnostics.search import full_id
 from taskmq._long_tasks import messages
@@ -42,6 +43,7 @@ from taskmq.cli.terminal import echo
 from taskmq.control import PAGE, TaskQuery
 from taskmq.handle import find_task
 from taskmq.state import TaskState
+from taskmq.transport.base import Store
 from taskmq.transport.common.idempotency import original_limit
 from taskmq.transport.protocols.queue_config import queue_names
 
@@ -142,8 +144,7 @@ def delete(target: Target, cancels: bool, yes: bool, as_json: bool, **filters: A
         if not yes:
             click.confirm("Delete all matching finished tasks permanently?", abort=True, err=True)
         if cancels:
-            for query in queries:
-                query.cancel_all()
+            _cancel_and_wait_for_reports(app.store, queries)
         limits = (original_limit(task) for query in queries for task in query if task.state.terminal)
         limit_keys = {limit.key for limit in limits if limit is not None}
         deleted = 0
@@ -164,6 +165,17 @@ def delete(target: Target, cancels: bool, yes: bool, as_json: bool, **filters: A
         if remaining:
             echo(f"remaining: {remaining:,}, unfinished or needed by a workflow; taskmq task list shows them")
     return FAILED if cancels and (remaining or kept_keys) else OK
+
+
+def _cancel_and_wait_for_reports(store: Store, queries: list[TaskQuery]) -> None:
+    for query in queries:
+        query.cancel_all()
+    if count := PendingReports(store, chain.from_iterable(queries)).wait():
+        echo(
+            f"taskmq: no worker has reported the end of {counted(count, 'task')}, so no aborted hook, Celery error "
+            "link or chord will react. To avoid this, delete tasks while a worker serves their queues",
+            err=True,
+        )
 
 
 def _codes_named(partition: str | None) -> list[str | None]:

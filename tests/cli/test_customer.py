@@ -161,6 +161,31 @@ def test_erase_drops_no_call_of_the_aborted_hook(app, monkeypatch):
     assert set(aborted_ids) == {handle.id for handle in handles}
 
 
+@without_server
+def test_task_delete_waits_for_the_aborted_hook_or_warns(app, monkeypatch):
+    aborted_ids, command = [], ["task", "delete", "--partition", "acme", "--cancel", "--yes"]
+    app.on("aborted")(lambda task: aborted_ids.append(task.id))
+    send = app.task(name="send")(lambda: None).using(partition="acme", delay="1h")
+    send.enqueue()
+    monkeypatch.setattr("taskmq._actions.pending_reports.PROGRESS_TIMEOUT", 0)
+    result = CliRunner().invoke(cli, command)
+    assert (result.exit_code, result.stdout) == (0, "deleted: 1\n")
+    assert "no worker has reported the end of 1 task" in result.stderr
+    monkeypatch.setattr("taskmq._actions.pending_reports.PROGRESS_TIMEOUT", 60)
+    with app.worker():
+        handle = send.enqueue()
+        assert CliRunner().invoke(cli, command).stdout == "deleted: 1\n"
+    assert aborted_ids == [handle.id]
+
+
+@on_sqlite
+def test_erase_pauses_a_customer_that_has_only_delayed_tasks(app):
+    app.ref("send", partition="acme", delay="1h").enqueue()
+    control, pauses = app.customer("acme"), []
+    control._erase(lambda progress: pauses.append(app.partition("default", "acme").info().paused))
+    assert set(pauses) == {True}
+
+
 @on_sqlite
 def test_erase_names_a_running_task_and_can_be_repeated(app):
     app.ref("send", partition="acme").enqueue()
