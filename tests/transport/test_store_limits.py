@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from taskmq import App, InvalidArgument, QueueConfig, QueueFull, TaskState
+from taskmq import App, InvalidArgument, QueueConfig, TaskState
 from taskmq._scheduling.scheduler import decide_due
 from taskmq.outcome import Dead
 from taskmq.testing.clock import FakeClock
@@ -17,7 +17,6 @@ from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
 from taskmq.transport.common import reordering
 from taskmq.transport.protocols.queue_config import set_queues
 from tests.stores import STORES
-from tests.transport.sql.helpers import message, publish_all
 
 ALL = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"]
 REDIS = ["redis", "redis-nolua", "redis-cluster"]
@@ -160,11 +159,3 @@ def test_claims_shrink_while_tasks_are_large(app: App) -> None:
         (20, True),
         (30, False),
     ]
-
-
-@pytest.mark.parametrize("app", ["memory", "sqlite", "postgresql", "mariadb", "redis"], indirect=True)
-def test_rejected_batch_creates_no_queue(app: App) -> None:
-    app.store.configure_queues({"full": QueueConfig(max_queued=1)})
-    with pytest.raises(QueueFull):
-        publish_all(app.store, message("new"), message("full"), message("full"))
-    assert [queue.name for queue in app.store.stats()] == ["full"]

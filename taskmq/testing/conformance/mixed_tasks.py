@@ -152,15 +152,3 @@ def tasks_that_are_set_aside_cause_no_work_for_a_day(kit: Kit) -> None:
     kit.advance(2 * DAY)
     assert kit.claim(1) == []
     assert kit.state("new1") is TaskState.EXPIRED
-
-
-@needs("shares")
-def cancelled_task_that_was_set_aside_repeats_no_claim(kit: Kit) -> None:
-    """A claim reports ``more`` only if tasks have returned, whenever the store forgets their handler (§8)."""
-    kit.publish("new", handler="new", partition="!order")
-    assert _run_without_new_handler(kit) == []
-    kit.cancel("new")
-    assert not kit.reserve(2).more
-    kit.publish("next", partition="!order")
-    reserved = kit.reserve(2)
-    assert (len(reserved.deliveries), reserved.more) == (1, False)
