@@ -1,7 +1,7 @@
 """Run the benchmarks of ``bench/report/sections.py``, and write ``docs/reference/benchmarks.md`` and its chart.
 
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
-Omissions and failed commands are listed below the table. A run takes about 70 minutes on two cores.
+Omissions and failed commands are listed below the table. A run takes about 80 minutes on two cores.
 
     python -m bench.report.page [--try] [--section TITLE]
 
