@@ -25,12 +25,12 @@ def expected_on_taskmq(fault, case, on_celery):
     if fault == "time limit":  # Celery reports the failure twice
         return on_celery | {name: sorted(set(on_celery[name])) for name in ("signals", "effects")}
     if fault == "network cut" and case.endswith("late"):  # the lease is shorter than Celery's visibility timeout
-        (request,) = on_celery["requests"]
+        request = on_celery["requests"][0]  # Celery sometimes repeats the task after it has reconnected
         redelivery = request | {"delivery_info": request["delivery_info"] | {"redelivered": True}}
         return on_celery | {
             "requests": [request, redelivery],
-            "signals": sorted([*on_celery["signals"], json.dumps(["task_prerun", "NoneType"])]),
-            "effects": sorted([*on_celery["effects"], "start", "cleaned up"]),
+            "signals": sorted([*set(on_celery["signals"]), json.dumps(["task_prerun", "NoneType"])]),
+            "effects": sorted([*set(on_celery["effects"]), "start", "cleaned up"]),
         }
     return on_celery
 
