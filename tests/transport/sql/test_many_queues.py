@@ -66,6 +66,7 @@ def test_sqlite_cost_is_independent_of_queue_count(
     work: Callable[[Store], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """SQLite executes the same instructions for all operations, apart from one more index level."""
+    monkeypatch.setattr("taskmq.transport.sql.operations.pacing.MIN_PAUSE", float("-inf"))  # as after a slow commit
     connect, steps = sqlite3.connect, 0
 
     def count() -> int:
