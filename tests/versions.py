@@ -48,7 +48,7 @@ _POSTGRESQL = (
     *("tests/transport/sql/test_bookmarks.py", "tests/transport/sql/test_old_snapshots.py"),
     *("tests/transport/sql/test_postgresql_keys.py", *_SERVED),
 )
-_MYSQL = ("tests/conformance/test_mariadb.py", *_SERVED)
+_MYSQL = ("tests/conformance/test_mariadb.py", "tests/transport/sql/test_mariadb_statistics.py", *_SERVED)
 _AMQP = ("tests/conformance/test_amqp.py", "tests/conformance/test_amqp_state.py", "tests/transport/amqp")
 _PYTHON = (
     *(f"tests/{name}" for name in ("actions", "app", "long_tasks", "scheduling")),

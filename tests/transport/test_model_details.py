@@ -6,12 +6,15 @@ import pytest
 
 from taskmq import QueueConfig, QueueFull
 from taskmq.testing.clock import FakeClock
+from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.base import Reserve
 from tests.stores import STORES
 from tests.transport.sql.helpers import message, publish_all
 
+STORE_NAMES = ("memory", "sqlite", "postgresql", "mariadb", "redis")
 
-@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis"])
+
+@pytest.fixture(params=STORE_NAMES)
 def store(request, tmp_path):
     with closing(STORES[request.param](FakeClock(), tmp_path)) as store:
         yield store
@@ -37,3 +40,15 @@ def test_rejected_batch_creates_no_queue(store):
     with pytest.raises(QueueFull):
         publish_all(store, message("new"), message("full"), message("full"))
     assert [queue.name for queue in store.stats()] == ["full"]
+
+
+@pytest.mark.parametrize("store_name", STORE_NAMES)
+def test_claim_from_two_queues_notices_the_first_block_end_and_expiry(store_name, tmp_path):
+    with Kit(STORES[store_name], tmp_path) as kit:
+        for name, delay in (("early", 10), ("late", 100)):
+            kit.publish(name, partition=f"!{name}")
+            assert kit.claim(1) == [name]
+            kit.retry(name, delay)
+            kit.publish(f"expires {name}", queue="other", expires=delay)
+        kit.advance(11)
+        assert sorted(kit.claim(4, "q", "other")) == ["early", "expires late"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from taskmq.transport.sql.mysql.timers import READS
 from taskmq.transport.sql.statements.dialect import Dialect
 from taskmq.transport.sql.statements.fragments import next_due
 
@@ -30,6 +31,7 @@ DIALECT = Dialect(
     extra_flush=("DELETE FROM taskmq_guards WHERE namespace=:namespace AND name NOT IN ('', '*')",),
     index_hint=lambda name: f" FORCE INDEX ({name})",
     supports_row_comparison=False,
+    list_query=lambda build: build(READS),
 )
 
 NEXT_DUE = DIALECT.text(next_due("least"))

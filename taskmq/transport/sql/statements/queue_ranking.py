@@ -42,7 +42,8 @@ from taskmq.transport.sql.statements.fragments import (
     NEVER,
     ListQuery,
     ListReads,
-    first_expiry,
+    first_partition,
+    first_ready_task,
 )
 from taskmq.transport.sql.statements.skip_scan import SKIP_SCANS, between, skip_scan
 
@@ -129,10 +130,8 @@ class SubscriptionIds:
 
 # ``s1`` of the first task of handler ``n``, and of the first partition of queue ``q``. In a strict queue, ``s1`` is 9
 # minus the priority.
-_HEAD = f"(SELECT t.s1 FROM taskmq_tasks t WHERE t.lane=-n AND t.state={READY} ORDER BY t.s1, t.s2, t.seq LIMIT 1)"
-_FIRST_PARTITION_HEAD = (
-    "(SELECT f.h1 FROM taskmq_flows f WHERE f.queue_id=q.queue_id AND elig=1 ORDER BY h1, k2, k3, code LIMIT 1)"
-)
+_HEAD = first_ready_task("s1", "t.lane=-n")
+_FIRST_PARTITION_HEAD = first_partition("h1", "f.queue_id=q.queue_id")
 _HAS_PARKED_TASKS = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
 IS_UNLIMITED = "limited=0 AND rate IS NULL AND max_running IS NULL AND set_aside IS NULL"
@@ -179,7 +178,8 @@ UNION ALL SELECT * FROM (SELECT name, {NEVER} AS moment, {NEVER} AS expiry, band
 _ALL = f"SELECT name, CASE WHEN sure=0 OR :sure=0 THEN 0 ELSE {NEVER} END, {NEVER}, band, service, 0.0 FROM competing"
 """Select all competing queues. MariaDB would recompute them for each subquery, and its window functions are slower."""
 # The lowest (ASC) or highest (DESC) state among the tasks of queue ``n``. Any state other than READY is rare.
-_STATE = "(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=n ORDER BY state {} LIMIT 1)"
+_STATE = """(SELECT state FROM taskmq_tasks t ALONG ix_taskmq_tasks_due WHERE t.queue_id=n
+  ORDER BY t.queue_id {0}, state {0} LIMIT 1)"""
 
 
 def _occupancy_query(dialect: Dialect) -> str:
@@ -209,7 +209,7 @@ def ranking_query(dialect: Dialect, lines: str, *, first_only: bool) -> str:
         return f"""{_with_heads(dialect, lines)}
 SELECT * FROM (SELECT name,
     CASE WHEN {_HAS_PARKED_TASKS} OR set_aside IS NOT NULL THEN 0 ELSE {earliest_timer} END AS moment,
-    coalesce({first_expiry(partial=dialect.supports_skip_scan)}, {NEVER}) AS expiry,
+    coalesce({reads.first_expiry}, {NEVER}) AS expiry,
     -1 AS band, 0.0 AS service, 0.0 AS top
   FROM rare {_JOIN_QUEUE} {_COMPUTE_ONCE}) r WHERE moment<{NEVER} OR expiry<{NEVER}
 UNION ALL {_FIRST if first_only else _ALL}

@@ -1,0 +1,117 @@
+"""Frequent operations read no whole backlog on MariaDB or MySQL, whichever index the statistics favour.
+
+InnoDB samples each index separately, in the background. During a flood, one index can therefore appear much more
+selective than another with the same first columns.
+"""
+
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+
+from taskmq._utils.durations import Moment
+from taskmq.outcome import Retry
+from taskmq.queue import Limit, QueueConfig
+from taskmq.state import TaskState
+from taskmq.transport.base import Find, Line, Maintain, Reserve, Settle, Settlement, Wait
+from taskmq.transport.registry import open_store
+from tests.sizes import extended
+from tests.support.mariadb_server import MariadbServer
+from tests.transport.sql.helpers import acknowledge, claim, message, publish_all
+from tests.transport.sql.reads import new_place
+
+pytestmark = extended
+
+BACKLOG = 4_000
+HOUR = 3_600_000_000
+QUEUES = ("plain", "aging", "customer", "orders", "delayed", "limited", "limited-aging")
+DISTINCT_COUNTS = (
+    "table_name IN ('taskmq_tasks', 'taskmq_flows') AND index_name<>'PRIMARY' AND stat_name LIKE 'n_diff%'"
+)
+READ_COUNTERS = ("Handler_icp_attempts", "Handler_read_next", "Handler_read_prev", "Handler_read_rnd_next")
+"""Unlike the statistics of tables, the first counter includes the index entries that a condition rejects."""
+
+
+def new_task(queue, number=0):
+    if queue.startswith("limited"):
+        return message(queue, "~large", Limit(queue, 1))
+    if queue == "delayed":
+        return replace(message(queue), run_after=Moment(HOUR + number, True), expires=Moment(2 * HOUR, True))
+    return message(queue, {"customer": "~large", "orders": f"!{number}"}.get(queue))
+
+
+def run_tasks(store, queues):
+    acknowledge(store, store.reserve(Reserve(queues=queues, limit=3, worker="w")).deliveries)
+
+
+OPERATIONS = {
+    "enqueue": lambda store, queues: publish_all(store, *map(new_task, queues)),
+    "claim": run_tasks,
+    "ranked claim": lambda store, queues: run_tasks(store, [*queues, *(f"idle-{number}" for number in range(60))]),
+    "poll": lambda store, queues: store.wait(Wait(queues=queues, timeout=0)),
+    "maintain": lambda store, _: store.maintain(Maintain()),
+    "stats of one queue": lambda store, queues: store.stats(queues[:1]),
+    "line": lambda store, queues: store.line(Line(queue=queues[0], state=TaskState.QUEUED)),
+    "find": lambda store, queues: store.find(Find(queue=queues[0], look=100)),
+    "backlog": lambda store, queues: store.partition_backlogs(queues[0], ["~large"], 100),
+}
+
+
+@pytest.fixture(scope="module")
+def flooded_database():
+    server = MariadbServer("--innodb-stats-auto-recalc=0")
+    database = new_place(server)
+    with closing(open_store(server.url(database))) as store:
+        store.configure_queues({queue: QueueConfig(order="aging") for queue in QUEUES if queue.endswith("aging")})
+        for queue in QUEUES:
+            publish_all(store, *(new_task(queue, number) for number in range(BACKLOG)))
+            # Each claim promotes or parks a part of the backlog.
+            acknowledge(store, [delivery for _ in range(50) for delivery in claim(store, 1, queue)])
+    server.execute("ANALYZE TABLE taskmq_tasks, taskmq_flows", database)
+    yield server, database
+    server.stop()
+
+
+def count_reads(server, operation, *arguments):
+    def read_total():
+        return sum(int(n) for _, n in server.execute(f"SHOW GLOBAL STATUS WHERE variable_name IN {READ_COUNTERS}"))
+
+    total_before = read_total()
+    operation(*arguments)
+    return read_total() - total_before
+
+
+def test_operations_read_no_whole_backlog(flooded_database):
+    server, database = flooded_database
+    read_counts = {}
+    for (index,) in server.execute(f"SELECT DISTINCT index_name FROM mysql.innodb_index_stats WHERE {DISTINCT_COUNTS}"):
+        distinct_count = f"IF(index_name='{index}', 1000000, 1)"
+        server.execute(f"UPDATE mysql.innodb_index_stats SET stat_value={distinct_count} WHERE {DISTINCT_COUNTS}")
+        server.halt()  # FLUSH TABLES does not reload the statistics
+        server.start()
+        with closing(open_store(server.url(database))) as store:
+            for queues in ([queue, *others] for queue in QUEUES for others in ([], ["small"])):
+                for name, operation in OPERATIONS.items():
+                    read_counts[name, " ".join(queues), index] = count_reads(server, operation, store, queues)
+    assert min(read_counts.values()) > 0
+    assert {case: count for case, count in read_counts.items() if count > BACKLOG * 3 / 4} == {}
+
+
+def test_small_customers_do_not_read_the_backlog_of_a_large_one(flooded_database):
+    server, database = flooded_database
+    with closing(open_store(server.url(database))) as store:
+        publish_all(store, *(message("customer", f"~small-{number % 9}") for number in range(90)))
+        for limit in (3, 10, 20):
+            assert count_reads(server, claim, store, limit, "customer") < BACKLOG / 2
+
+
+def test_claim_from_two_queues_skips_the_rows_without_timers(flooded_database):
+    server, database = flooded_database
+    with closing(open_store(server.url(database))) as store:
+        expiring_task = replace(new_task("delayed"), queue="orders")
+        publish_all(store, expiring_task)
+        (delivery,) = claim(store, 1, "orders")
+        store.settle(Settle(items=[Settlement(delivery, Retry(delay=HOUR))]))
+        read_count = count_reads(server, run_tasks, store, ["orders", "plain"])
+        store.cancel([expiring_task.id, delivery.id])
+    assert read_count < BACKLOG / 2
