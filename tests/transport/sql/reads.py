@@ -19,9 +19,12 @@ _numbers = count()
 
 
 def new_place(server: Server) -> str:
-    """A place whose counts depend on its test alone: without others' dead rows and statistics, or autovacuum's."""
+    """Create a location without dead rows, whose statistics the server does not update in the background."""
     server._make(location := f"counted{next(_numbers)}")
-    if not isinstance(server, MariadbServer):
+    if isinstance(server, MariadbServer):
+        for (table,) in server.execute("SHOW TABLES", location):
+            server.execute(f"ALTER TABLE {table} STATS_AUTO_RECALC=0", location)
+    else:
         tables = server.execute(f"SELECT tablename FROM pg_tables WHERE schemaname='{location}'")
         server.execute(";".join(f"ALTER TABLE {table} SET (autovacuum_enabled=off)" for (table,) in tables), location)
     return location

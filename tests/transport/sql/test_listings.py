@@ -57,10 +57,11 @@ STATISTICS = {
     "drained": (*FILL, "ANALYZE taskmq_tasks", "UPDATE pg_class SET reltuples=0 WHERE oid='taskmq_tasks'::regclass"),
     "fresh": (*FILL, f"ANALYZE {', '.join(TABLES)}"),
 }
-"""What PostgreSQL may believe of its tables. Of one that was drained when it looked: many pages without a row."""
+"""The states of PostgreSQL's statistics. A table that was analyzed after it drained has many pages and no rows."""
+MARIADB_STATISTICS = {"none": FILL, "fresh": (*FILL, f"ANALYZE TABLE {', '.join(TABLES)}")}
 
 
-class FaultableServer(NamedTuple):
+class FilledStore(NamedTuple):
     """A full store, and how much is read while it does something: rows, on SQLite steps of its machine."""
 
     work: Callable[[Callable[[Store], object]], int]
@@ -68,7 +69,7 @@ class FaultableServer(NamedTuple):
     """What a row costs at most in these units."""
 
 
-def _sqlite(folder: Path) -> Iterator[FaultableServer]:
+def _sqlite(folder: Path) -> Iterator[FilledStore]:
     file = SqliteFile(str(folder / "q.db"))
     with closing(open_store(file.url(synchronous="off"))) as store:
         _begin(store)
@@ -83,17 +84,17 @@ def _sqlite(folder: Path) -> Iterator[FaultableServer]:
             ask(store)
             return 100 * (next(steps) - before)
 
-        yield FaultableServer(work, 60)
+        yield FilledStore(work, 60)
 
 
-def _server(kind: str, statistics: str = "none") -> Iterator[FaultableServer]:
+def _server(kind: str, statistics: str) -> Iterator[FilledStore]:
     server: Server = shared_server(kind).server
     location = new_place(server)
     with closing(open_store(server.url(location))) as store:
         _begin(store)
-    for statement in STATISTICS[statistics]:
+    for statement in (MARIADB_STATISTICS if kind == "mariadb" else STATISTICS)[statistics]:
         server.execute(statement.format(numbers=server.numbers(MANY)), location)
-    yield FaultableServer(lambda ask: sum(rows_read(server, location, ask).values()), 1)
+    yield FilledStore(lambda ask: sum(rows_read(server, location, ask).values()), 1)
 
 
 def _begin(store: Store) -> None:
@@ -104,8 +105,15 @@ def _begin(store: Store) -> None:
     store.cancel([idle.id])
 
 
-@pytest.fixture(scope="module", params=["sqlite", *(f"postgresql-{name}" for name in STATISTICS), "mariadb"])
-def side(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[FaultableServer]:
+@pytest.fixture(
+    scope="module",
+    params=[
+        "sqlite",
+        *(f"postgresql-{name}" for name in STATISTICS),
+        *(f"mariadb-{name}" for name in MARIADB_STATISTICS),
+    ],
+)
+def side(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[FilledStore]:
     """A queue with 20,000 tasks in line, as many overdue, as many ended, half of them dead, and 5,000 partitions."""
     if request.param == "sqlite":
         yield from _sqlite(tmp_path_factory.mktemp("listings"))
@@ -168,11 +176,11 @@ def _stats(store: Store) -> None:
         "find-dead",
     ],
 )
-def test_listing_reads_index_range(side: FaultableServer, ask: Callable[[Store], object], rows: int) -> None:
+def test_listing_reads_index_range(side: FilledStore, ask: Callable[[Store], object], rows: int) -> None:
     """Each listing reads a few rows for each that it shows, and never more than it may look at."""
     assert 0 < side.work(ask) < rows * side.each
 
 
-def test_an_idle_worker_reads_no_tasks_of_other_queues(side: FaultableServer) -> None:
+def test_an_idle_worker_reads_no_tasks_of_other_queues(side: FilledStore) -> None:
     """Regardless of planner statistics, polling for work reads only the empty ranges of the worker's queue."""
     assert side.work(lambda store: store.wait(Wait(queues=["idle"], timeout=0))) < 100 * side.each

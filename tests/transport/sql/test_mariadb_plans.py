@@ -74,7 +74,6 @@ def filled() -> Iterator[tuple[MariadbServer, str, Store]]:
             churn(store, 0, queue, deliveries)
     with closing(connect(Settings(server.url(database)))) as connection, connection.cursor() as cursor:
         for table in ("tasks", "flows", "history"):
-            cursor.execute(f"ALTER TABLE taskmq_{table} STATS_AUTO_RECALC=0")
             cursor.execute(f"ANALYZE TABLE taskmq_{table}")
             cursor.fetchall()
         cursor.execute("SET unique_checks=0")

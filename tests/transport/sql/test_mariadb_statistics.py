@@ -59,7 +59,7 @@ OPERATIONS = {
 
 @pytest.fixture(scope="module")
 def flooded_database():
-    server = MariadbServer("--innodb-stats-auto-recalc=0")
+    server = MariadbServer()
     database = new_place(server)
     with closing(open_store(server.url(database))) as store:
         store.configure_queues({queue: QueueConfig(order="aging") for queue in QUEUES if queue.endswith("aging")})
