@@ -58,7 +58,7 @@ OPERATIONS = {
 
 
 @pytest.fixture(scope="module")
-def flooded_database():
+def shared_database():
     server = MariadbServer()
     database = new_place(server)
     with closing(open_store(server.url(database))) as store:
@@ -67,9 +67,16 @@ def flooded_database():
             publish_all(store, *(new_task(queue, number) for number in range(BACKLOG)))
             # Each claim promotes or parks a part of the backlog.
             acknowledge(store, [delivery for _ in range(50) for delivery in claim(store, 1, queue)])
-    server.execute("ANALYZE TABLE taskmq_tasks, taskmq_flows", database)
     yield server, database
     server.stop()
+
+
+@pytest.fixture
+def flooded_database(shared_database):
+    """Return the server and its database with fresh statistics."""
+    server, database = shared_database
+    server.execute("ANALYZE TABLE taskmq_tasks, taskmq_flows", database)
+    return server, database
 
 
 def count_reads(server, operation, *arguments):
@@ -84,16 +91,18 @@ def count_reads(server, operation, *arguments):
 def test_operations_read_no_whole_backlog(flooded_database):
     server, database = flooded_database
     read_counts = {}
-    for (index,) in server.execute(f"SELECT DISTINCT index_name FROM mysql.innodb_index_stats WHERE {DISTINCT_COUNTS}"):
+    indexes = server.execute(f"SELECT DISTINCT index_name FROM mysql.innodb_index_stats WHERE {DISTINCT_COUNTS}")
+    assert ("ix_taskmq_tasks_parked_first",) in indexes
+    assert count_reads(server, server.execute, "SELECT sum(priority) FROM taskmq_tasks", database) > BACKLOG
+    for (index,) in sorted(indexes):
         distinct_count = f"IF(index_name='{index}', 1000000, 1)"
         server.execute(f"UPDATE mysql.innodb_index_stats SET stat_value={distinct_count} WHERE {DISTINCT_COUNTS}")
         server.halt()  # FLUSH TABLES does not reload the statistics
         server.start()
         with closing(open_store(server.url(database))) as store:
-            for queues in ([queue, *others] for queue in QUEUES for others in ([], ["small"])):
+            for queues in ([queue, *other_queues] for queue in QUEUES for other_queues in ([], ["small"])):
                 for name, operation in OPERATIONS.items():
                     read_counts[name, " ".join(queues), index] = count_reads(server, operation, store, queues)
-    assert min(read_counts.values()) > 0
     assert {case: count for case, count in read_counts.items() if count > BACKLOG * 3 / 4} == {}
 
 

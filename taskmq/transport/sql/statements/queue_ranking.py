@@ -42,7 +42,7 @@ from taskmq.transport.sql.statements.fragments import (
     NEVER,
     ListQuery,
     ListReads,
-    first_partition,
+    first_eligible_partition,
     first_ready_task,
 )
 from taskmq.transport.sql.statements.skip_scan import SKIP_SCANS, between, skip_scan
@@ -131,7 +131,7 @@ class SubscriptionIds:
 # ``s1`` of the first task of handler ``n``, and of the first partition of queue ``q``. In a strict queue, ``s1`` is 9
 # minus the priority.
 _HEAD = first_ready_task("s1", "t.lane=-n")
-_FIRST_PARTITION_HEAD = first_partition("h1", "f.queue_id=q.queue_id")
+_FIRST_PARTITION_HEAD = first_eligible_partition("h1", "f.queue_id=q.queue_id")
 _HAS_PARKED_TASKS = f"""limited>0 AND EXISTS (SELECT 1 FROM taskmq_handlers h JOIN taskmq_tasks t
     ON t.handler_id=h.handler_id AND t.state={PARKED} WHERE h.queue_id=q.queue_id)"""
 IS_UNLIMITED = "limited=0 AND rate IS NULL AND max_running IS NULL AND set_aside IS NULL"
