@@ -172,8 +172,8 @@ def _cancel_and_wait_for_reports(store: Store, queries: list[TaskQuery]) -> None
         query.cancel_all()
     if count := PendingReports(store, chain.from_iterable(queries)).wait():
         echo(
-            f"taskmq: no worker has reported the end of {counted(count, 'task')}, so no aborted hook, Celery error "
-            "link or chord will react. To avoid this, delete tasks while a worker serves their queues",
+            f"taskmq: no worker has reported the end of up to {counted(count, 'task')}, so no aborted hook, Celery "
+            "error link or chord will react. To avoid this, delete tasks while a worker serves their queues",
             err=True,
         )
 

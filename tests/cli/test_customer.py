@@ -170,7 +170,7 @@ def test_task_delete_waits_for_the_aborted_hook_or_warns(app, monkeypatch):
     monkeypatch.setattr("taskmq._actions.pending_reports.PROGRESS_TIMEOUT", 0)
     result = CliRunner().invoke(cli, command)
     assert (result.exit_code, result.stdout) == (0, "deleted: 1\n")
-    assert "no worker has reported the end of 1 task" in result.stderr
+    assert "no worker has reported the end of up to 1 task" in result.stderr
     monkeypatch.setattr("taskmq._actions.pending_reports.PROGRESS_TIMEOUT", 60)
     with app.worker():
         handle = send.enqueue()
