@@ -80,3 +80,22 @@ def test_revision_yields_to_a_transaction_that_uses_the_tables_in_another_sequen
         database.migrate(taskmq.alembic.upgrade)
         assert not worker.in_transaction()
     assert migrations.status(database.url).pending == 0
+
+
+def test_transaction_of_env_py_can_create_the_tables_but_not_upgrade_them(tmp_path):
+    database = Database("psycopg", tmp_path)
+    engine = sqlalchemy.create_engine(database.sqlalchemy_url, poolclass=sqlalchemy.NullPool)
+
+    def run_revision():
+        with engine.begin() as connection:
+            context = MigrationContext.configure(connection)
+            with context.begin_transaction():
+                taskmq.alembic.upgrade(Operations(context))
+
+    run_revision()
+    assert migrations.status(database.url).pending == 0
+    database.run_script("DROP INDEX ix_taskmq_history_died;")
+    with pytest.raises(ConfigError, match="run taskmq migrate up and then Alembic again"):
+        run_revision()
+    migrations.up(database.url)
+    run_revision()

@@ -150,6 +150,24 @@ def test_index_build_is_retried_after_a_deadlock(server: Server, empty: str) -> 
     assert schema.status().steps == []
 
 
+@pytest.mark.parametrize("side", ["postgresql"], indirect=True)
+def test_waiting_index_build_names_the_transaction_and_doctor_names_its_remains(
+    server: Server, empty: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    open_schema(server.url(empty)).up()
+    server.execute("DROP INDEX ix_taskmq_history_died", empty)
+    with psycopg.connect(server.dsn(), options=f"-csearch_path={empty}") as writer:
+        writer.execute("LOCK taskmq_history IN ROW EXCLUSIVE MODE")
+        with pytest.raises(TransportError):
+            open_schema(server.url(empty) + "%20-cstatement_timeout%3D1s").up()
+        assert f"waiting for an open transaction (pid {writer.info.backend_pid}, user postgres)" in caplog.text
+    with closing(open_store(server.url(empty))) as store:
+        (finding,) = [finding for finding in store.checkup() if finding.check == "index"]
+        assert "ix_taskmq_history_died is invalid" in finding.text
+        open_schema(server.url(empty)).up()
+        assert "index" not in [finding.check for finding in store.checkup()]
+
+
 def test_an_older_file_gets_the_newest_tables_when_it_is_opened(tmp_path: Path) -> None:
     """A SQLite file keeps its tasks and its schema's number, by which an older taskmq would refuse it."""
     file = tmp_path / "q.db"
@@ -291,7 +309,9 @@ def test_work_continues_while_a_table_changes(server: Server, empty: str) -> Non
     assert set(range(FIRST + 1, FIRST + 5001)) <= remaining_seqs | set(done), "tasks that are gone"
 
 
-def test_migration_yields_to_active_transactions(side: FaultableServer, server: Server, old: str) -> None:
+def test_migration_yields_to_active_transactions(
+    side: FaultableServer, server: Server, old: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """A change waits at most a second at a time for a table in use, and completes once the table is free."""
     worker = EarlierWorker(server, old)
     with closing(worker.connection):
@@ -302,6 +322,7 @@ def test_migration_yields_to_active_transactions(side: FaultableServer, server: 
             until(lambda: _waits(side, server), "the change does not wait")
             worker.publish()  # behind the waiting change
             assert worker.longest < 4.0, "as above"
+            until(lambda: "the migration is waiting for an open transaction (" in caplog.text)
             user.commit()
         thread.join(60)
     assert migrator(server, old).status().found == 2

@@ -138,10 +138,16 @@ def test_proxy_rejecting_options_is_reported() -> None:
     assert "add ?prepared=off to the URL" in str(connection_error(psycopg.OperationalError(error_text), "here"))
 
 
-def test_migration_requires_direct_connection(pooler: Pgbouncer, schema_name: str) -> None:
+def test_only_a_pending_migration_requires_a_direct_connection(pooler: Pgbouncer, schema_name: str) -> None:
     """It keeps a lock on its session, which a pooler would leave to others."""
-    with pytest.raises(ConfigError, match="is a pooler"):
-        open_schema(pooler.url(schema_name, prepared="off")).up()
+    schema = open_schema(pooler.url(schema_name, prepared="off"))
+    assert schema.up() == []
+    pooler.server.execute("DROP INDEX ix_taskmq_history_died", schema_name)
+    try:
+        with pytest.raises(ConfigError, match="is a pooler"):
+            schema.up()
+    finally:
+        open_schema(pooler.server.url(schema_name)).up()
 
 
 def test_enqueue_waits_for_a_server_that_restarts_behind_the_pooler():

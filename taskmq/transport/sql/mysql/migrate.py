@@ -28,6 +28,8 @@ class _ExclusiveBackend(MysqlBackend):
 
     def lock(self) -> None:
         name = lock_name(self.query("SELECT DATABASE()"))
+        if not self.query(f"SELECT IS_FREE_LOCK('{name}')"):
+            self._report_wait("another migration")
         if not self.query(f"SELECT GET_LOCK('{name}', {OTHER_MIGRATION_TIMEOUT})"):
             raise TransportUnavailable(
                 f"another migration of this database has been running for {OTHER_MIGRATION_TIMEOUT} s: "

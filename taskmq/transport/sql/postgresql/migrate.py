@@ -38,6 +38,7 @@ class _ExclusiveBackend(PostgresqlBackend):
                 "its session"
             )
         while not self.query(_ONE_AT_A_TIME):
+            self._report_wait("another migration")
             time.sleep(PAUSE)
 
 

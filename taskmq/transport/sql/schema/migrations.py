@@ -337,10 +337,13 @@ class Migrator:
                 yield Change(indexes[name], is_alone=True)
 
     def up(self) -> list[str]:
-        """Apply the steps that ``status`` lists, if any, and return them."""
+        """Apply the steps that ``status`` lists, if any, and return them. Without steps, take no lock."""
         with self._connect() as backend:
-            backend.lock()
             status = self._inspect(backend)
+            if status.found == status.needed and not status.steps:
+                return []
+            backend.lock()
+            status = self._inspect(backend)  # another migration may have held the lock
             for change in self._changes(backend, status.found):
                 if isinstance(change, Fill):
                     backend.fill(change)

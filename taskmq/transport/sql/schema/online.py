@@ -5,12 +5,15 @@ The backends need only a DB-API cursor, so ``taskmq migrate`` and Alembic follow
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Iterable, Sequence
 from typing import Any
 
 from taskmq.errors import TransportUnavailable
 from taskmq.transport.sql.schema.migrations import ALLOW_LOCK_WAITS, LIMIT_LOCK_WAITS, LOCK, TRIES, Fill, missing_names
+
+log = logging.getLogger("taskmq")
 
 PASSES, PAUSE = 2400, 0.05
 """How often a backfill returns to a page with locked rows, and the seconds between attempts to get a lock."""
@@ -20,6 +23,14 @@ _POSTGRESQL_DEADLOCK, _LOCK_NOT_AVAILABLE, _DUPLICATE_COLUMN = "40P01", "55P03",
 _MYSQL_DEADLOCK, _LOCK_WAIT_TIMEOUT, _RECORD_CHANGED = 1213, 1205, 1020
 _ALREADY_APPLIED = (1060, 1061, 1091, 1826, 3822)
 """MySQL's errors that mean that a column, index or constraint already exists, or that there is none to drop."""
+_INSUFFICIENT_PRIVILEGE = "42501"
+# The other transactions that use taskmq's tables or hold a snapshot, oldest first.
+_OPEN_TRANSACTIONS = """
+SELECT virtualtransaction, concat_ws(', ', 'pid ' || pid, 'user ' || usename, nullif(application_name, ''))
+FROM pg_stat_activity JOIN pg_locks USING (pid) LEFT JOIN pg_class ON pg_class.oid=relation
+WHERE datname=current_database() AND pid<>pg_backend_pid() AND usename IS NOT NULL
+  AND (backend_xmin IS NOT NULL OR starts_with(relname, 'taskmq_')) ORDER BY xact_start
+"""
 
 
 class _CursorBackend:
@@ -27,6 +38,7 @@ class _CursorBackend:
 
     def __init__(self, cursor: Any) -> None:
         self._cursor = cursor
+        self._reported_waits: set[str] = set()
 
     def lock(self) -> None:
         """Do nothing. A subclass excludes other migrations if its caller does not."""
@@ -37,6 +49,12 @@ class _CursorBackend:
 
     def lacks(self, names: Iterable[str]) -> list[str]:
         return missing_names(self.engine, self._read_rows, names)
+
+    def _report_wait(self, cause: str) -> None:
+        """Log why the migration is waiting, once for each cause."""
+        if cause not in self._reported_waits:
+            self._reported_waits.add(cause)
+            log.warning("the migration is waiting for %s to end", cause)
 
     def _read_rows(self, statement: str) -> Sequence[Sequence[Any]]:
         self._cursor.execute(statement)
@@ -70,8 +88,27 @@ class PostgresqlBackend(_CursorBackend):
         for _ in range(TRIES):
             if self._attempt_transaction(statements):
                 return
+            self._report_transaction(next(iter(self._open_transactions().values()), None))
             time.sleep(LOCK)
         raise _table_in_use()
+
+    def _open_transactions(self) -> dict[str, str]:
+        """Describe the session of each transaction that can delay a migration, if this user may see them."""
+        return {} if self._attempt(_OPEN_TRANSACTIONS, _INSUFFICIENT_PRIVILEGE) else dict(self._cursor.fetchall())
+
+    def _report_transaction(self, session: str | None) -> None:
+        self._report_wait(f"an open transaction ({session})" if session else "an open transaction")
+
+    def _report_lasting_transaction(self) -> None:
+        """Name a transaction that is open now and stays so for ``LOCK`` seconds. An index build waits silently."""
+        sessions = self._open_transactions()
+        for _ in range(round(LOCK / PAUSE)):
+            if not sessions:
+                return
+            time.sleep(PAUSE)
+            sessions = {key: session for key, session in self._open_transactions().items() if key in sessions}
+        if sessions:
+            self._report_transaction(next(iter(sessions.values())))
 
     def _attempt_transaction(self, statements: Sequence[str]) -> bool:
         """Commit the statements, except for columns that exist. Return False if a lock was not available."""
@@ -115,6 +152,8 @@ class PostgresqlBackend(_CursorBackend):
         A concurrent index build waits for older snapshots, so it deadlocks with an ANALYZE that waits for its table.
         It then leaves an invalid index, which an earlier statement drops.
         """
+        if statements:
+            self._report_lasting_transaction()
         timeout = self.query("SHOW lock_timeout")
         self._cursor.execute(ALLOW_LOCK_WAITS)
         for _ in range(TRIES):
@@ -157,5 +196,7 @@ class MysqlBackend(_CursorBackend):
             code = self._attempt(statement, _MYSQL_DEADLOCK, _LOCK_WAIT_TIMEOUT, _RECORD_CHANGED, *_ALREADY_APPLIED)
             if code is None or code in _ALREADY_APPLIED:
                 return
+            if code == _LOCK_WAIT_TIMEOUT:
+                self._report_wait("an open transaction (see information_schema.innodb_trx)")
             time.sleep(0 if code == _MYSQL_DEADLOCK else LOCK)
         raise _table_in_use()
