@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 
 from sqlalchemy import Connection, select
 
-from taskmq._actions.endings import ENDINGS_PER_BATCH, react_to, react_to_pending
+from taskmq._endings.reactions import ENDINGS_PER_BATCH, react_to, react_to_pending
 from taskmq.errors import TaskMQError
 from taskmq.server.auth import Tokens
 from taskmq.server.authorization import Authorizer

@@ -12,15 +12,15 @@ import taskmq
 
 PACKAGE = Path(taskmq.__file__).parent
 CALLERS = {
-    "cancel": {"_actions/endings.py", "_actions/deletions.py"},
-    "withdraw": {"_actions/endings.py"},
-    "cancel_waiting": {"_actions/purges.py"},
-    "replay": {"_actions/retries.py"},
-    "revive": {"_actions/retries.py"},
-    "release_partition": {"_actions/retries.py"},
-    "skip_head": {"_actions/retries.py"},
-    "purge": {"_actions/deletions.py"},
-    "delete_queue": {"_actions/deletions.py"},
+    "cancel": {"_endings/reactions.py", "_endings/deletions.py"},
+    "withdraw": {"_endings/reactions.py"},
+    "cancel_waiting": {"_endings/purges.py"},
+    "replay": {"_endings/retries.py"},
+    "revive": {"_endings/retries.py"},
+    "release_partition": {"_endings/retries.py"},
+    "skip_head": {"_endings/retries.py"},
+    "purge": {"_endings/deletions.py"},
+    "delete_queue": {"_endings/deletions.py"},
 }
 STORES_AND_THEIR_TESTS = ("transport/", "testing/conformance/", "testing/machine.py")
 AMBIGUOUS = {"cancel", "withdraw", "replay", "skip_head", "purge", "delete_queue"}

@@ -30,7 +30,7 @@ from taskmq import (
     failed,
     optional,
 )
-from taskmq._actions.workflow_recovery import recover_workflows
+from taskmq._endings.workflow_recovery import recover_workflows
 from taskmq._scheduling.scheduler import decide_due
 from taskmq._utils.ids import number_of, workflow_of
 from taskmq._workflows.blockers import WorkflowView, awaits_turn, partition_holder

@@ -3,7 +3,7 @@
 import pytest
 
 from taskmq import App, Limit, Retry, TaskFailed, current
-from taskmq._actions.endings import react_to
+from taskmq._endings.reactions import react_to
 from taskmq.outcome import Dead
 from taskmq.transport.base import Reserve, Settle, Settlement
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from taskmq import App, Dead, Debounce, InvalidArgument, Partition, Retry, TaskFailed, TaskState, current
-from taskmq._actions import purges
+from taskmq._endings import purges
 from taskmq._long_tasks import children
 from taskmq.testing import Sandbox
 

@@ -7,8 +7,8 @@ import os
 from collections.abc import Sequence
 
 from taskmq import App, __version__, outcome
-from taskmq._actions.endings import react_to_all_pending
-from taskmq._actions.workflow_recovery import recover_workflows
+from taskmq._endings.reactions import react_to_all_pending
+from taskmq._endings.workflow_recovery import recover_workflows
 from taskmq._handlers.resources import Scope
 from taskmq._scheduling.scheduler import decide_due
 from taskmq._utils import envelope

@@ -45,7 +45,7 @@ FAULTS = {
         seeds("a_fan_out_keeps_its_orders", "calm"),
     ),
     "workflows: retention deletes a step that holds its order": PlantedFault(
-        "_actions/workflow_recovery.py",
+        "_endings/workflow_recovery.py",
         "if root is None and _has_undecided_step(",
         "if False and _has_undecided_step(",
         seeds("a_failure_in_a_fan_out_holds_its_order", "calm"),
@@ -175,13 +175,13 @@ FAULTS = {
     ),
     # ── endings ──
     "endings: a parent is not told": PlantedFault(
-        "_actions/endings.py",
+        "_endings/reactions.py",
         "for task in ended_tasks if task.parent is not None]",
         "for task in ended_tasks if False]",
         seeds("an_ending_reaches_the_parent_children_and_steps_in_time", "calm", "Child"),
     ),
     "endings: children are not cancelled": PlantedFault(
-        "_actions/endings.py",
+        "_endings/reactions.py",
         "        store.cancel(page)\n        cancelled_tasks +=",
         "        cancelled_tasks +=",
         seeds("an_ending_reaches_the_parent_children_and_steps_in_time", "calm", "Child,Cancellation"),

@@ -6,9 +6,9 @@ import importlib
 import sys
 
 SIZES = {
-    "_actions.endings": ["ENDINGS_PER_BATCH"],
+    "_endings.reactions": ["ENDINGS_PER_BATCH"],
     "_actions.limit_definitions": ["_PAGE_SIZE"],
-    "_actions.purges": ["BATCH_SIZE"],
+    "_endings.purges": ["BATCH_SIZE"],
     "_scheduling.scheduler": ["BATCH"],
     "_workflows.blockers": ["FIRST_PAGE_SIZE", "PAGE_SIZE"],
     "_workflows.runtime": ["PAGE"],

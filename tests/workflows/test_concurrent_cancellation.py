@@ -6,8 +6,8 @@ import time
 import pytest
 
 from taskmq import App
-from taskmq._actions import step_pages
-from taskmq._actions.endings import cancel_steps
+from taskmq._endings import step_pages
+from taskmq._endings.reactions import cancel_steps
 from taskmq._utils.ids import workflow_of
 
 pytestmark = pytest.mark.simulated

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, QueueFull, Retry, TaskFailed, TaskState, current, ended, failed
-from taskmq._actions.workflow_recovery import recover_workflows
+from taskmq._endings.workflow_recovery import recover_workflows
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
 from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.registry import open_store

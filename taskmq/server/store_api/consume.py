@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from taskmq._actions.endings import needs_reaction
+from taskmq._endings.reactions import needs_reaction
 from taskmq._protocol import store_api, strict_json
 from taskmq._utils.ids import is_step
 from taskmq.errors import TaskMQError

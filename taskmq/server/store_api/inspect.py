@@ -10,10 +10,10 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from taskmq._actions.endings import cancel_tasks
 from taskmq._actions.partitions import waiting_customers
-from taskmq._actions.retries import retry_tasks
 from taskmq._diagnostics.backlogs import complete_partitions, complete_stats
+from taskmq._endings.reactions import cancel_tasks
+from taskmq._endings.retries import retry_tasks
 from taskmq._protocol import store_api, strict_json
 from taskmq._protocol.strict_json import ITEMS
 from taskmq._utils.ids import is_step

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from taskmq._actions.endings import cancel_own_task
+from taskmq._endings.reactions import cancel_own_task
 from taskmq._long_tasks.runtime import Runtime
 from taskmq._utils.clock import SECOND
 from taskmq.errors import TransportError

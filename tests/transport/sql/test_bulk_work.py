@@ -3,7 +3,7 @@
 import pytest
 
 from taskmq import App, Limit
-from taskmq._actions.workflow_recovery import recover_workflows
+from taskmq._endings.workflow_recovery import recover_workflows
 from taskmq.outcome import Ack, Dead
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.sql import inspect
