@@ -765,3 +765,26 @@ def test_workflow_continues_after_worker_dies_between_steps(
         if len(begun) <= command_limit:
             break
     assert command_limit > 2
+
+
+def test_enqueue_does_not_wait_for_a_call_to_another_master(
+    store: RedisClusterTransport, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store.publish(Publish(messages=[message(queue) for queue in QUEUES]))
+    stuck_queue, healthy_queue, *_ = {redis_cluster().node_of(key_slot(q.encode())).port: q for q in QUEUES}.values()
+    is_stuck, may_continue, run_each = threading.Event(), threading.Event(), store._run_each
+
+    def block_first_call(*arguments: Any, **options: Any) -> list[Any]:
+        if not is_stuck.is_set():
+            is_stuck.set()
+            may_continue.wait()
+        return run_each(*arguments, **options)
+
+    monkeypatch.setattr(store, "_run_each", block_first_call)
+    with ThreadPoolExecutor() as threads:
+        try:
+            threads.submit(store.publish, Publish(messages=[message(stuck_queue)]))
+            assert is_stuck.wait(30)
+            assert threads.submit(store.publish, Publish(messages=[message(healthy_queue)])).result(30)
+        finally:
+            may_continue.set()

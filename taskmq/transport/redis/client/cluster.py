@@ -171,6 +171,8 @@ class Cluster:
         renew_in_forks(self, Cluster._make_lock)
         self._servers: dict[Address, Server] = {}
         self._masters: list[Address | None] = []
+        self._last_masters: list[Address | None] = [None] * SLOTS
+        """The last slot table, also after it has been discarded."""
         self._loaded_at = 0.0
         self._table_source: Address | None = None
         """The node that supplied the slot table."""
@@ -230,6 +232,10 @@ class Cluster:
     def server_of(self, key: bytes) -> Server:
         """Return the master that owns a key."""
         return self.server_at(key_slot(key))
+
+    def last_master_of(self, keys: tuple[bytes, ...]) -> Address | None:
+        """Return the last known master of these keys, without asking a node."""
+        return self._last_masters[slot_of(keys)]
 
     def checkup(self) -> list[Finding]:
         """Return problems with the cluster and its masters' settings."""
@@ -459,7 +465,8 @@ class Cluster:
         if not tables:
             raise TransportUnavailable(f"{self.settings.redacted_url}: none of its nodes answers: {'; '.join(errors)}")
         _, self._table_source, table = max(tables, key=itemgetter(0))
-        self._masters, self._loaded_at, self._is_table_wrong = table, time.monotonic(), False
+        self._masters = self._last_masters = table
+        self._loaded_at, self._is_table_wrong = time.monotonic(), False
         return table
 
     def _table_sources(self) -> list[Address]:
