@@ -19,7 +19,7 @@ from taskmq import App, ConfigError, InvalidArgument, ScheduleNotFound, TaskStat
 from taskmq._scheduling.scheduler import change, decide_due, declare, read_all
 from taskmq.policy.schedule import Cron, Definition, define
 from taskmq.testing.clock import FakeClock
-from taskmq.transport.base import PUBLISH_BATCH
+from taskmq.transport.base import PUBLISH_BATCH, Reserve
 from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
 
@@ -398,3 +398,19 @@ def test_only_run_of_a_moved_one_time_schedule_is_never_skipped(app, clock, over
         clock.advance(300)
         decide_due(app.store)
     assert sorted(run.args for run in app.tasks()) == [[0], [1], [2]]
+
+
+def test_schedule_that_enqueues_many_tasks_does_not_delay_an_urgent_one(app: App, clock: FakeClock) -> None:
+    charge, due_at = app.task(name="bill")(bill), NOON + timedelta(minutes=1)
+
+    @app.task(name="bill_all", partition="large")
+    def bill_all() -> None:
+        app.enqueue_many(charge.using(partition="large").message(amount) for amount in range(PUBLISH_BATCH))
+
+    app.schedule("large", bill_all.message(), at=due_at)
+    app.schedule("small", charge.using(partition="small", priority=9).message(1), at=due_at)
+    clock.advance(60)
+    decide_due(app.store)
+    bill_all()
+    (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
+    assert delivery.partition == "small"

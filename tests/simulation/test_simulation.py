@@ -83,6 +83,12 @@ def test_generated_handlers_follow_the_replay_rule(store: str, seeds: str) -> No
     simulate(store, "--programs", "--seeds", seeds)
 
 
+@pytest.mark.parametrize(("store", "seed"), [("memory", "2"), ("sqlite", "2"), ("redis", "2"), ("postgresql", "3")])
+@extended
+def test_orders_hold_in_floods(store: str, seed: str) -> None:
+    simulate(store, "--floods", "--seeds", size(seed, "0-5"))
+
+
 @pytest.mark.parametrize("name", OPERATIONS)
 @extended
 def test_promises_hold_whichever_store_call_fails(name: str) -> None:

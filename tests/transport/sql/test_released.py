@@ -15,7 +15,7 @@ from taskmq.state import TaskState
 from taskmq.transport.base import Maintain
 from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.constants import ADDED_COLUMNS
+from taskmq.transport.sql.constants import ADDED_COLUMNS, ADDED_TABLES
 from taskmq.transport.sql.schema.migrations import COLLATIONS
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.server.commands import server
@@ -61,7 +61,8 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 def test_store_asks_for_the_migration(released: str) -> None:
     """Workers treat the error as an outage, so they wait for the migration."""
-    assert {f"add column {name}" for name in ADDED_COLUMNS} <= set(open_schema(released).status().steps)
+    columns = [name for name in ADDED_COLUMNS if not name.startswith(ADDED_TABLES)]
+    assert {f"add column {name}" for name in columns} <= set(open_schema(released).status().steps)
     if not released.startswith("sqlite"):  # a file is migrated when it is opened
         with pytest.raises(RecoverableConfigError, match=r"lacks .*taskmq_endings.*: run taskmq migrate up"):
             open_store(released)

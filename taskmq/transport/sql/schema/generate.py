@@ -40,7 +40,11 @@ def _script(engine: str, module: ModuleType) -> str:
 
 
 def _table(table: Table, dialect: Dialect) -> str:
-    ddl = str(CreateTable(table, if_not_exists=True).compile(dialect=dialect)).strip()
+    create = CreateTable(table, if_not_exists=True)
+    create.columns = [
+        column for column in create.columns if dialect.name in column.element.info.get("engines", ENGINES)
+    ]
+    ddl = str(create.compile(dialect=dialect)).strip()
     return ddl.replace(", \n", ",\n").replace("\t", "    ").replace("\n)\n ", "\n) ").replace(",\n STRICT", ", STRICT")
 
 
