@@ -2,9 +2,9 @@
 
 python -m bench.floods [STORE…] [ROUTE…] [steps] [TASKS] [--relative-to TASKS]
 
-The routes are bulk, transaction, fan-out, due, retry, cancel, purge and erase. A ratio is relative to the wait with
-an existing backlog, or with ``--relative-to``, to the same route with that many tasks. The part "steps" compares
-cancelling ordered steps with enqueueing them.
+The routes are bulk, large-arguments, transaction, fan-out, due, expiry, retry, cancel, purge and erase. A ratio is
+relative to the wait with an existing backlog, or with ``--relative-to``, to the same route with that many tasks. The
+part "steps" compares cancelling ordered steps with enqueueing them.
 """
 
 from __future__ import annotations
@@ -38,12 +38,8 @@ def measure_routes(store: str, routes: list[str], size: int, base_size: int | No
         if route != "backlog" and (store, route) != ("redis", "transaction"):
             base = backlog or run_flood(new_url(store), route, base_size or size)
             figures = run_flood(new_url(store), route, size)
-            if route == "due":
-                report_time("due: longest wait", store, figures.wait, base.wait)
-                report_time("due: longest wait of a delayed task", store, figures.delayed_wait, base.wait)
-            else:
-                report_time(f"{route}: longest wait", store, max(figures.wait, figures.delayed_wait), base.wait)
-                print(f"{route}: the call took {duration(figures.call_time)}", flush=True)
+            report_time(f"{route}: longest wait", store, figures.wait, base.wait)
+            print(f"{route}: the call took {duration(figures.call_time)}", flush=True)
 
 
 def measure_steps(store: str, size: int) -> None:

@@ -15,12 +15,13 @@ from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 from bench.support.common import claim, seconds
-from taskmq import App
+from taskmq import App, Handle
 from taskmq.message import Message
 from taskmq.outcome import Dead
-from taskmq.transport.base import Settle, Settlement
+from taskmq.transport.base import PUBLISH_BATCH, Settle, Settlement
 
 TASKS_PER_ORDER = 3
+DOCUMENT_BYTES = 200_000
 START_TIME = 5.0
 """The seconds that are allowed for the start of the workers."""
 
@@ -36,7 +37,7 @@ class Shop:
         self._log = log
 
         @self.app.task(name="work")
-        def work(kind: str, number: int) -> None:
+        def work(kind: str, number: int, document: str = "") -> None:
             self.record(kind, number)
             time.sleep(random.uniform(0.05, 0.15))
 
@@ -100,18 +101,43 @@ def prepare_fan_out(shop: Shop) -> Flood:
     return fan_out
 
 
+def prepare_large_arguments(shop: Shop) -> Flood:
+    """Enqueue a fiftieth of the tasks with large arguments, and then the others."""
+    count, document = min(shop.size // 50, PUBLISH_BATCH), random.randbytes(DOCUMENT_BYTES // 2).hex()
+    documents = [shop.task("large", n // TASKS_PER_ORDER).message("large", n, document) for n in range(count)]
+    other_messages = shop.messages()[count:]
+    return lambda: (shop.app.enqueue_many(documents), shop.app.enqueue_many(other_messages))
+
+
 def prepare_due(shop: Shop) -> Flood:
-    """Let the tasks become due at one moment. A sample shows how long it will take to store them."""
+    """Let the tasks become due at one moment."""
+    return partial(_wait_until, _enqueue_with_time(shop, "run_after")[0])
+
+
+def prepare_expiry(shop: Shop) -> Flood:
+    """Let the waiting tasks expire at one moment."""
+    expires_at, last_task = _enqueue_with_time(shop, "expires")
+
+    def wait_for_expiry() -> None:
+        _wait_until(expires_at)
+        while not last_task.state().terminal:
+            time.sleep(0.1)
+
+    return wait_for_expiry
+
+
+def _enqueue_with_time(shop: Shop, option: str) -> tuple[float, Handle[None]]:
+    """Store the tasks with one time as this option, and return it with the last task."""
+    # A sample shows how long it will take to store them.
     sample_time = seconds(lambda: shop.app.enqueue_many(shop.messages(shop.size // 10, delay="1d", queue="sample")))
-    due_at = time.time() + 15 * sample_time + START_TIME
-    shop.app.enqueue_many(shop.messages(run_after=datetime.fromtimestamp(due_at, UTC)))
+    moment = time.time() + 15 * sample_time + START_TIME
+    return moment, shop.app.enqueue_many(shop.messages(**{option: datetime.fromtimestamp(moment, UTC)}))[-1]
 
-    def wait_until_due() -> None:
-        if due_at < time.time():
-            raise RuntimeError("the tasks became due before the workers had started; run the benchmark again")
-        time.sleep(due_at - time.time())
 
-    return wait_until_due
+def _wait_until(moment: float) -> None:
+    if moment < time.time():
+        raise RuntimeError("the flood began before the workers had started; run the benchmark again")
+    time.sleep(moment - time.time())
 
 
 def prepare_retry(shop: Shop) -> Flood:
@@ -142,9 +168,11 @@ def prepare_erase(shop: Shop) -> Flood:
 ROUTES: dict[str, Callable[[Shop], Flood]] = {
     "backlog": prepare_backlog,
     "bulk": prepare_bulk,
+    "large-arguments": prepare_large_arguments,
     "transaction": prepare_transaction,
     "fan-out": prepare_fan_out,
     "due": prepare_due,
+    "expiry": prepare_expiry,
     "retry": prepare_retry,
     "cancel": prepare_cancel,
     "purge": prepare_purge,

@@ -27,10 +27,9 @@ TaskName = tuple[str, int]
 
 
 class Figures(NamedTuple):
-    """The longest waits in seconds of the undelayed and the delayed tasks, and the duration of the flood's call."""
+    """The longest wait of a measured task in seconds, and the duration of the flood's call."""
 
     wait: float
-    delayed_wait: float
     call_time: float
 
 
@@ -101,10 +100,8 @@ def run_flood(url: str, route: str, size: int) -> Figures:
         log.wait_for(*due_times)
     if route not in REMOVALS:
         _check_orders(log)
-    waits = [(name[0], log.times[name] - due_at) for name, due_at in due_times.items()]
     return Figures(
-        wait=max(wait for kind, wait in waits if kind != "delayed"),
-        delayed_wait=max(wait for kind, wait in waits if kind == "delayed"),
+        wait=max(log.times[name] - due_at for name, due_at in due_times.items()),
         call_time=log.times["ended", 0] - log.times["began", 0],
     )
 
