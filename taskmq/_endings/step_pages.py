@@ -1,21 +1,21 @@
-"""Let one process at a time cancel the steps of a large workflow.
+"""Divide the steps that must be cancelled into pages, and let one process at a time cancel a large workflow.
 
-Every worker reacts to the root's pending ending, because the caller may have died. Together they would occupy the
+Maintenance reacts to the root's pending ending too, because the caller may have died. Together they would occupy the
 queue's lock. The lease only saves work: cancelling a step twice is harmless.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import cast
 
 from taskmq._utils.ids import new_id, step_id
+from taskmq._utils.paging import pages_of
 from taskmq._workflows.runtime import PAGE, workflows_in
 from taskmq.errors import TaskMQError
-from taskmq.policy.workflow import Stage
 from taskmq.transport.base import Inspect, Store
 
 MAX_STEPS_WITHOUT_LEASE = 2000
@@ -23,18 +23,27 @@ LEASE = 5_000_000
 """The microseconds after which another process continues if no page has been cancelled."""
 POLL_INTERVAL = 0.25
 
+StepNumbers = Mapping[str, Sequence[int]]
+"""The ascending numbers of some steps, by workflow."""
 
-def pages_to_cancel(store: Inspect, workflow: str, stages: Sequence[Stage]) -> Generator[list[str], None, None]:
-    """Yield the ids of these stages' steps from the last to the first, unless another process cancels all of them."""
-    stages = [stage for stage in reversed(stages) if stage.first]
-    step_ids = (step_id(workflow, number) for stage in stages for number in reversed(stage.numbers))
-    pages = iter(lambda: list(islice(step_ids, PAGE)), [])
-    if sum(len(stage.numbers) for stage in stages) <= MAX_STEPS_WITHOUT_LEASE:
-        yield from pages
-        return
+
+def pages_to_cancel(store: Inspect, steps: StepNumbers) -> Generator[Sequence[str], None, None]:
+    """Yield the ids of these steps, from the last to the first in each workflow. Small workflows share pages."""
+    shared_ids: list[str] = []
+    for workflow, numbers in steps.items():
+        step_ids = (step_id(workflow, number) for number in reversed(numbers))
+        if len(numbers) <= MAX_STEPS_WITHOUT_LEASE:
+            shared_ids += step_ids
+        else:
+            yield from _pages_with_lease(store, workflow, step_ids)
+    yield from pages_of(shared_ids, PAGE)
+
+
+def _pages_with_lease(store: Inspect, workflow: str, step_ids: Iterator[str]) -> Iterator[Sequence[str]]:
+    """Yield the ids in pages, unless another process cancels all steps."""
     leases, name, owner, has_waited = cast(Store, store), f"cancel:{workflow}", new_id(), False
     try:
-        for page in pages:
+        while page := list(islice(step_ids, PAGE)):
             while not leases.lock(name, owner, LEASE):
                 has_waited = True
                 time.sleep(POLL_INTERVAL)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from taskmq._long_tasks.child_outcomes import children_of
+from taskmq._endings.members import children_of
 from taskmq._utils import envelope
 from taskmq._utils.ids import is_step
 from taskmq.message import Message

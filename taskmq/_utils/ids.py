@@ -61,7 +61,7 @@ def step_id(workflow: str, number: int) -> str:
 
 def is_step(task_id: str) -> bool:
     """Return whether a task is a workflow step or root."""
-    return task_id[12] == "8"  # the UUID's version digit
+    return task_id[12:13] == "8"  # the UUID's version digit
 
 
 def workflow_of(task_id: str) -> str:

@@ -226,7 +226,7 @@ class Node(Resources):
             store = self.stores.of(environment_id)
             maintained = store.maintain(Maintain(reap_until=self.stores.reap_until(environment_id)))
             self.stores.outage_grace.record_contact(store.now())
-            return maintained, react_to_pending(store)
+            return maintained, react_to_pending(store, leaves_large=True)
 
         done, ending_count = await self.on_behalf(environment_id, "sweep", maintain)
         if done.promoted or done.reaped or ending_count:

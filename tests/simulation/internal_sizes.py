@@ -22,6 +22,7 @@ SIZES = {
     "transport.sql.constants": ["BATCH", "SHARED_BATCH"],
     "transport.sql.operations.checkpoints": ["SCAN_PAGE"],
     "transport.sql.operations.predecessors": ["TASKS_PER_PAGE", "ORDERS_PER_QUERY"],
+    "transport.sql.operations.purge": ["MAX_TASKS"],
     "transport.sql.operations.workflows": ["MAX_OPENED_STEPS"],
     "transport.sql.statements.listing": ["FIRST_CHUNK", "MAX_CHUNK"],
     "worker.services.aborted": ["BATCH_SIZE"],

@@ -11,7 +11,7 @@ from itertools import islice
 from taskmq.transport.base import Find
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.listing import HEADER_BYTES
-from taskmq.transport.redis.records import number
+from taskmq.transport.redis.records import PARKED, Record, number
 from taskmq.transport.redis.scan import WAITING, ScanCursor, TaskScan
 from taskmq.transport.redis.search import RedisSearch
 
@@ -26,6 +26,7 @@ class RedisPurge(RedisSearch):
     def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
         last = int(self._runner.command("GET", self._at_queue(queue).seq) or 0)
         cancelled_count = self._cancel_ready_lists(queue, last) if partition is None else 0
+        cancelled_count += self._cancel_others(queue, partition, last, spares_heads=True)
         # An order lends its next task when its head is cancelled, and that task may move behind the scan.
         while scan_count := self._cancel_others(queue, partition, last):
             cancelled_count += scan_count
@@ -40,7 +41,8 @@ class RedisPurge(RedisSearch):
             if batch_count <= BATCH // 2:
                 return cancelled
 
-    def _cancel_others(self, queue: str, partition: str | None, last: int) -> int:
+    def _cancel_others(self, queue: str, partition: str | None, last: int, *, spares_heads: bool = False) -> int:
+        """Cancel the tasks that a scan finds. It reads each order from the back, but may meet some heads first."""
         now, cancelled = self.now(), 0
         entries = TaskScan(self, [queue], Find(states=tuple(WAITING), partition=partition), ScanCursor(now)).entries()
         # Each entry ends with the task's id of 32 characters.
@@ -54,6 +56,12 @@ class RedisPurge(RedisSearch):
                 and number(record.head[0][2:10]) <= last  # the task's seq
                 and record.visible_state(now) in WAITING
                 and record.is_in(partition)
+                and not (spares_heads and _may_be_early_head(record))
             ]
             cancelled += sum(state is not None for state in self.cancel(matching))
         return cancelled
+
+
+def _may_be_early_head(record: Record) -> bool:
+    """Return whether a task is in an order, and is parked or has been claimed."""
+    return record.strings.get(b"p", "").startswith("!") and (record.state == PARKED or bool(record.number(1)))

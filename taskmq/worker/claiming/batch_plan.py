@@ -14,8 +14,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from msgspec.structs import replace
-
 from taskmq._utils import envelope
 from taskmq._utils.ids import is_step
 from taskmq.errors import InvalidArgument
@@ -133,6 +131,6 @@ def _split_into_calls(jobs: list[Job], ordered: bool) -> Iterator[list[Job]]:
 
 def _needs_store(delivery: Delivery) -> bool:
     try:
-        return replace(envelope.decode(delivery.body), guards=()).needs_store  # deadlines are checked for a whole batch
+        return envelope.decode(delivery.body).needs_store
     except InvalidArgument:  # the attempt reports the damaged body
         return False

@@ -12,11 +12,11 @@ from typing import Any
 from msgspec import UNSET
 
 from taskmq._diagnostics.search import Matcher, Scan, search_page
+from taskmq._endings.owners import stopped_steps
 from taskmq._endings.reactions import cancel_tasks
 from taskmq._endings.retries import failed_ids_in_retry_order, retry_tasks, revive_tasks
 from taskmq._protocol.times import parse_time
 from taskmq._utils.ids import is_step
-from taskmq._workflows.runtime import stopped_steps
 from taskmq.outcome import storable
 from taskmq.server.authorization import CANCEL, READ, REPLAY, Scopes
 from taskmq.server.database import sessions as session_rows
