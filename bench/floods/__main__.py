@@ -2,9 +2,9 @@
 
 python -m bench.floods [STORE…] [ROUTE…] [steps] [TASKS] [--relative-to TASKS]
 
-The routes are bulk, large-arguments, transaction, fan-out, due, expiry, retry, cancel, purge and erase. A ratio is
-relative to the wait with an existing backlog, or with ``--relative-to``, to the same route with that many tasks. The
-part "steps" compares cancelling ordered steps with enqueueing them.
+The routes are bulk, large-arguments, transaction, fan-out, due, expiry, retry, cancel, nested-cancel, purge and erase.
+A ratio is relative to the wait with an existing backlog, or with ``--relative-to``, to the same route with that many
+tasks. The part "steps" compares cancelling ordered steps, and documents with steps, with enqueueing them.
 """
 
 from __future__ import annotations
@@ -51,6 +51,15 @@ def measure_steps(store: str, size: int) -> None:
         report_time(f"cancelling {size:,} steps, relative to enqueueing", store, seconds(handle.cancel), enqueue_time)
 
 
+def measure_import(store: str, size: int) -> None:
+    """Report the time to cancel an import of documents with steps, relative to the time to store all of them."""
+    shop, began = Shop(new_url(store), os.devnull, size), time.perf_counter()
+    with shop.app:
+        cancel = ROUTES["nested-cancel"](shop)
+        enqueue_time = time.perf_counter() - began
+        report_time(f"cancelling {size:,} documents, relative to enqueueing", store, seconds(cancel), enqueue_time)
+
+
 def main() -> None:
     """Measure the named stores and routes, or all."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -67,6 +76,7 @@ def main() -> None:
         measure_routes(store, [part for part in parts if part in ROUTES], size, arguments.relative_to)
         if "steps" in parts:
             measure_steps(store, min(size, MAX_STEPS))
+            measure_import(store, min(size, MAX_STEPS))
 
 
 if __name__ == "__main__":

@@ -22,6 +22,7 @@ from taskmq.transport.base import PUBLISH_BATCH, Settle, Settlement
 
 TASKS_PER_ORDER = 3
 DOCUMENT_BYTES = 200_000
+STEPS_PER_DOCUMENT = 2
 START_TIME = 5.0
 """The seconds that are allowed for the start of the workers."""
 
@@ -45,7 +46,14 @@ class Shop:
         def fan_out() -> list[None]:
             return self.steps()
 
-        self.work, self.fan_out = work, fan_out
+        @self.app.task(name="document", partition="large", ordered_by=lambda number: f"large/document{number}")
+        def document(number: int) -> list[None]:
+            return [
+                work.using(queue="provider").step("part", number * STEPS_PER_DOCUMENT + part)
+                for part in range(STEPS_PER_DOCUMENT)
+            ]
+
+        self.work, self.fan_out, self.document = work, fan_out, document
 
     def record(self, kind: str, number: int = 0) -> None:
         """Append an event to the log."""
@@ -153,6 +161,15 @@ def prepare_cancel(shop: Shop) -> Flood:
     return shop.app.start(shop.steps()).cancel
 
 
+def prepare_nested_cancel(shop: Shop) -> Flood:
+    """Cancel an import whose documents have returned steps, which wait in a queue without workers."""
+    handle = shop.app.start([shop.document.step(number) for number in range(shop.size)])
+    with shop.app.worker(queues=["default"], concurrency=8):
+        while sum(queue.ready for queue in shop.app.store.stats(["provider"])) < shop.size * STEPS_PER_DOCUMENT:
+            time.sleep(0.1)
+    return handle.cancel
+
+
 def prepare_purge(shop: Shop) -> Flood:
     """Purge the customer's partition."""
     shop.app.enqueue_many(shop.messages())
@@ -175,10 +192,11 @@ ROUTES: dict[str, Callable[[Shop], Flood]] = {
     "expiry": prepare_expiry,
     "retry": prepare_retry,
     "cancel": prepare_cancel,
+    "nested-cancel": prepare_nested_cancel,
     "purge": prepare_purge,
     "erase": prepare_erase,
 }
-REMOVALS = ("cancel", "purge", "erase")
+REMOVALS = ("cancel", "nested-cancel", "purge", "erase")
 
 
 def _connect(url: str) -> Any:
