@@ -1,0 +1,108 @@
+"""Arguments that would arrive changed get one warning, and frozen times are sent as their base types."""
+
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from typing import Annotated, Any, TypedDict
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+from cryptography.fernet import Fernet
+
+from taskmq import App, Encrypted, InvalidArgument
+from taskmq.testing import Sandbox
+
+
+class Event(TypedDict):
+    id: str
+
+
+@dataclass
+class Entry:
+    cents: int
+    note: Any = None
+
+
+class Refund(Entry):
+    pass
+
+
+@dataclass(eq=False)
+class Ledger:
+    entries: list[Entry]
+
+
+class Item(msgspec.Struct, rename="camel", tag=True):
+    unit_price: Decimal = Decimal(1)
+
+
+class Base(pydantic.BaseModel):
+    name: str | None = None
+
+
+class Derived(Base):
+    role: str = "private"
+
+
+class Team(pydantic.BaseModel):
+    members: list[Base]
+
+
+def declare(app, annotation):
+    def book(value):
+        return repr(value)
+
+    book.__annotations__["value"] = annotation
+    return app.task(name="book")(book)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "is_changed"),
+    [
+        (Event, {"id": "e1", "private": 5}, True),
+        (dict[str, list[Event]], {"a": [{"id": "e1", "private": 5}]}, True),
+        (Annotated[Event, Encrypted], {"id": "e1", "private": 5}, True),
+        (Entry, Refund(5, "private"), True),
+        (Entry, Entry(5, date(2027, 3, 1)), True),
+        (Entry, {"cents": 5, "private": 1}, True),
+        (Ledger, Ledger([Refund(5)]), True),
+        (Team, Team(members=[Derived()]), True),
+        (Base, {"name": "Ada", "private": 1}, True),
+        (Event, {"id": "e1"}, False),
+        (Entry, {"cents": 5}, False),
+        (Ledger, Ledger([Entry(5, (1, 2))]), False),
+        (Item, {"type": "Item", "unitPrice": "1.50"}, False),
+        (Team, Team(members=[Base()]), False),
+        (list[UUID], ("0" * 32,), False),
+        (dict[int, datetime], {"1": "2027-03-01T09:00:00+00:00"}, False),
+        (set[date], [date(2027, 3, 1)] * 2, False),
+    ],
+)
+def test_changed_argument_is_accepted_with_one_warning_that_shows_no_value(annotation, value, is_changed, caplog):
+    with App("memory://", encryption_keys=[Fernet.generate_key()]) as app:
+        book = declare(app, annotation)
+        book.enqueue(value)
+        book.enqueue(value=value)
+    warnings = [message for message in caplog.messages if "will arrive changed" in message]
+    assert len(warnings) == is_changed
+    assert all("argument 'value: " in text and " of book " in text and "private" not in text for text in warnings)
+
+
+@pytest.mark.parametrize(
+    ("base", "fields"),
+    [(date, (2027, 3, 1)), (datetime, (2027, 3, 1, 9, 0, 0, 5, UTC)), (time, (9, 30)), (timedelta, (1, 2))],
+)
+def test_subclass_of_a_time_arrives_as_its_base_type(base, fields, caplog):
+    app = App("memory://")
+    book = declare(app, list[base])
+    with Sandbox(app):
+        assert book.enqueue([type("Frozen", (base,), {})(*fields)]).result() == repr([base(*fields)])
+    assert "will arrive changed" not in caplog.text
+
+
+def test_subclass_that_differs_from_its_base_value_is_rejected():
+    missing_date = type("Missing", (date,), {"__eq__": lambda self, other: False})(1, 1, 1)
+    with App("memory://") as app, pytest.raises(InvalidArgument, match="not JSON serializable"):
+        declare(app, date).enqueue(missing_date)
