@@ -16,6 +16,7 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
+from taskmq._utils.extras import install_command
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
 
@@ -66,7 +67,8 @@ def check_zone(name: object) -> str:
     except (LookupError, ValueError, OSError):  # also raised for a directory of zones, or a path outside the database
         pass
     raise InvalidArgument(
-        f"there is no time zone {short(name)}: give one like 'Europe/Warsaw' (on slim images: pip install tzdata)"
+        f"there is no time zone {short(name)}: give one like 'Europe/Warsaw' "
+        f"(on slim images: {install_command()} tzdata)"
     )
 
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from taskmq._handlers.partition_options import POSITION_OPTIONS
 from taskmq._utils import envelope
+from taskmq._utils.handler_versions import is_from_http
 from taskmq._utils.ids import is_step
 from taskmq._utils.paging import pages_of
 from taskmq.debounce import is_debounce_partition
@@ -124,7 +125,9 @@ def _absent_options(handler: Task[..., Any], delivery: Delivery, record: TaskInf
         # A function for ``partition`` may itself return an order, unless another option orders the tasks.
         if handler._partition_options.partition or not handler._sender_options.isdisjoint(("ordered_by", "debounce")):
             is_absent["partition"] |= delivery.ordered and record.customer is None
-        is_absent["key"] = is_absent["debounce"] = record.key is None and record.debounce is None
+        is_absent["key"] = record.key is None and record.debounce is None
+        # A call's own key replaces the debounce, but the HTTP API requires a key for every task.
+        is_absent["debounce"] = is_absent["key"] or (is_from_http(delivery.version) and record.debounce is None)
         if record.state is TaskState.SUCCEEDED and record.delete_at and record.finished_at:
             retention = record.delete_at - record.finished_at
             is_absent["retention"] = retention == DEFAULT_RETENTION_OK != handler._handler_fields.get("retention")

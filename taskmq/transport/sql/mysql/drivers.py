@@ -19,7 +19,7 @@ from time import monotonic
 from typing import Any, Protocol
 
 from taskmq._utils import system
-from taskmq._utils.extras import how_to_install
+from taskmq._utils.extras import how_to_install, install_command
 from taskmq._utils.library_names import require_names
 from taskmq.errors import ConfigError
 from taskmq.transport.connections.reconnect import keep_alive
@@ -303,7 +303,8 @@ class MysqlClient:
             from MySQLdb.cursors import Cursor
         except ModuleNotFoundError as error:
             raise ConfigError(
-                "mysql+mysqldb:// needs mysqlclient, which is not installed: pip install mysqlclient, or write mysql://"
+                f"mysql+mysqldb:// needs mysqlclient, which is not installed: {install_command()} mysqlclient, "
+                "or write mysql://"
             ) from error
 
         class PlainCursor(Cursor):  # type: ignore[misc]
