@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from itertools import groupby
 from types import TracebackType
 
-from taskmq._handlers.secret_use import has_used_secrets
+from taskmq._handlers.error_reports import hide_secrets
 from taskmq._utils import envelope
 from taskmq._utils.huge_text import format_exception
 from taskmq.errors import InvalidArgument
@@ -87,14 +87,11 @@ def describe(error: BaseException) -> str:
 def write_trace(record: logging.LogRecord) -> bool:
     """A logging filter that formats a record's exception with ``trace``, whichever formatter is used.
 
-    If the attempt has handled an encrypted value, the record keeps only that text. A log handler could otherwise read
-    the variables of the traceback's frames, as Sentry's does.
+    A log handler could read secrets in the traceback's frames, so the record may keep only that text.
     """
     if record.exc_info and record.exc_info[1] is not None:
         record.exc_text = safe_traceback(trace(record.exc_info[1]))
-        if has_used_secrets():
-            record.exc_info = None
-    return True
+    return hide_secrets(record)
 
 
 def trace(error: BaseException, limit: int = MAX_TRACEBACK) -> str:
