@@ -26,7 +26,7 @@ class Project:
     def __init__(self, folder: Path, modules: dict[str, str], **environment: str) -> None:
         self.folder = folder
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("TASKMQ_", "DJANGO_"))}
-        self._environment = {**inherited, "PYTHONPATH": f"{folder}{os.pathsep}{ROOT}", **environment}
+        self.environment = {**inherited, "PYTHONPATH": f"{folder}{os.pathsep}{ROOT}", **environment}
         for name, code in modules.items():
             (folder / f"{name}.py").write_text(textwrap.dedent(code))
 
@@ -36,7 +36,7 @@ class Project:
         return subprocess.run(
             command,
             cwd=self.folder,
-            env=self._environment,
+            env=self.environment,
             capture_output=True,
             text=True,
             timeout=timeout,
@@ -53,7 +53,7 @@ class Project:
     def process(self, *arguments: str, output: Any = None) -> Iterator[subprocess.Popen[bytes]]:
         """Run Python in the background, and stop it when the block ends."""
         command = [sys.executable, *arguments]
-        with subprocess.Popen(command, cwd=self.folder, env=self._environment, stdout=output, stderr=output) as process:
+        with subprocess.Popen(command, cwd=self.folder, env=self.environment, stdout=output, stderr=output) as process:
             try:
                 yield process
             finally:

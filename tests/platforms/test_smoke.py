@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import socket
+import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import closing
@@ -12,6 +13,7 @@ from urllib.parse import quote
 
 import pytest
 
+from taskmq.worker.lifecycle.os_signals import COPY_WINDOW
 from tests.platforms.project import JOBS, WINE_PYTHON, Project
 from tests.sizes import exhaustive
 from tests.support.servers import free_port, redis_server
@@ -111,6 +113,7 @@ def test_second_ctrl_c_abandons_running_task(project: Project) -> None:
     worker.wait_until((project.folder / "started").exists)
     worker.press_ctrl_c()
     worker.wait_for("stopping")
+    time.sleep(COPY_WINDOW)
     worker.press_ctrl_c()
     worker.assert_clean_exit()
     assert not (project.folder / "finished").exists()

@@ -359,7 +359,7 @@ def test_a_second_signal_ends_the_grace(process: Process) -> None:
             assert worker.stdout.readline() == "started\n"
             worker.send_signal(signal.SIGTERM)
             with pytest.raises(subprocess.TimeoutExpired):
-                worker.wait(0.5)
+                worker.wait(2.0)  # an earlier signal would count as a copy of the first
             worker.send_signal(signal.SIGTERM)
             assert worker.wait(10) == 0
         task = app.get(handle.id)

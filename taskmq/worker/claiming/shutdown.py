@@ -13,7 +13,7 @@ from taskmq._utils.containers import kill_subprocesses
 from taskmq._utils.text import counted
 from taskmq.outcome import Dead, Retry
 from taskmq.worker.claiming.outcome_buffer import OutcomeBuffer
-from taskmq.worker.core.attempt import Stop
+from taskmq.worker.core.attempt import COROUTINE_CLEANUP_TIME, Stop
 from taskmq.worker.core.jobs import NEVER, Job
 from taskmq.worker.core.local_queue import LocalQueue
 from taskmq.worker.execution.long_tasks import shutdown_outcome
@@ -27,6 +27,8 @@ log = logging.getLogger("taskmq.worker")
 
 SETTLE_TIMEOUT = 2.0
 """Seconds that an unresponsive store may delay the exit after all jobs have been abandoned."""
+SETTLE_TIMEOUT_AFTER_CLEANUP = 1.0
+"""The same after a wait for coroutines. With the default grace period, the worker then still exits within 30 s."""
 _SPAWN_EVENTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn", "os.fork", "os.forkpty"})
 """The audit events that precede the start of a subprocess."""
 
@@ -48,7 +50,7 @@ class Shutdown:
         self._grace = grace
         self.grace_end = inf
         """The monotonic time at which running handlers are asked to stop."""
-        self._begun = False
+        self._begun = self._has_waited_for_cleanup = False
 
     def request(self, grace: float | None = None) -> None:
         """Start the shutdown, or shorten its grace period. Safe to call from any thread or a signal handler."""
@@ -60,11 +62,15 @@ class Shutdown:
     @property
     def latest_end(self) -> float:
         """The monotonic time by which the shutdown ends, unless a store call hangs."""
-        return self._give_up_at() + SETTLE_TIMEOUT
+        if self._has_waited_for_cleanup:
+            return self.grace_end + COROUTINE_CLEANUP_TIME + SETTLE_TIMEOUT_AFTER_CLEANUP
+        return self.grace_end + STOP_DELAY + SETTLE_TIMEOUT
 
-    def _give_up_at(self) -> float:
-        """Return the monotonic time at which running jobs are abandoned."""
-        return self.grace_end + STOP_DELAY
+    def _must_wait_for_cleanup(self, now: float) -> bool:
+        """Return whether a cancelled coroutine is still running and has time left."""
+        return now < self.grace_end + COROUTINE_CLEANUP_TIME and any(
+            job is not None and self._pool.is_cleaning_up(job) for job in self._queue.running
+        )
 
     def step(self, now: float) -> None:
         """Hand back unstarted jobs. After the grace period, cancel running jobs, and shortly after abandon them."""
@@ -83,8 +89,11 @@ class Shutdown:
         self._reject_unmarked()
         if now >= self.grace_end:
             self._cancel()
-        if now >= self._give_up_at():
-            self._give_up()
+        if now >= self.grace_end + STOP_DELAY:
+            if not self._runtime.has_abandoned_attempts and self._must_wait_for_cleanup(now):
+                self._has_waited_for_cleanup = True
+            else:
+                self._give_up()
 
     def is_finished(self, now: float, store_failed: bool) -> bool:
         """Return whether the loop may end: all jobs are settled, or none is running and the store rejects the rest.
@@ -104,7 +113,7 @@ class Shutdown:
 
     def next_time(self, now: float) -> float:
         """Return the next time at which ``step`` or ``is_finished`` may act without any other event."""
-        times = (self.grace_end, self._give_up_at(), self.latest_end)
+        times = (self.grace_end, self.grace_end + STOP_DELAY, self.grace_end + COROUTINE_CLEANUP_TIME, self.latest_end)
         return min((time for time in times if time > now), default=now + SETTLE_TIMEOUT)
 
     def _count_running(self) -> int:

@@ -24,6 +24,9 @@ from taskmq.task import Task
 
 T = TypeVar("T")
 
+COROUTINE_CLEANUP_TIME = 3.0
+"""Seconds that a cancelled coroutine gets for its ``finally`` blocks, before it is abandoned or its process killed."""
+
 
 class Stop(Enum):
     """Why a running handler is asked to stop. ``CANCEL`` also covers a lost lease."""
@@ -59,6 +62,12 @@ class Execution(msgspec.Struct, eq=False):
     """The CoroutineRun or Drive through which an awaited handler can be cancelled."""
     soft_timeout: float | None = None
     """The seconds after which an exception is raised inside the handler, or None."""
+    has_cancelled_coroutine: bool = False
+    """Whether the event loop has cancelled the handler. A loop that is blocked never does."""
+
+    def __repr__(self) -> str:
+        """Omit the arguments, because error reporters show the variables of the worker's frames."""
+        return f"<Execution of task {self.delivery.id} ({self.delivery.handler})>"
 
     @property
     def envelope(self) -> Envelope:

@@ -11,6 +11,7 @@ awaits one ``Pause``. The asyncio pool, which already runs on the loop, uses ``p
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextvars import Context
 from threading import Lock
 from typing import Any
@@ -21,12 +22,18 @@ from taskmq.worker.core.failure import interruption_error, timed_out
 
 
 class CoroutineRun:
-    """One suspension of an attempt, awaited on the loop on behalf of a waiting thread."""
+    """One suspension of an attempt, awaited on the loop on behalf of a waiting thread.
 
-    __slots__ = ("_cancelled", "_ended", "_loop", "_pause", "_result", "_task")
+    ``on_cancel`` is called on the loop when a timeout or a request cancels the handler.
+    """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, pause: Pause) -> None:
+    __slots__ = ("_cancelled", "_ended", "_loop", "_on_cancel", "_pause", "_result", "_task")
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, pause: Pause, on_cancel: Callable[[], None] | None = None
+    ) -> None:
         self._loop = loop
+        self._on_cancel = on_cancel
         self._pause = pause
         self._task: asyncio.Task[None] | None = None
         self._result: AwaitResult | None = None
@@ -51,9 +58,15 @@ class CoroutineRun:
         """Cancel the awaitable from any thread. If it has not started, it never starts."""
         self._cancelled = True
         if self._task is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._task.cancel)
+            self._loop.call_soon_threadsafe(self._cancel_task, self._task)
 
     # ── on the loop ──
+
+    def _cancel_task(self, task: asyncio.Task[Any]) -> None:
+        if task.cancel() and self._pause.attempt is not None:
+            self._pause.attempt.has_cancelled_coroutine = True
+            if self._on_cancel is not None:
+                self._on_cancel()
 
     def _begin(self, context: Context) -> None:
         self._task = self._loop.create_task(self._store_result(), context=context)
@@ -78,7 +91,7 @@ class CoroutineRun:
                 self._cancelled = True
                 pause.drop()
                 raise asyncio.CancelledError
-            result = await _within(pause.attempt, pause)
+            result = await _within(pause.attempt, pause, self._cancel_task)
             task = asyncio.current_task()
             if self._cancelled and task is not None and task.cancelling():  # the handler caught our CancelledError
                 pause.attempt.context._cancel_seen = True
@@ -89,7 +102,7 @@ class CoroutineRun:
             return None, error
 
 
-async def _within(attempt: Execution, pause: Pause) -> Any:
+async def _within(attempt: Execution, pause: Pause, cancel: Callable[[asyncio.Task[Any]], None]) -> Any:
     """Await the handler within its timeout."""
     if attempt.timeout is None:
         return await pause.begin()
@@ -100,7 +113,7 @@ async def _within(attempt: Execution, pause: Pause) -> Any:
         nonlocal has_expired
         has_expired = True
         attempt.time_out()
-        task.cancel()
+        cancel(task)
 
     timer = task.get_loop().call_later(attempt.ends_at - monotonic(), expire)
     try:

@@ -92,7 +92,10 @@ class LoopThread:
     def _start(self) -> AbstractEventLoop:
         with self._lock:
             if self._loop is None:
+                from taskmq.worker.execution.executor_calls import track_executor_calls  # it imports asyncio
+
                 loop = _new_loop()
+                track_executor_calls(loop)
                 self._thread = Thread(target=self._run, args=(loop,), name="taskmq-loop", daemon=True)
                 self._thread.start()
                 self._loop = loop

@@ -1,4 +1,7 @@
-"""Handle SIGTERM, SIGINT and SIGHUP. The first signal starts a graceful shutdown, and the second ends it immediately.
+"""Handle SIGTERM, SIGINT and SIGHUP. The first signal starts a graceful shutdown, and a later one ends it immediately.
+
+A launcher such as ``uv run`` forwards signals. If its whole process group is signalled, the worker gets both the
+original and a copy, so a signal within ``COPY_WINDOW`` of the first is ignored.
 
 Python runs signal handlers in the main thread, between bytecodes. A main thread that is blocked on a lock is
 interrupted to run them, unless the signal arrives just before it blocks. In that case the signal goes unnoticed until
@@ -22,12 +25,16 @@ import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from types import FrameType, TracebackType
 from typing import Any
 
 from taskmq._utils import system
+from taskmq._utils.clock import monotonic
 
 SIGNALS = system.SHUTDOWN_SIGNALS
+COPY_WINDOW = 1.0
+"""Seconds after the first shutdown signal in which another one counts as its copy."""
 
 _before: dict[signal.Signals, Any] = {}
 """The previous handlers of the signals that this process handles."""
@@ -76,6 +83,14 @@ def ignore_interrupt_signal() -> None:
         signal.signal(system.INTERRUPT_SIGNAL, _do_nothing)
 
 
+def stop_without_grace() -> None:
+    """Act as after a shutdown signal and its later repetition. Call this in the main thread."""
+    waiter = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    signal.raise_signal(signal.SIGTERM)
+    if isinstance(waiter, SignalWaiter):
+        waiter._on_repeated_signal()
+
+
 def _restore_all() -> None:
     """Restore the previous signal handlers."""
     while _before:
@@ -122,7 +137,9 @@ class SignalWaiter:
     def __init__(self, first: Callable[[], None], on_repeated_signal: Callable[[], None]) -> None:
         self._first = first
         self._on_repeated_signal = on_repeated_signal
-        self._seen = 0
+        self._copies_until: float | None = None
+        self.exits_process = False
+        """Whether the process exits after the block. A copy of the first signal must not interrupt that exit."""
         self.signal_name = "SIGTERM"
         """The name of the last signal."""
         self._lock = threading.Lock()
@@ -142,6 +159,8 @@ class SignalWaiter:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._is_installed:
+            if self.exits_process and self._is_copy():
+                _before.update({number: partial(self._ignore_copy, handler) for number, handler in _before.items()})
             _restore_all()
             signal.set_wakeup_fd(self._wakeup_before)
         with self._lock:
@@ -163,9 +182,22 @@ class SignalWaiter:
             if self._waker is not None:
                 self._waker.set()
 
+    def _is_copy(self) -> bool:
+        return self._copies_until is not None and monotonic() < self._copies_until
+
+    def _ignore_copy(self, previous_handler: Any, number: int, frame: FrameType | None) -> None:
+        if not self._is_copy():
+            _restore(signal.Signals(number), previous_handler)
+            signal.raise_signal(number)
+
     def _handle(self, number: int, frame: FrameType | None) -> None:
-        self._seen += 1
+        if self._is_copy():
+            return
         self.signal_name = signal.Signals(number).name
-        (self._first if self._seen == 1 else self._on_repeated_signal)()
+        if self._copies_until is None:
+            self._copies_until = monotonic() + COPY_WINDOW
+            self._first()
+        else:
+            self._on_repeated_signal()
         if self._waker is not None:  # on Windows, an event loop made in this thread takes over the wake-up socket
             self._waker.set()

@@ -120,6 +120,10 @@ class Pool:
     def withdraw(self) -> None:
         """Return the jobs that the pool has taken but not started, last first. Called once the queue is closed."""
 
+    def is_cleaning_up(self, job: Job) -> bool:
+        """Return whether the job's handler is a coroutine that has been cancelled and has not ended yet."""
+        return self._executor.is_cleaning_up(job.delivery)
+
     def abandon(self) -> None:
         """Kill the running jobs if possible. Called after the grace period, just before they are handed back."""
 

@@ -61,6 +61,7 @@ class Drive:
 
     async def run_to_end(self) -> Outcome:
         """Run the attempt from its first wait to its outcome. The current task now belongs to this attempt."""
+        __traceback_hide__ = True  # see _handlers/error_reports.py
         self._task = asyncio.current_task()
         ended = None
         while ended is None:
@@ -83,6 +84,7 @@ class Drive:
 
     def _advance(self, step: Outcome | Pause) -> Outcome | None:
         """Resume pauses until the attempt has an outcome, or return None if it has to wait."""
+        __traceback_hide__ = True  # see _handlers/error_reports.py
         run = self._context.run
         while type(step) is Pause:
             try:
@@ -103,6 +105,7 @@ class Drive:
 
     def _after(self, pause: Pause, value: Any, error: BaseException | None) -> Outcome | Pause:
         """Continue the attempt with the result or exception of what was awaited."""
+        __traceback_hide__ = True  # see _handlers/error_reports.py
         self._executor.end_fork()
         if pause.attempt is not None:
             pause.attempt.coroutine = None
@@ -139,7 +142,7 @@ class Drive:
 
     def _cancel(self) -> None:
         if self._task is not None and self._pause.attempt is not None and not self._cancelled:
-            self._cancelled = True
+            self._cancelled = self._pause.attempt.has_cancelled_coroutine = True
             self._task.cancel()
 
     def _expire(self, attempt: Execution) -> None:

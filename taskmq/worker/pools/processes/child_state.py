@@ -64,6 +64,8 @@ class ChildState:
         """Whether the process was killed because of ``kill_reason``, or because it did not become ready."""
         self.terminated_number = 0
         """The number of the job for which the process has been sent SIGTERM, or 0."""
+        self.cleanup_number = 0
+        """The number of the latest job whose coroutine has been cancelled and got time to clean up, or 0."""
         self.interruption: InterruptAt | None = None
         """When to signal the process for a soft timeout."""
         self.suspended_count = 0

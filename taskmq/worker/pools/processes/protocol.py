@@ -67,6 +67,10 @@ class Work(msgspec.Struct, array_like=True, gc=False):
     """The store's token, with which the child writes checkpoints. Other types are not sent."""
     monotonic_offset: float | None = None
     order_customer: str | None = None
+    limit_key: str | None = None
+
+    def __repr__(self) -> str:
+        return f"<Work {self.number}: task {self.id} ({self.handler})>"
 
 
 class Batch(msgspec.Struct, array_like=True, tag=1):
@@ -171,7 +175,14 @@ class InterruptAt(msgspec.Struct, array_like=True, tag=5):
     time: float
 
 
-ToWorker = Ready | Failed | Ended | Returned | DeathReported | InterruptAt
+class KillAt(msgspec.Struct, array_like=True, tag=6):
+    """A request to kill the child at another monotonic time, for a delivery that has timed out or is cancelled."""
+
+    number: int
+    time: float
+
+
+ToWorker = Ready | Failed | Ended | Returned | DeathReported | InterruptAt | KillAt
 
 _encoder = msgspec.msgpack.Encoder()
 to_child: msgspec.msgpack.Decoder[ToChild] = msgspec.msgpack.Decoder(ToChild)
@@ -231,6 +242,7 @@ def work(number: int, usable_until: float, delivery: Delivery) -> Work:
         delivery.token if type(delivery.token) in (int, str) else None,
         delivery._monotonic_offset,
         delivery._order_customer,
+        delivery.limit_key,
     )
 
 
@@ -254,6 +266,7 @@ def delivery(work: Work) -> Delivery:
         deadline_at=work.deadline_at,
         created_at=work.created_at,
         version=work.version,
+        limit_key=work.limit_key,
         token=work.token,
         _monotonic_offset=work.monotonic_offset,
         _order_customer=work.order_customer,

@@ -79,6 +79,11 @@ class Enforcement:
             child.deadline = monotonic() + (0.0 if self._needs_sigterm(child) else STOP_DELAY)
             child.kill_reason = KillReason(child.running, interruption_error("its process was ended"), stop)
 
+    def move_deadline(self, child: ChildState, request: protocol.KillAt) -> None:
+        """Give a cancelled coroutine time to clean up, or end that time because only its threads remain."""
+        if child.kill_reason is not None and child.kill_reason.number == request.number:
+            child.deadline, child.cleanup_number = request.time, request.number
+
     def end(self, child: ChildState) -> list[Any]:
         """Kill the process if it is still running the job whose deadline has passed. Return the messages received."""
         process = child.process
