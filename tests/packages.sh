@@ -18,6 +18,7 @@ needs chromium command -v chromium
 needs prometheus command -v promtool
 needs python3-mysqldb test -d /usr/lib/python3/dist-packages/MySQLdb
 needs lua5.1 command -v luac5.1
+needs tini command -v tini
 needs curl command -v curl
 needs openssl command -v openssl
 needs nodejs command -v node
@@ -25,6 +26,7 @@ needs nodejs command -v node
 
 if [[ $(id -u) != 0 ]] || ! command -v apt-get >/dev/null; then
   echo "Some tests will not run, for want of ${missing[*]}. On Debian this installs them: sudo $(realpath "$0")"
+  echo "Without root or Debian, environment.yml has the servers from conda-forge (see CONTRIBUTING.md)."
   exit 0
 fi
 

@@ -1,0 +1,20 @@
+# The programs that `make test` needs, for a machine without root or Debian:
+#     micromamba create -f environment.yml && micromamba run -n taskmq make test
+name: taskmq
+channels:
+  - conda-forge
+  - nodefaults
+dependencies:
+  - python>=3.11,<3.14
+  - make
+  - git
+  - redis-server
+  - postgresql
+  - mysql-server
+  - mysql-client
+  - rabbitmq-server
+  - nginx
+  - nodejs
+  - curl
+  - openssl
+  - tini
