@@ -166,7 +166,7 @@ def prepare_nested_cancel(shop: Shop) -> Flood:
     handle = shop.app.start([shop.document.step(number) for number in range(shop.size)])
     with shop.app.worker(queues=["default"], concurrency=8):
         while sum(queue.ready for queue in shop.app.store.stats(["provider"])) < shop.size * STEPS_PER_DOCUMENT:
-            time.sleep(0.1)
+            time.sleep(0.25)
     return handle.cancel
 
 
