@@ -9,6 +9,8 @@ from taskmq._utils.ids import number_of, workflow_of
 from taskmq._utils.paging import pages_of
 from taskmq._workflows.blockers import awaits_turn
 from taskmq._workflows.runtime import PAGE, ROOT
+from taskmq.errors import ConfigError
+from taskmq.state import TaskInfo
 from taskmq.transport.base import Inspect
 
 _ROOTS_AND_WAITING_STEPS, _OTHER_TASKS, _MEMBERS = range(3)
@@ -21,14 +23,14 @@ def in_cancel_sequence(store: Inspect, task_ids: Sequence[str]) -> list[str]:
     their orders, so that no order continues behind a cancelled task. The steps and children of given tasks come last,
     because their end would wake their owners.
     """
-    distinct_ids = sorted(set(task_ids))
+    distinct_ids = sorted(set(task_ids), reverse=True)
     if len(distinct_ids) < 2:
         return distinct_ids
     keys: dict[str, tuple[int, str, tuple[int, ...]]] = dict.fromkeys(distinct_ids, (_OTHER_TASKS, "", ()))
     families: dict[str, str] = {}
     owned_families: set[str] = set()
     for page in pages_of(distinct_ids, PAGE):
-        for task in filter(None, store.get(page)):
+        for task in _readable_records(store, page):
             if task.handler == ROOT:
                 keys[task.id] = _ROOTS_AND_WAITING_STEPS, "", ()
             elif is_inner_step(task.id) and awaits_turn(task):
@@ -43,3 +45,10 @@ def in_cancel_sequence(store: Inspect, task_ids: Sequence[str]) -> list[str]:
         if family in owned_families:
             keys[task_id] = _MEMBERS, "", keys[task_id][2]
     return sorted(distinct_ids, key=keys.__getitem__)
+
+
+def _readable_records(store: Inspect, task_ids: Sequence[str]) -> list[TaskInfo]:
+    try:
+        return [task for task in store.get(task_ids) if task is not None]
+    except ConfigError:  # the store keeps no records, or a server's token may cancel tasks that it may not read
+        return []

@@ -7,12 +7,15 @@ import re
 import pytest
 
 from taskmq import App, Limit, Partition, Retry
+from taskmq._utils.envelope import decode
+from taskmq._utils.ids import new_workflow
 from taskmq._workflows.runtime import ROOT
 from taskmq.outcome import Ack, Dead, Defer, DeferLimit
 from taskmq.outcome import Retry as RetryOutcome
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Dashboard
 from taskmq.web.http import Request
+from taskmq.worker.execution.workflows import publish
 from tests.support.servers import RedisServer
 from tests.support.waiting import until
 from tests.web.shop import EVIL, end, forms, links, opened, text, worker
@@ -359,3 +362,21 @@ def test_names_of_customers_and_orders_stay_text(app):
             assert "alert" in text(page)
             assert b"<script>alert" not in page.body
             assert "\u202e" not in page.body.decode()
+
+
+def test_pages_explain_the_waits_around_steps(app):
+    step = app.task(name="embed", queue="parts")(lambda: None)
+    document = app.task(name="document", ordered_by="offer")(lambda: [step.step(), step.step()])
+    handle, successor = document.enqueue(), document.enqueue()
+    (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="w1")).deliveries
+    waiting = publish(app.store, delivery, decode(delivery.body), document.function(), new_workflow())
+    app.store.settle(Settle(items=[Settlement(delivery, waiting)]))
+    app.store.reserve(Reserve(queues=["parts"], limit=1, worker="w1"))
+    with opened(app) as visitor:
+        assert "Stopped partitions" not in text(visitor.get("/partitions?queue=default"))
+        assert "run alongside the next task" in text(visitor.get("/confirm/skip_head?queue=default&code=!offer"))
+    app.store.cancel([handle.id])
+    with opened(app) as visitor:
+        assert "Waiting for steps to stop" in text(visitor.get("/partitions?queue=default"))
+        assert "running steps or children of a cancelled" in text(visitor.get(f"/tasks/{successor.id}"))
+        assert "will be cancelled" in text(visitor.get(f"/tasks/{list(handle.steps())[1].id}"))
