@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import replace
+from functools import partial
 from hashlib import sha1
 
-from taskmq.errors import TransportUnavailable
+from taskmq.errors import ConfigError, TransportUnavailable
+from taskmq.transport.base import SchemaStatus
+from taskmq.transport.sql.id_ranges import DAMAGED_COUNTER, REPAIR_ADVICE
 from taskmq.transport.sql.mysql.connection import connect, is_mariadb
+from taskmq.transport.sql.mysql.counter_repair import reject_active_workers, repair_counter
+from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.errors import map_errors
+from taskmq.transport.sql.mysql.sequences import is_damaged
 from taskmq.transport.sql.mysql.settings import Settings
-from taskmq.transport.sql.schema.migrations import COLLATIONS, MakePlan, Migrator
+from taskmq.transport.sql.schema.migrations import COLLATIONS, MakePlan, Migrator, Plan
 from taskmq.transport.sql.schema.online import MysqlBackend
 from taskmq.transport.sql.schema.plan import store_plan
 
 OTHER_MIGRATION_TIMEOUT = 3600
 """Seconds to wait for another migration of the same database."""
+REPAIR_STEP = "repair the task counter"
+_TABLES_WITH_SEQS = ("taskmq_seqs", "taskmq_tasks", "taskmq_flows", "taskmq_history")
 
 
 def lock_name(database: str) -> str:
@@ -37,16 +46,58 @@ class _ExclusiveBackend(MysqlBackend):
             )
 
 
+class _StoreMigrator(Migrator):
+    """A migrator of the store's tables that also repairs the task counter."""
+
+    def __init__(self, open_cursor: Callable[[], AbstractContextManager[MysqlCursor]], plan: Plan) -> None:
+        super().__init__(partial(_open_backend, open_cursor), plan)
+        self._open_cursor = open_cursor
+
+    def _needs_repair(self) -> bool:
+        with self._open_cursor() as cursor:
+            return not MysqlBackend(cursor).lacks(_TABLES_WITH_SEQS) and is_damaged(cursor)
+
+    def status(self) -> SchemaStatus:
+        status = super().status()
+        return replace(status, steps=[*status.steps, REPAIR_STEP]) if self._needs_repair() else status
+
+    def pending_sql(self) -> list[str]:
+        if self._needs_repair():
+            raise ConfigError(f"{DAMAGED_COUNTER}, and the repair has no script: {REPAIR_ADVICE}")
+        return super().pending_sql()
+
+    def up(self) -> list[str]:
+        if not self._needs_repair():
+            return super().up()
+        with self._open_cursor() as cursor:
+            reject_active_workers(cursor)
+        steps = super().up()  # the repair needs the columns of the latest schema
+        with self._open_cursor() as cursor:
+            _ExclusiveBackend(cursor).lock()
+            if is_damaged(cursor):  # another process may have repaired it meanwhile
+                repair_counter(cursor)
+        return [*steps, REPAIR_STEP]
+
+
+@contextmanager
+def _open_backend(open_cursor: Callable[[], AbstractContextManager[MysqlCursor]]) -> Iterator[MysqlBackend]:
+    with open_cursor() as cursor:
+        yield _ExclusiveBackend(cursor)
+
+
 def open_migrator(url: str, make_plan: MakePlan = store_plan) -> Migrator:
     """Return the migrator for a ``mysql://`` or ``mariadb://`` URL."""
     settings = Settings(url)
     driver = settings.driver
 
     @contextmanager
-    def backend() -> Iterator[MysqlBackend]:
+    def open_cursor() -> Iterator[MysqlCursor]:
         with closing(connect(settings)) as connection, map_errors(driver.error), driver.cursor(connection) as cursor:
-            yield _ExclusiveBackend(cursor)
+            yield cursor
 
     with closing(connect(settings)) as connection:
         collation = COLLATIONS["mariadb" if is_mariadb(connection) else "mysql"]
-    return Migrator(backend, make_plan("mysql", collation))
+    plan = make_plan("mysql", collation)
+    if "taskmq_seqs" in plan.tables:
+        return _StoreMigrator(open_cursor, plan)
+    return Migrator(partial(_open_backend, open_cursor), plan)

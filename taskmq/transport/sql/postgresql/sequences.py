@@ -11,24 +11,25 @@ import logging
 import psycopg
 
 from taskmq.transport.connections.reconnect import RecoverableConfigError
+from taskmq.transport.sql.id_ranges import CUSTOMER_IDS, SPARE_IDS, highest_seq_in_partition_ids
 from taskmq.transport.sql.postgresql.pipeline import Exchanger, PipelineConnection, Sent
 
 log = logging.getLogger("taskmq")
 
-# Selects each sequence whose last value is below the highest value in use. A partition's id comes from ``taskmq_seq``
-# if it is below 2**61, and from ``taskmq_flow_seq`` if it is below 2**62 (CUSTOMER_IDS).
+# Selects each sequence whose last value is below the highest value in use. ``taskmq_flow_seq`` gives the spare ids.
 # The query skips the ids up to the last value, where an old snapshot keeps the rows of deleted tasks and partitions.
-BEHIND = """
+BEHIND = f"""
 WITH last_values(seq, flow_seq) AS (
   SELECT coalesce(pg_sequence_last_value('taskmq_seq'), 0),
-    greatest(pg_sequence_last_value('taskmq_flow_seq'), 1::bigint<<61))
+    greatest(pg_sequence_last_value('taskmq_flow_seq'), {SPARE_IDS}))
 SELECT name::text, highest FROM (VALUES
   ('taskmq_seq'::regclass, greatest(
-    (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id>(SELECT seq FROM last_values) AND flow_id<1::bigint<<61),
+    {highest_seq_in_partition_ids("(SELECT seq FROM last_values)")},
     (SELECT max(seq) FROM taskmq_tasks WHERE seq>(SELECT seq FROM last_values)),
     (SELECT seq FROM taskmq_history ORDER BY id DESC LIMIT 1))),
   ('taskmq_flow_seq',
-    (SELECT max(flow_id) FROM taskmq_flows WHERE flow_id>(SELECT flow_seq FROM last_values) AND flow_id<1::bigint<<62)),
+    (SELECT max(flow_id) FROM taskmq_flows
+      WHERE flow_id>(SELECT flow_seq FROM last_values) AND flow_id<{CUSTOMER_IDS})),
   (pg_get_serial_sequence('taskmq_queues', 'queue_id')::regclass, (SELECT max(queue_id) FROM taskmq_queues)),
   (pg_get_serial_sequence('taskmq_handlers', 'handler_id')::regclass, (SELECT max(handler_id) FROM taskmq_handlers))
 ) used(name, highest) WHERE NOT pg_is_in_recovery() AND highest>coalesce(pg_sequence_last_value(name), 0)
