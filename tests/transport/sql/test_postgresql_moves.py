@@ -7,6 +7,8 @@ import uuid
 import pytest
 
 from taskmq import App, RequestRejected, Retry, TaskState
+from taskmq._actions.partitions import list_customers
+from taskmq.transport.base import Reserve
 from taskmq.transport.registry import open_schema
 from tests.support.sql_servers import postgres_server
 
@@ -26,6 +28,31 @@ def test_sequences_that_are_behind_their_tables_are_advanced():
         with app.worker() as worker:
             assert worker.drain(20)
     assert booked == [1, 2]
+
+
+def test_sequence_is_advanced_past_the_task_that_a_customer_s_id_was_made_from():
+    server = postgres_server()
+    schema = server.place(uuid.uuid4().hex)
+    with App(server.url(schema)) as app:
+        app.task(name="book", retention=0)(lambda: None).using(partition="acme", ordered_by="1").enqueue()
+        app.customer("acme").configure(weight=2)
+        with app.worker() as worker:
+            assert worker.drain(20)
+    server.execute("UPDATE taskmq_flows SET flow_id=(1::bigint<<62)+(77<<16) WHERE code='acme'", schema)
+    server.execute("ALTER SEQUENCE taskmq_seq RESTART", schema)
+    with App(server.url(schema)) as app:
+        assert app.ref("book").enqueue().info().seq > 77
+
+
+def test_ascii_names_work_in_a_database_without_unicode():
+    server, database = postgres_server(), f"latin{uuid.uuid4().hex}"
+    server.execute(f"CREATE DATABASE {database} ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+    open_schema(url := server.url(database=database)).up()
+    with App(url) as app:
+        app.enqueue_many(app.ref("job", partition="acme").message(number) for number in range(600))
+        app.ref("job", partition='"').enqueue()
+        assert len(app.store.reserve(Reserve(queues=["default"], limit=2, worker="w", lease=10**7)).deliveries) == 2
+        assert {info.code for info in list_customers(app.store, app.store.stats(), 10)} == {"acme", '"'}
 
 
 def test_text_that_the_encoding_lacks_fails_only_its_own_task():
