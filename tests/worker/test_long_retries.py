@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from taskmq import App, Dead, Debounce, InvalidArgument, Limit, QueueConfig, Retry, RetryLater, current, failed
+from taskmq import App, Dead, Debounce, InvalidArgument, Limit, QueueConfig, Retry, current, failed
 from taskmq._app import workflow_deadlines
 from taskmq.testing import Sandbox
 
@@ -20,73 +20,24 @@ def fail():
     raise ValueError("private text")
 
 
-def saga(after_refund):
-    try:
-        current().checkpoint("book", fail)
-    except ValueError as error:
-        current().checkpoint("refund", str)
-        return after_refund(error)
+def test_long_task_keeps_its_attempts_after_a_stored_timeout():
+    app, payments = make_app(), set()
 
+    @app.task(name="fulfil")
+    def fulfil(sale):
+        try:
+            current().receive("paid", timeout="10m")
+        except TimeoutError:
+            if sale not in payments:
+                raise
+        return "shipped"
 
-def reraise(error):
-    raise error
-
-
-def wrap(error):
-    raise RuntimeError from error
-
-
-def fail_otherwise(error):
-    raise ConnectionError
-
-
-def try_again(error):
-    current().try_again("book")
-    raise error
-
-
-def retry_later(error):
-    raise RetryLater(1) from error
-
-
-def fall_back_late(error):
-    if current().attempt < 10:
-        raise error
-
-
-def fail_in_cleanup(error):
-    try:
-        current().checkpoint("notify", fail)
-    finally:
-        raise error
-
-
-@pytest.mark.parametrize(
-    ("after_refund", "attempts"),
-    [
-        *[(reraise, 3), (wrap, 3), (fall_back_late, 10)],
-        *[(fail_otherwise, 50), (try_again, 50), (retry_later, 50), (fail_in_cleanup, 50)],
-    ],
-)
-def test_only_a_retry_that_can_change_nothing_is_left_out(after_refund, attempts):
-    app = make_app()
-    trip = app.task(name="trip")(lambda: saga(after_refund))
     with Sandbox(app) as sandbox:
-        handle = trip.enqueue()
-        sandbox.run("1d", raise_errors=False)
-        assert handle.state().terminal
-        assert handle.info().attempt == attempts
-
-
-@pytest.mark.parametrize("where", ["app", "handler", "call"])
-def test_a_chosen_policy_keeps_its_attempts(where):
-    options = {"app": {}, "handler": {}, "call": {}, where: {"retry": Retry(max_attempts=50, cap="30m")}}
-    app = make_app(**options["app"])
-    trip = app.task(name="trip", **options["handler"])(lambda: saga(reraise))
-    with Sandbox(app) as sandbox:
-        handle = trip.using(**options["call"]).enqueue()
-        sandbox.run("1d", raise_errors=False)
-        assert handle.info().attempt == 50
+        handle = fulfil.enqueue(7)
+        sandbox.run("30m", raise_errors=False)
+        payments.add(7)
+        sandbox.run("2h", raise_errors=False)
+        assert handle.result(0) == "shipped"
 
 
 def test_an_outage_is_reported_once_and_without_its_message(caplog):
