@@ -14,7 +14,7 @@ import taskmq.alembic
 from taskmq import App
 from taskmq.server.database import migrations
 from taskmq.transport.registry import open_schema
-from tests.releases.upgrade import ROLLING_RELEASES, TIMEOUT, Upgrade, extract
+from tests.releases.upgrade import ROLLBACK_RELEASES, TIMEOUT, Upgrade, extract
 from tests.sizes import extended
 from tests.support.databases import Database
 from tests.support.waiting import until
@@ -65,7 +65,7 @@ def django(upgrade, database, folder):
     assert manage("taskmq", "migrate", "status").returncode == 0
 
 
-@pytest.fixture(scope="module", params=ROLLING_RELEASES)
+@pytest.fixture(scope="module", params=ROLLBACK_RELEASES)
 def package_folder(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("release")
     try:

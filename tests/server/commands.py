@@ -19,10 +19,10 @@ ROOT = Path(__file__).parents[2]
 PLACE = ("--application", "a", "--namespace", "n", "--environment", "e", "--queue", "initial")
 
 
-def environment(path: Path) -> dict[str, str]:
+def environment(path: Path, package_folder: Path = ROOT) -> dict[str, str]:
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("TASKMQ_")}
     url = f"sqlite:///{path / 't.db'}?synchronous=off"
-    return {**inherited, "PYTHONPATH": str(ROOT), "TASKMQ_DATABASE_URL": url}
+    return {**inherited, "PYTHONPATH": str(package_folder), "TASKMQ_DATABASE_URL": url}
 
 
 def run(path: Path, *arguments: str, **variables: str) -> tuple[int, str, str]:
@@ -33,11 +33,15 @@ def run(path: Path, *arguments: str, **variables: str) -> tuple[int, str, str]:
 
 
 @contextmanager
-def server(path: Path, *arguments: str, killed: bool = False) -> Iterator[tuple[subprocess.Popen[str], str]]:
+def server(
+    path: Path, *arguments: str, killed: bool = False, package_folder: Path = ROOT
+) -> Iterator[tuple[subprocess.Popen[str], str]]:
     """Run a server in a subprocess with SIGINT ignored, and yield its URL. With ``killed``, the test ends it."""
     ignoring = ["sh", "-c", """trap '' INT; exec "$0" "$@" """]
     command = [*ignoring, sys.executable, "-m", "taskmq", "server", "--http-addr", "127.0.0.1:0", *arguments]
-    process = subprocess.Popen(command, env=environment(path), stdout=subprocess.PIPE, text=True)
+    process = subprocess.Popen(
+        command, env=environment(path, package_folder), cwd=package_folder, stdout=subprocess.PIPE, text=True
+    )
     try:
         assert process.stdout is not None
         line = process.stdout.readline()

@@ -10,8 +10,10 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
+from msgspec.structs import replace
 
 from taskmq import App, ConfigError, InvalidArgument, Retry, RetryLater, TaskFailed, TaskState, current
+from taskmq._utils import envelope
 from taskmq.outcome import Ack, Dead, Defer
 from taskmq.state import TaskInfo
 from taskmq.testing.clock import FakeClock
@@ -146,6 +148,27 @@ def test_call_with_another_time_queue_key_or_customer_is_no_duplicate(app, clock
         assert job.using(**options).enqueue(7).id == handle.id
         handle.cancel()
         assert job.using(**options).enqueue(7).id == handle.id
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+def test_repeated_call_is_a_duplicate_after_its_task_was_started_early(app, has_run):
+    job = app.ref("job", external_id="payout-7", delay="1h")
+    handle = job.enqueue(7)
+    handle.run_now()
+    if has_run:
+        app.store.settle(Settle(items=[Settlement(claim(app), Ack())]))
+    assert job.enqueue(7).id == handle.id
+    assert job.using(delay="2h").enqueue(7).id != handle.id
+
+
+def test_call_is_compared_with_a_task_that_has_no_digest_of_its_options(app):
+    """Versions up to 1.4 store such tasks."""
+    job = app.ref("job", external_id="payout-7", delay="1h", partition="acme")
+    message = job.message(7)
+    (handle,) = app.enqueue_many([replace(message, body=envelope.without_option_origins(message.body))])
+    assert handle.info()._options_digest is None
+    assert job.enqueue(7).id == handle.id
+    assert handle.id not in (job.using(delay="2h").enqueue(7).id, job.using(partition="bolt").enqueue(7).id)
 
 
 def test_finished_task_keeps_its_external_id_slot(app: App) -> None:

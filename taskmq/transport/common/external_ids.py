@@ -15,6 +15,7 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
+from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import Envelope, decode_value, may_have_external_id
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.ids import is_step, new_id
@@ -92,6 +93,17 @@ def original_call_digest(envelope: Envelope) -> str | None:
     return hashlib.blake2b(call, digest_size=16).hexdigest()
 
 
+def options_digest(message: Message) -> str:
+    """Return a hash of the options that distinguish two calls. The stored task's own fields can change later."""
+    run_after = None if message.run_after == Moment(0, relative=True) else message.run_after
+    options = msgspec.json.encode((message.queue, message.key, _partition_codes(message), run_after))
+    return hashlib.blake2b(options, digest_size=8).hexdigest()
+
+
+def _partition_codes(message: Message) -> list[str | None]:
+    return [None if partition is None else partition.code for partition in (message.partition, message.customer)]
+
+
 def resolve_collision(
     store: Inspect,
     message: Message,
@@ -118,7 +130,7 @@ def resolve_collision(
         tasks = store.get(ids) if get_within is None else get_within(ids, connection)
         for task in filter(None, tasks):
             is_same_call = (task.args, task.kwargs, task.attachment) == call or task._call_digest == call_digest
-            if is_same_call and _has_same_options(task, message):
+            if is_same_call and _has_same_options(task, message, envelope.options_digest):
                 return Receipt(task.id, duplicate=True)
         free = next(
             (candidate for candidate, task in zip(ids, tasks, strict=True) if task is None and candidate not in tried),
@@ -132,10 +144,14 @@ def resolve_collision(
     return receipt
 
 
-def _has_same_options(task: TaskInfo, message: Message) -> bool:
-    """Return whether the task can have been enqueued with the message's handler, queue, key, partition and time."""
-    codes = [partition and partition.code for partition in (message.partition, message.customer)]
-    if (task.handler, task.key, task.partition, task.customer) != (message.handler, message.key, *codes):
+def _has_same_options(task: TaskInfo, message: Message, digest: str | None) -> bool:
+    """Return whether the task was enqueued with the message's handler, queue, key, partition and time."""
+    if task.handler != message.handler:
+        return False
+    if task._options_digest is not None and digest is not None:
+        return task._options_digest == digest
+    # Versions up to 1.4 store no digest, so the task's current fields must serve.
+    if [task.key, task.partition, task.customer] != [message.key, *_partition_codes(message)]:
         return False
     if task.queue != message.queue and not task.replays:  # an operator can retry a task in another queue
         return False

@@ -31,6 +31,7 @@ def envelope_fields(body: bytes | str | None) -> dict[str, Any]:
         return {"damaged": True}
     fields = dict(zip(_COPIED, _copied_values(envelope), strict=True), damaged=False)
     fields["_call_digest"], fields["_enqueued_attempts"] = envelope.call_digest, envelope.enqueued_attempts
+    fields["_options_digest"] = envelope.options_digest
     for name, kind in (("args", list), ("kwargs", dict)):
         try:
             value = decode_value(getattr(envelope, name))

@@ -241,16 +241,23 @@ def _apply_definition(schedule: Schedule | None, name: str, definition: Definiti
         raise invalid(str(error), "definition.trigger") from None
 
 
+async def _equivalent_digests(call: Call, definition: Definition) -> set[str]:
+    """Return the digests that this version and earlier ones have stored for the request's definition."""
+    tasks = [call.body.definition.task]
+    if tasks[0].partition is not UNSET and tasks[0].partition_weight is UNSET:  # up to 1.3, the default was 1
+        tasks.append(replace(tasks[0], partition_weight=1))
+    if tasks[0].max_attempts == DEFAULT_MAX_ATTEMPTS:  # up to 1.2, this value was not recorded
+        tasks.append(replace(tasks[-1], max_attempts=UNSET))
+    earlier_definitions = [await _definition(call, replace(call.body.definition, task=task)) for task in tasks[1:]]
+    return {candidate.digest() for candidate in (definition, *earlier_definitions)}
+
+
 async def create(call: Call) -> Reply:
     """Create a schedule, or return an existing one with the same name and definition."""
     name, definition = call.body.name, await _definition(call)
     store = call.node.store_of(call.identity)
     is_new = False
-    digests = {definition.digest()}
-    task = call.body.definition.task
-    if task.max_attempts == DEFAULT_MAX_ATTEMPTS:  # version 1.2 did not record this value
-        earlier_body = replace(call.body.definition, task=replace(task, max_attempts=UNSET))
-        digests.add((await _definition(call, earlier_body)).digest())
+    digests = await _equivalent_digests(call, definition)
 
     def create_if_missing(existing: Schedule | None, now: int) -> Schedule | None:
         nonlocal is_new
@@ -274,13 +281,15 @@ async def add_version(call: Call) -> Reply:
     stored = await find(call, *MANAGE_SCHEDULE, *SUBMIT)
     name, definition = stored.schedule.name, await _definition(call)
     is_new = False
+    earlier_digests = await _equivalent_digests(call, definition) - {definition.digest()}
 
     def redefine(schedule: Schedule, now: int) -> Schedule | None:
         nonlocal is_new
         if schedule.state.declared:
             details = {"state": "declared"}
             raise ApiError("FAILED_PRECONDITION", "the schedule is declared in a worker's code", details=details)
-        changed = _apply_definition(schedule, name, definition, now)
+        is_repeated = schedule.versions[-1].digest in earlier_digests
+        changed = None if is_repeated else _apply_definition(schedule, name, definition, now)
         is_new = changed is not None
         return changed
 
