@@ -96,3 +96,12 @@ def test_failed_step_holds_its_order_after_its_workflow_is_deleted(shop, action)
     assert shop.ran == ([1, 2] if action == "release" else [2])
     shop.recover_workflows()
     assert (store.get([delivery.id]), store.has_workflows()) == ([None], False)
+
+
+def test_claim_that_comes_with_a_settlement_finds_or_announces_the_opened_steps(shop):
+    """A burst worker exits after a claim that is empty and announces nothing."""
+    shop.app.start(shop.note.using(after=shop.note.step(0)).step(1))
+    store, claim = shop.app.store, Reserve(queues=["q"], limit=5, worker="w", lease=10**7)
+    (delivery,) = store.reserve(claim).deliveries
+    _, reserved = store.settle_and_reserve(Settle(items=[Settlement(delivery, Ack())]), claim)
+    assert reserved.deliveries or reserved.more
