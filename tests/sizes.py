@@ -42,6 +42,9 @@ _CORE_PATTERNS = (
     *(f"docs/test_{name}.py" for name in ("claims", "readme", "rules")),
     *(f"handlers/test_{name}.py" for name in ("context", "conversion", "signature")),
     *(f"app/test_{name}.py" for name in ("app", "bad_inputs", "handle", "orders_within_customers", "task")),
+    "actions/test_plans.py",
+    "cli/test_customer.py",
+    "django/test_backend.py",
     "long_tasks/test_long_tasks.py",
     "packaging/test_public_surface.py",
     *(
