@@ -7,6 +7,8 @@ when a scenario requests it. This server can also empty an environment, which no
 from __future__ import annotations
 
 import atexit
+import os
+import shutil
 import tempfile
 from collections import OrderedDict
 from functools import cache, partial
@@ -33,10 +35,10 @@ PLACES = 8
 
 @cache
 def _server() -> Running:
-    folder = tempfile.TemporaryDirectory(prefix="taskmq-")
+    folder, owner = tempfile.mkdtemp(prefix="taskmq-"), os.getpid()
     server = Running(
         Settings(
-            database_url=f"sqlite:///{folder.name}/server.db?synchronous=off",
+            database_url=f"sqlite:///{folder}/server.db?synchronous=off",
             http_addr=f"{LOOPBACK}:0",
             node="suite",
             request_rate=UNBOUND,
@@ -53,7 +55,7 @@ def _server() -> Running:
     assert sweeping is not None
     assert server.loop is not None
     server.loop.call_soon_threadsafe(sweeping.cancel)
-    atexit.register(folder.cleanup)
+    atexit.register(lambda: os.getpid() == owner and shutil.rmtree(folder))  # a forked child may run this too
     return server
 
 
