@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -15,8 +16,10 @@ from tests.simulation.scenario import scenario_of
 from tests.sizes import extended, size
 from tests.support.servers import redis_server
 from tests.support.sql_servers import postgres_server
+from tests.support.work import require_starts
 
 SERVERS = {"redis": redis_server, "postgresql": postgres_server}
+MIN_STARTS_PER_RUN = {"--programs": 5, "--operation": 1}
 REGRESSION_SEEDS = {
     159939179: "with prefetch=0, a batch takes the slot for which an urgent task was claimed",
     68028332: "an interrupted Celery task finishes while the store does not respond",
@@ -43,6 +46,9 @@ def simulate(store: str, *arguments: str) -> str:
     command = [sys.executable, "-m", "tests.simulation", "--store", store, *arguments]
     process = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert process.returncode == 0, process.stdout + process.stderr
+    run_count, start_count = map(int, re.search(r"(\d+) runs on .* (\d+) starts;", process.stdout).groups())
+    kind = next((word for word in arguments if word in MIN_STARTS_PER_RUN), "--seeds")
+    require_starts(f"simulation {kind}", store, start_count, run_count * MIN_STARTS_PER_RUN.get(kind, 10))
     return process.stdout
 
 

@@ -7,9 +7,11 @@ from pathlib import Path
 import pytest
 
 from tests.sizes import extended
+from tests.support.work import require_starts
 from tests.torture.cell import stage_incident, torment
 
 pytestmark = extended
+MIN_STARTS = 50
 
 
 @pytest.mark.parametrize(
@@ -26,6 +28,7 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
     """All faults happen, and the history of producers and workers shows nothing wrong."""
     verdict = torment(store, faults, tmp_path)
     assert verdict.passed, verdict
+    require_starts("torture", store, verdict.runs, MIN_STARTS)
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@
 --          X  dead, and the worker has a `dead` hook: the arguments of x
 --          w  wait for steps   workflow, new body
 --          c  no deliveries    "index cost,claimed_at,pause " for each delivery of the call that has a limit key
---        last, optionally: "t", and "id ran_for " for each delivery whose duration is known
+--        last, optionally: "t", and "index ran_for " for each delivery whose duration is known
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
 
@@ -214,8 +214,8 @@ for i = 1, #names do
   promote(queue)
   flows, shares_time = flows or queue.flows > 0, shares_time or queue.share == 'time'
 end
-for id, ran_for in gmatch(shares_time and sub(ARGV[position] or '', 2) or '', pattern.ID_AND_AGO) do
-  durations[id] = ran_for
+for index, ran_for in gmatch(shares_time and sub(ARGV[position] or '', 2) or '', pattern.ID_AND_AGO) do
+  durations[tonumber(index)] = ran_for
 end
 load_tasks(ids)
 if flows then load_partitions_of(ids) end
@@ -230,7 +230,7 @@ for i = 1, n do
   else
     local task = load_task(id)
     local holds = task and task.state == 'R' and task.epoch == tonumber(epoch)
-    reply[i] = holds and settle(task, outcome, ago, ARGV, first + 2, corrections[i], durations[id]) or '0'
+    reply[i] = holds and settle(task, outcome, ago, ARGV, first + 2, corrections[i], durations[i]) or '0'
   end
 end
 for i = 1, #queue_list do finish_operation(queue_list[i]) end
