@@ -9,6 +9,7 @@ import pytest
 
 from taskmq import App, Limit, Partition, Rate, TaskState
 from taskmq._diagnostics.backlogs import complete_partitions
+from taskmq._doctor.facts import read_queue_facts
 from taskmq.metrics import of_store
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.testing.clock import FakeClock
@@ -17,6 +18,7 @@ from taskmq.transport.protocols.backlogs import MAX_STARTABLE
 from taskmq.web.activity import read_activity
 from tests.sizes import extended
 from tests.stores import STORES
+from tests.web.shop import worker
 
 SECOND, HOUR = 1_000_000, 3_600_000_000
 CUSTOMERS = ("acme", "bolt", "cask")
@@ -54,8 +56,9 @@ def settle(app, delivery, outcome):
     app.store.settle(Settle(items=[Settlement(delivery, outcome, 0)]))
 
 
-def read_metrics(app):
-    metrics = of_store([app.queue("default").stats()], [], [], app.store.now(), app.limits())
+def read_metrics(app, slots=0):
+    workers = [worker(queues=["default"], concurrency=slots)] if slots else []
+    metrics = of_store([app.queue("default").stats()], workers, [], app.store.now(), app.limits())
     return {
         metric.name.removeprefix("taskmq_queue_"): max((sample.value for sample in metric.samples), default=None)
         for metric in metrics
@@ -190,3 +193,36 @@ def test_backlog_and_age_of_each_partition_equal_those_of_its_listed_tasks(app, 
             info = app.partition("default", code).info()
             assert (0 if info is None else info.waiting) == len(tasks), code
             assert (info and info.waiting_since) == min((task.dispatch_at for task in tasks), default=None), code
+
+
+@pytest.mark.parametrize("owner", ["customer", "key", "key of a customer", "queue"])
+def test_overdue_start_adds_no_demand_while_a_slot_is_free(app, clock, owner):
+    rate = Rate(count=2, per=1, burst=1)
+    options = {"customer": {"partition": Partition("acme", rate=rate)}, "key": {"limit": Limit("api", rate=rate)}}
+    options |= {"key of a customer": {"partition": "acme", **options["key"]}, "queue": {}}
+    app.queue("default").configure(rate=rate if owner == "queue" else None)
+    enqueue(app, 200, **options[owner])
+    assert len(claim(app, 4) + claim(app, 4) + claim(app, 4)) == 1
+    clock.advance(0.51)
+    assert read_metrics(app, slots=2)["demand"] in (2, 3)
+    assert read_metrics(app, slots=1)["demand"] > 100
+
+
+def test_wait_of_a_customer_at_its_maximum_is_that_of_a_stopped_partition(app, clock):
+    enqueue(app, 9, partition=Partition("free", max_running=1))
+    enqueue(app, 9, partition=Partition("basic", max_running=1), ordered_by="basic/1")
+    assert len(claim(app, 9)) == 2
+    clock.advance(700)
+    assert (read_metrics(app)["oldest_seconds"], read_metrics(app)["oldest_stopped_seconds"]) == (None, 700)
+
+
+def test_held_order_is_reported_among_many_stopped_orders(app):
+    enqueue(app, 2, partition="zeta", ordered_by="zeta/1")
+    settle(app, claim(app, 1)[0], Dead("failed"))
+    app.enqueue_many(app.ref("send", partition="acme", ordered_by=f"acme/{n}").message() for n in range(210))
+    enqueue(app, 210, partition="bolt")
+    while deliveries := claim(app, 500):
+        outcomes = [Retry(HOUR) if delivery.ordered else Dead("failed") for delivery in deliveries]
+        app.store.settle(Settle(items=list(map(Settlement, deliveries, outcomes))))
+    assert [finding for finding in app.doctor() if "zeta/1" in finding.text]
+    assert [info.code for info in read_queue_facts(app.store).stopped["default"]] == ["!zeta/1"]

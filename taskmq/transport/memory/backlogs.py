@@ -63,7 +63,7 @@ class _Reader:
 
     def startable_tasks(self, partitions: Sequence[ActivePartition], count: int) -> list[ReadyTask]:
         tasks = self._tasks(self._queue.unpartitioned.ready.walk(), count)
-        for code, room, _ in partitions:
+        for code, room, *_ in partitions:
             tasks += self._tasks(self._queue.partitions[code].ready.walk(), min(room, count - len(tasks)))
         return tasks
 

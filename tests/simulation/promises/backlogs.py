@@ -34,6 +34,7 @@ def a_queue_s_age_and_demand_are_those_of_its_tasks(history: History) -> Iterato
     for item in history.observed("backlogs"):
         tasks, infos, stats, now = item.value
         stopped = {key for key, info in infos.items() if info and (info.paused or info.held_by or info.blocked_until)}
+        stopped |= {key for key, info in infos.items() if info and info.max_running}  # it may be at its maximum
         for queue in stats:
             queued = [task for task in tasks if task.queue == queue.name and task.state is TaskState.QUEUED]
             in_orders = [task for task in queued if (task.partition or "").startswith("!")]
