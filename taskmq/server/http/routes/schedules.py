@@ -33,7 +33,7 @@ from taskmq.server.http.schedules import (
     schedule_object,
     version_object,
 )
-from taskmq.server.http.submissions import check_fields, check_header_key
+from taskmq.server.http.submissions import check_fields, check_header_key, with_earlier_weight
 from taskmq.server.schedules import schedule_id
 from taskmq.transport.base import Publish
 from taskmq.transport.protocols.scheduling import ScheduleRow, scheduling
@@ -243,12 +243,12 @@ def _apply_definition(schedule: Schedule | None, name: str, definition: Definiti
 
 async def _equivalent_digests(call: Call, definition: Definition) -> set[str]:
     """Return the digests that this version and earlier ones have stored for the request's definition."""
-    tasks = [call.body.definition.task]
-    if tasks[0].partition is not UNSET and tasks[0].partition_weight is UNSET:  # up to 1.3, the default was 1
-        tasks.append(replace(tasks[0], partition_weight=1))
-    if tasks[0].max_attempts == DEFAULT_MAX_ATTEMPTS:  # up to 1.2, this value was not recorded
-        tasks.append(replace(tasks[-1], max_attempts=UNSET))
-    earlier_definitions = [await _definition(call, replace(call.body.definition, task=task)) for task in tasks[1:]]
+    task = call.body.definition.task
+    earlier_tasks = [with_earlier_weight(task)]
+    if task.max_attempts == DEFAULT_MAX_ATTEMPTS:  # version 1.2 did not record this value
+        earlier_tasks.append(replace(earlier_tasks[0], max_attempts=UNSET))
+    earlier_bodies = [replace(call.body.definition, task=other) for other in earlier_tasks if other is not task]
+    earlier_definitions = [await _definition(call, body) for body in earlier_bodies]
     return {candidate.digest() for candidate in (definition, *earlier_definitions)}
 
 
