@@ -138,14 +138,14 @@ def _enqueue_with_time(shop: Shop, option: str) -> tuple[float, Handle[None]]:
     """Store the tasks with one time as this option, and return it with the last task."""
     # A sample shows how long it will take to store them.
     sample_time = seconds(lambda: shop.app.enqueue_many(shop.messages(shop.size // 10, delay="1d", queue="sample")))
-    moment = time.time() + 15 * sample_time + START_TIME
-    return moment, shop.app.enqueue_many(shop.messages(**{option: datetime.fromtimestamp(moment, UTC)}))[-1]
+    begins_at = time.time() + 15 * sample_time + START_TIME
+    return begins_at, shop.app.enqueue_many(shop.messages(**{option: datetime.fromtimestamp(begins_at, UTC)}))[-1]
 
 
-def _wait_until(moment: float) -> None:
-    if moment < time.time():
+def _wait_until(begins_at: float) -> None:
+    if begins_at < time.time():
         raise RuntimeError("the flood began before the workers had started; run the benchmark again")
-    time.sleep(moment - time.time())
+    time.sleep(begins_at - time.time())
 
 
 def prepare_retry(shop: Shop) -> Flood:
