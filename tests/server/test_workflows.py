@@ -20,6 +20,7 @@ from taskmq.message import Delivery
 from taskmq.outcome import Ack, Outcome
 from taskmq.server.permissions import Grant
 from taskmq.transport.base import Reserve, Settle, Settlement
+from taskmq.transport.sql.operations import workflows as sql_workflows
 from taskmq.worker.execution.workflows import publish
 from tests.docs.code_blocks import blocks
 from tests.server.http_kit import data, error
@@ -291,3 +292,20 @@ def test_steps_of_a_cancelled_workflow_are_not_replayed(tenant: Running) -> None
         assert error(tenant.http.post(f"/v1/tasks/{item['task_id']}/replay"))[:2] == (409, "FAILED_PRECONDITION")
 
     assert [item["state"] for item in steps_of(tenant, run)] == ["FAILED", "CANCELLED"]
+
+
+def test_task_follows_the_runnable_steps_of_its_order(tenant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The queue ages, so the steps need a priority to sort first. The customer keeps a claim from taking a run."""
+    monkeypatch.setattr(sql_workflows, "MAX_OPENED_STEPS", 2)
+    order: dict[str, Any] = {"ordered_by": "x", "partition": "acme"}
+    after = {"ended": ["first"]}
+    steps = [
+        step("first", payload=1, priority=9, **order),
+        *(step(f"other{number}", "unserved", after=after, partition="other") for number in range(30)),
+        step("last", payload=2, after=after, priority=9, **order),
+    ]
+    data(start(tenant, steps, "last"), 201)
+    newer_task = tenant.submit("newer", handler="echo", payload=3, **order)
+    with worker(tenant) as payloads:
+        ended(tenant, newer_task)
+    assert payloads == [1, 2, 3]

@@ -1,6 +1,7 @@
 """Two orders whose tasks become due or runnable at the end of a flood, while a newer task of each is ready.
 
-The first task of each order ends when the flood begins. ``promises/floods.py`` has the checks.
+The first task of each order ends when the flood begins. It has a customer, so that the newer task is not claimed in
+one run with it. ``promises/floods.py`` has the checks.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def _send_delayed_tasks(app: App, due_time: float, customer_count: int) -> None:
     book = app.handlers["book"]
     delayed = book.using(run_after=datetime.fromtimestamp(due_time, UTC))
     messages = [
-        book.using(ordered_by=DUE_ORDER).message(DUE_ORDER, 0, due_time),
+        book.using(partition="first", ordered_by=DUE_ORDER).message(DUE_ORDER, 0, due_time),
         *(delayed.using(partition=f"customer-{n % customer_count}").message() for n in range(DUE_COUNT)),
         *(delayed.using(partition="last", ordered_by=DUE_ORDER).message(DUE_ORDER, n) for n in POSITIONS[1:-1]),
     ]
@@ -61,7 +62,7 @@ def _send_delayed_tasks(app: App, due_time: float, customer_count: int) -> None:
 
 def _send_steps(app: App, end_time: float) -> None:
     def start() -> None:
-        first = app.handlers["book"].using(ordered_by=STEP_ORDER).step(STEP_ORDER, 0, end_time)
+        first = app.handlers["book"].using(partition="first", ordered_by=STEP_ORDER).step(STEP_ORDER, 0, end_time)
         dependent = app.handlers["book"].using(after=first)
         steps = [dependent.step() for _ in range(STEP_COUNT)]
         steps += [dependent.using(ordered_by=STEP_ORDER).step(STEP_ORDER, position) for position in POSITIONS[1:-1]]
