@@ -139,7 +139,7 @@ def _enqueue_with_time(shop: Shop, option: str) -> tuple[float, Handle[None]]:
     # A sample shows how long it will take to store them.
     sample_time = seconds(lambda: shop.app.enqueue_many(shop.messages(shop.size // 10, delay="1d", queue="sample")))
     begins_at = time.time() + 15 * sample_time + START_TIME
-    return begins_at, shop.app.enqueue_many(shop.messages(**{option: datetime.fromtimestamp(begins_at, UTC)}))[-1]
+    return begins_at, shop.app.enqueue_many(shop.messages(None, **{option: datetime.fromtimestamp(begins_at, UTC)}))[-1]
 
 
 def _wait_until(begins_at: float) -> None:
