@@ -7,8 +7,13 @@ import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
-from taskmq import App, Rate
+from taskmq import App, QueueConfig, Rate
+from taskmq._actions.limit_definitions import list_settings
+from taskmq.cli.main import cli
+from taskmq.outcome import Ack
+from taskmq.transport.base import Reserve, Settle, Settlement
 from tests.support.servers import redis_server
 
 
@@ -25,3 +30,49 @@ def test_plans_move(direction: int, tmp_path: Path) -> None:
         subprocess.run(command, check=True, capture_output=True, cwd=tmp_path)
         plans = {info.code: (info.weight, info.max_running, info.rate) for info in target.store.partitions("default")}
         assert plans == {"basic": (1, 2, Rate.window(9, 1)), "idle": (3, 2, None), "own": (1, 7, Rate.window(9, 1))}
+
+
+@pytest.mark.parametrize("direction", [1, -1])
+@pytest.mark.parametrize("target_has_tasks", [False, True])
+def test_settings_and_pauses_move_once_without_waiting_tasks(direction, target_has_tasks, tmp_path):
+    urls = [f"sqlite:///{tmp_path}/tasks.db", redis_server().url(f"{tmp_path.name}:")][::direction]
+
+    def move():
+        result = CliRunner().invoke(cli, ["move", "--from", urls[0], "--to", urls[1]])
+        assert result.exit_code == 0, result.output
+        return result.stderr
+
+    def read_settings(app):
+        return (
+            [app.queue(name).stats().config for name in ("default", "payouts")],
+            [(info.code, info.paused, info.weight) for info in app.store.partitions("default")],
+            list_settings(app.store),
+            [info.key for info in app.limits() if info.paused_until],
+        )
+
+    with App(urls[0]) as source, App(urls[1]) as target:
+        source.ref("pay", key="invoice-7").enqueue()
+        (delivery,) = source.store.reserve(Reserve(queues=["default"], limit=1, worker="w")).deliveries
+        source.store.settle(Settle(items=[Settlement(delivery, Ack())]))
+        source.queue("default").configure(max_running=3)
+        source.queue("payouts").pause()
+        source.partition("default", "acme").pause()
+        source.partition("default", "bolt").configure(weight=2)
+        source.limit("user:*").configure(n=2)
+        source.limit("bank").pause()
+        settings = read_settings(source)
+        if target_has_tasks:
+            target.ref("pay", queue="payouts").enqueue()
+        output = move()
+        assert read_settings(target) == settings
+        assert "at least 1 idempotency key" in output
+        assert "queue payouts stays paused" in output
+
+        target.queue("default").configure(max_running=None)
+        target.queue("payouts").resume()
+        target.partition("default", "acme").resume()
+        target.partition("default", "bolt").reset()
+        target.limit("user:*").reset()
+        target.limit("bank").resume()
+        move()
+        assert read_settings(target) == ([QueueConfig()] * 2, [], [], [])

@@ -97,6 +97,9 @@ class Service:
             if info.paused or info.is_configured:
                 plan = (info.weight, info.max_running, info.rate) if info.is_configured else None
                 settings[f"plan of {info.code} in {info.queue}"] = info.paused, plan
+        if not self.uses_server_subset:
+            settings["limit settings"] = self.command("limit settings --json")
+            settings["paused keys"] = [info.key for info in self.app.limits() if info.paused_until]
         return settings
 
     def observe(self) -> dict[str, Any]:

@@ -15,15 +15,15 @@ debounced:acme work show:crest resume:crest fan_out:acme album:bolt export:crest
 limited:bolt bad_upload:acme bad_upload:crest work restore show:acme show:bolt doctor pause_limit raise_limit skip:crest
 release:acme retry:bolt approve:crest work resume_limit run_now:bolt work rate:bolt uploads:bolt pause_queue mails:acme
 fan_out:crest cancel:crest work pause:crest move uploads:crest keyed:acme resume_queue work erase:acme uploads:acme
-reset:bolt doctor
+reset:bolt resume:crest repeat_move doctor
 """
-NOT_ON_A_SERVER = {"fan_out", "album", "schedule", "run_schedule", "move", "erase"}
+NOT_ON_A_SERVER = {"fan_out", "album", "schedule", "run_schedule", "move", "repeat_move", "erase"}
 NOT_ON_A_SERVER |= {"raise_limit", "pause_limit", "resume_limit"}
 
 
 def configure_queues(service, customer):
-    for queue in QUEUES:
-        service.app.queue(queue).configure(on_dead="hold", order="strict")  # a server's first queue is aging
+    for queue in (*QUEUES, "initial"):  # a server begins with this queue, which is aging
+        service.app.queue(queue).configure(on_dead="hold", order="strict")
 
 
 def plan(service, customer):
@@ -196,6 +196,14 @@ def move(service, customer):
         if service.settings() != settings:
             service.faults.append(f"the move has changed {settings} to {service.settings()}")
     return output
+
+
+def repeat_move(service, customer):
+    settings = service.settings()
+    for source in service.earlier_locations:
+        service.command(f"move --from {source.url} --to {service.location.url}")
+    if service.settings() != settings:
+        service.faults.append(f"a repeated move has changed {settings} to {service.settings()}")
 
 
 def finish(service, customer):
