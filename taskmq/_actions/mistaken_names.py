@@ -17,8 +17,13 @@ log = logging.getLogger("taskmq.app")
 
 
 def check_pause(store: Store, queue: str, code: str, *, is_pausing: bool) -> None:
-    """Reject a pattern, and log a warning if the partition does not exist but an order has its name."""
+    """Reject a pattern, and warn if the caller may have meant an order."""
     check_partition_pattern(store, queue, code)
+    warn_of_order_with_name(store, queue, code, is_pausing=is_pausing)
+
+
+def warn_of_order_with_name(store: Store, queue: str, code: str, *, is_pausing: bool) -> None:
+    """Log a warning if a partition does not exist, but an order has its name."""
     if code.startswith("!") or len(code.encode()) == MAX_CODE_BYTES:
         return
     with suppress(ConfigError):  # RabbitMQ may list no partitions, and a server's token may not read them

@@ -30,6 +30,7 @@ class Reason(NamedTuple):
     * ``running``: The number of running tasks that the rule counts.
     * ``details``: The numbers, times and errors behind the cause.
     * ``remedies``: What an operator can do. Commands appear only here.
+    * ``label``: A few words for a table, if the rule's name does not determine them.
     """
 
     about: str
@@ -39,6 +40,7 @@ class Reason(NamedTuple):
     running: int = 0
     details: Sequence[str] = ()
     remedies: Sequence[Remedy] = ()
+    label: str = ""
 
     def with_details(self, *details: str) -> Reason:
         """Return the reason with more details."""
@@ -62,6 +64,11 @@ class Reason(NamedTuple):
         """Return a line for each part, for a terminal. No period follows a command, so that it can be copied."""
         remedies = [sentence(str(remedy), end="" if remedy.command else ".") for remedy in self.remedies]
         return [sentence(self.cause), *(f"  {sentence(detail)}" for detail in self.details), *remedies]
+
+
+def partition_name(code: str) -> str:
+    """Return a partition's code after the word that the manual has for its kind."""
+    return f"{'order' if code.startswith('!') else 'customer'} {code}"
 
 
 def ask_why(task_id: str | None) -> Remedy:

@@ -415,15 +415,15 @@ FAULTS = [
         held_partitions,
         "warning",
         "partitions",
-        r"7 partitions \(!a, !b, !c, !d, !e, …\) of queue mail are .* 7 tasks",
+        r"7 orders \(!a, !b, !c, !d, !e, …\) of queue mail are .* 7 tasks",
         "--stopped",
     ),
     Fault(
         paused_partition,
         "warning",
         "partitions",
-        "partition p of queue mail is paused, with 2 tasks",
-        "partition resume",
+        "customer p of queue mail is paused, with 2 tasks",
+        "taskmq customer resume p",
     ),
     Fault(
         blocked_partition,

@@ -9,7 +9,7 @@ import uuid
 import pytest
 from click.testing import CliRunner
 
-from taskmq import App, InvalidArgument, Limit, QueueConfig, current
+from taskmq import App, ConfigError, InvalidArgument, Limit, QueueConfig, current
 from taskmq._protocol.credentials import FORMAT
 from taskmq.cli.main import cli
 from taskmq.outcome import Dead, Retry, Yield
@@ -192,7 +192,7 @@ def test_erase_names_a_running_task_and_can_be_repeated(app):
     (delivery,) = claim(app)
     assert f"1 task not finished yet, such as {delivery.id}" in customer("erase", "acme", "--yes", exit_code=1).stdout
     app.store.settle(Settle(items=[Settlement(delivery, Retry(0, "error"))]))
-    assert app.customer("acme").erase() == (1, [], [], [])
+    assert app.customer("acme").erase() == (1, [], list(QUEUES), [])
 
 
 @on_sqlite
@@ -253,3 +253,67 @@ def test_customer_from_the_record_factory_of_the_application_is_kept(app, caplog
     with app.worker() as worker:
         worker.drain()
     assert [record.customer for record in caplog.records if record.message == "working"] == ["own"]
+
+
+@without_server
+def test_incomplete_erasure_keeps_the_pause(app):
+    app.ref("send", partition="acme").enqueue()
+    (delivery,) = claim(app)
+    assert app.customer("acme").erase().remaining
+    app.ref("send", partition="acme").enqueue()
+    assert claim(app) == []
+    app.store.settle(Settle(items=[Settlement(delivery, Yield())]))
+    assert app.customer("acme").erase().remaining == []
+    assert app.customer("acme").info() == []
+
+
+@on_sqlite
+def test_name_with_a_star_is_no_pattern_if_one_queue_has_the_customer(app):
+    app.ref("send", partition="Five*Star").enqueue()
+    assert app.customer("Five*Star").pause() == app.customer("Five*Star").configure(weight=2) == list(QUEUES)
+    with pytest.raises(InvalidArgument, match="patterns are not supported"):
+        app.customer("Five*").pause()
+
+
+@on_sqlite
+def test_commands_name_an_unknown_queue_failed_tasks_and_a_remaining_pause(app):
+    for name in ("acme", "bolt"):
+        app.ref("send", partition=name).enqueue()
+    claim(app, Dead("failed"))
+    assert "1 failed task" in customer("show", "acme", exit_code=3).output
+    assert "there is no queue defualt" in customer("resume", "acme", "--queue", "defualt", exit_code=3).output
+    assert "there is no queue defualt" in customer("pause", "acme", "--queue", "defualt").output
+    customer("pause", "bolt")
+    assert "stays paused in defualt, mail" in CliRunner().invoke(cli, ["partition", "resume", "default", "bolt"]).output
+    assert CliRunner().invoke(cli, ["failed", "retry", "--all", "--partition", "bolt", "--since", "1h"]).exit_code == 0
+    assert [task.partition for task in app.tasks(state="failed")] == ["acme"]
+    assert "--partition" in CliRunner().invoke(cli, ["task", "list", "--customer", "acme"]).output
+    with pytest.raises(InvalidArgument, match="name the customer with partition="):
+        app.ref("send").using(customer="acme")
+
+
+@on_sqlite
+def test_plan_warns_of_a_queue_that_it_restricts_and_of_a_batch_that_it_caps(app, caplog):
+    app.customer("acme").configure(max_running=9)
+    assert "also has a max_running in mail" in caplog.text
+
+    @app.batch(name="index", size=100)
+    def index(items: list[int]) -> None: ...
+
+    index.using(partition="bolt").enqueue(1)
+    assert [finding for finding in app.doctor() if "cannot fill a batch of 100 for index" in finding.text]
+
+
+@on_sqlite
+def test_pause_that_fails_halfway_names_the_paused_queues(app, monkeypatch, caplog):
+    pause_partition = app.store.pause_partition
+
+    def pause_only_default(queue, *arguments):
+        if queue != "default":
+            raise ConfigError("the token may not change this queue")
+        pause_partition(queue, *arguments)
+
+    monkeypatch.setattr(app.store, "pause_partition", pause_only_default)
+    with pytest.raises(ConfigError):
+        app.customer("acme").pause()
+    assert "customer acme was changed only in default" in caplog.text

@@ -184,18 +184,18 @@ def behind_others(app: App) -> str:
         (succeeded, "ended SUCCEEDED"),
         (dead, r"ended FAILED at .* \(failed\): E: boom"),
         (queue_paused, "queue q is paused; to resume the queue: taskmq queue resume q"),
-        (partition_paused, "partition !x is paused"),
+        (partition_paused, "order !x is paused"),
         (partition_held, "held by the failed task"),
-        (partition_blocked, "partition !x is blocked until"),
+        (partition_blocked, "order !x is blocked until"),
         (partition_retries, r"by a retry or defer of task \w+; that task's last error was ConnectionError: down"),
-        (partition_busy, "ordered and held by worker w1"),
+        (partition_busy, "order !x is held by worker w1"),
         (retrying, "attempt 1 failed; it will be retried at"),
         (queue_full, r"queue q is at its limit of 1 running task \(max_running=1\)"),
         (no_worker, "no worker subscribes to its queue q"),
         (handler_unknown, "knows the handler h: w9; they do know shop.h"),
         (handler_unknown_once_claimed, "knows the handler h: w9"),
         (misfit, r"w7 cannot call h with its arguments; .* until 2100-01-01T12:00:00.000Z, .*: h\(n\) cannot"),
-        (urgent_behind_started_head, r"it is behind task \w+ in its ordered partition !x"),
+        (urgent_behind_started_head, r"it is behind task \w+ in its order !x"),
         (
             behind_others,
             "1 ready task of higher .* 1 other of the same; 1 worker subscribes, with 0 of 1 slot busy",
@@ -304,7 +304,7 @@ RATED = QueueConfig(rate=Rate(count=100, per=60.0))
                     queue="q", code="p", ordered=False, weight=1, waiting=4, running=20, max_running=20
                 )
             ),
-            r"its partition p runs 20 tasks, which is its limit \(max_running=20\)",
+            r"its customer p runs 20 tasks, which is its limit \(max_running=20\)",
         ),
         (
             waiting(),

@@ -31,7 +31,7 @@ def _advice(shop: Shop, **options) -> tuple[str, list[str]]:
 def test_customer_that_holds_the_workers_is_named(orders: int) -> None:
     explanation, (finding,) = _advice(Shop(share="starts"), orders=orders)
     for text in (explanation, finding):
-        assert "partition slow has 4 of 4 running tasks" in text
+        assert "customer slow has 4 of 4 running tasks" in text
         assert "taskmq queue configure default --share time" in text
 
 
@@ -91,7 +91,7 @@ def test_why_says_that_priority_passes_no_partition_of_an_aging_queue() -> None:
     with shop.workers(1):
         time.sleep(1)
         handle = shop.job.using(partition="reset", priority=9).enqueue("reset", 1, 0)
-        assert "its priority counts only within its partition" in shop.app.why(handle.id)
+        assert "its priority counts only within its customer" in shop.app.why(handle.id)
 
 
 def test_why_names_the_handler_of_other_workers_that_is_ahead() -> None:

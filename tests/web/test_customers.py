@@ -62,7 +62,7 @@ def test_a_partition_at_its_maximum_can_be_given_a_higher_one(app):
     assert_both_pages_say(app, "max_running=2")
     with opened(app) as visitor:
         overview = text(visitor.get("/"))
-        assert "Partition customer-42 is at its maximum of 2 running tasks . It holds back 3 tasks." in overview
+        assert "Customer customer-42 is at its maximum of 2 running tasks . It holds back 3 tasks." in overview
         assert "No problems found" not in overview
         assert "Longest wait –" not in overview
         form = dict(forms(visitor.get(CUSTOMER)))["/do/configure_partition"]
@@ -155,7 +155,7 @@ def test_a_deferred_task_is_not_said_to_wait_for_a_limit(app):
 def test_a_paused_partition_is_named(app):
     enqueue(app)
     app.partition("default", "customer-42").pause()
-    assert_both_pages_say(app, "operator has paused this partition")
+    assert_both_pages_say(app, "customer-42 is paused by an operator")
 
 
 def test_a_customer_with_only_a_failed_step_is_found(app):
@@ -312,7 +312,7 @@ def test_customer_s_page_names_the_order_behind_which_its_tasks_wait(app):
     enqueue(app, 7, queue="exports")
     with opened(app) as visitor:
         page = text(visitor.get(CUSTOMER))
-    assert "Its oldest tasks wait in the order !slow : running. An order runs one task at a time." in page
+    assert "Its oldest tasks wait in the order !slow : order !slow is held by worker" in page
     assert "cancelling it, and a timeout for ask" in page
     assert "Backlog 30 " in page
     assert re.search(r"Slowest orders .* !slow Running 30 ", page)
@@ -324,14 +324,14 @@ def test_customer_whose_orders_are_stopped_is_listed_found_and_released(app):
     own_page = "/partitions?queue=default&code=customer-43"
     with opened(app) as visitor:
         listing, overview = text(visitor.get("/partitions")), text(visitor.get("/"))
-        assert "2 partitions." in listing
+        assert "2 customers and separate orders." in listing
         assert "!gone Order of customer-43" in listing
         assert "customer-43 Its orders are stopped 12 " in listing
         assert re.search(r"Customers who wait longest .* customer-42 .* 30 .* customer-43 .* 12 ", overview)
         assert visitor.get("/search?q=customer-43").headers["location"] == own_page
         assert own_page in links(visitor.get("/partitions?q=R-43"))
         page = visitor.get(own_page)
-        assert re.search(r"in the order !gone : blocked by a failed task.* 410 Gone", text(page))
+        assert re.search(r"in the order !gone : order !gone is held by the failed task.* 410 Gone", text(page))
         assert re.search(r"Stopped orders .* !gone .* 4 .* !down .* 8 .* 503 Unavailable", text(page))
         visitor.post("/do/release_head", **dict(forms(page))["/do/release_head"])
     assert [delivery.partition for delivery in claim(app)] == ["!gone"]

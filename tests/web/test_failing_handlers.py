@@ -78,7 +78,8 @@ def test_handler_that_mostly_succeeds_is_no_finding(app):
     run(app, "deliver", 5, Ack())
     assert findings(app) == []
     handler_stats.add(app.store, handler_stats.HOUR, {"deliver": handler_stats.Attempts(5, 9)}, app.store.now())
-    assert len(findings(app)) == 1
+    (finding,) = [finding for finding in app.doctor() if finding.check in ("failing", "customers")]
+    assert finding.text.startswith("only the tasks of customer ")
 
 
 def test_other_waits_do_not_hide_a_failing_handler(app):
@@ -134,4 +135,4 @@ def test_many_retrying_orders_hide_neither_a_held_order_nor_a_paused_customer(ap
     held, paused, blocked = (finding.text for finding in app.doctor() if finding.check == "partitions")
     assert "!last" in held
     assert "acme" in paused
-    assert blocked.startswith("at least 200 partitions")
+    assert blocked.startswith("at least 200 orders")

@@ -337,7 +337,7 @@ def test_a_finding_leads_to_its_queue(app: App) -> None:
     with opened(app) as visitor:
         page_links = re.findall(r'<a href="([^"]+)">([^<]+)', visitor.get("/").body.decode())
         links_by_label = {label: link for link, label in page_links}
-        assert "Blocked by a failed task" in text(visitor.get(links_by_label["Show blocked partitions"]))
+        assert "Blocked by a failed task" in text(visitor.get(links_by_label["Show stopped customers and orders"]))
     assert links_by_label["See the queue"] == "/queues/imports"
 
 
@@ -368,9 +368,9 @@ def test_damaged_task_is_flagged(tmp_path: Path) -> None:
 def test_the_badge_counts_stopped_partitions(app: App) -> None:
     (partition,) = app.store.partitions("orders", stopped=True)
     with opened(app) as visitor:
-        assert "Partitions 1 Limits" in text(visitor.get("/workers"))
+        assert "Customers 1 Limits" in text(visitor.get("/workers"))
         visitor.post("/do/release_head", queue="orders", code=partition.code)
-        assert "Partitions Limits" in text(visitor.get("/workers"))
+        assert "Customers Limits" in text(visitor.get("/workers"))
 
 
 @pytest.mark.parametrize(

@@ -49,7 +49,12 @@ def test_failed_workflows_are_one_problem_and_a_button_retries_them(app):
         assert handles[0].info().error == "part ended FAILED: the provider is down"
         assert {step.delete_at for step in handles[0].steps()} == {handles[0].info().delete_at}
         page = text(visitor.get(f"/workflows/{handles[0].id}"))
-        for expected in ("1 of 2, 1 failed", "Partition acme", 'document=71 text="•••"', "2. part Failed waited"):
+        for expected in (
+            "1 of 2, 1 failed",
+            "Customer or order acme",
+            'document=71 text="•••"',
+            "2. part Failed waited",
+        ):
             assert expected in page
         assert "document=72" in text(visitor.get("/workflows"))
         assert "whole" not in text(visitor.get("/failures"))

@@ -113,7 +113,7 @@ def test_held_partition_and_missing_worker_are_logged_once(shop: _Shop, caplog: 
         with caplog.at_level(logging.WARNING):
             blocked.check(kit.store)
         logged.append([message.split(",")[0] for message in caplog.messages])
-    assert logged == [["partition !x of queue q is stopped at a failed task"], ["1 task waits in queue q"], []]
+    assert logged == [["order !x of queue q is stopped at a failed task"], ["1 task waits in queue q"], []]
 
 
 def start_in_two_queues(shop: _Shop, **options: Any) -> Any:

@@ -56,7 +56,7 @@ def limit_reasons(store: Store, task: TaskInfo, limit: Limit) -> Iterator[Reason
     if info is not None and rate is not None:
         opens_at = key_rate.opens_at(rate, info.booked_until or 0, store.now(), info.windows)
     if opens_at is not None:
-        cause = f"{subject} has reached its rate of {rate}"
+        cause = f"{subject} has no start left at its rate of {rate}"
         detail = f"the next task may start at {format_time(opens_at)}, and {backlog} until then"
         remedy = _raise_setting(limit, "rate", "--rate RATE")
         yield Reason("limit", cause, "resource_rate", opens_at, details=[detail], remedies=[remedy])

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
-from taskmq._diagnostics.reasons import Reason, Remedy, format_time
+from taskmq._diagnostics.reasons import Reason, Remedy, format_time, partition_name
 from taskmq._diagnostics.slot_holders import are_busy, find_slot_holder, longest_running_tasks
 from taskmq._utils.text import counted
 from taskmq.errors import ConfigError
@@ -74,11 +74,25 @@ def turn_reason(
     )
     if partition is not None and partition.waiting > 1:
         others = counted(partition.waiting - 1, "other waits", "others wait")
-        reason = reason.with_details(f"{others} in its partition {partition.code}")
+        reason = reason.with_details(f"{others} in its {partition_name(partition.code)}")
     reason = reason.with_details(*_share_details(task, queue, partition))
+    if partition is not None and not partition.ordered and takes_no_turns(queue):
+        reason = reason.with_details("customers take no turns, because the queue uses aging without share")
+        reason = reason.with_remedies(share_remedy(queue))
     if partition is not None and (holder := find_slot_holder(store, queue, workers, [partition.code])):
         reason = reason.with_details(holder.describe()).with_remedies(*holder.remedies())
     return _with_running_tasks(store, reason, queue, workers) if are_busy(workers) else reason
+
+
+def takes_no_turns(queue: QueueStats) -> bool:
+    """Return whether the weights of a queue's customers have no effect."""
+    return queue.config.order == "aging" and queue.config.share is None
+
+
+def share_remedy(queue: QueueStats) -> Remedy:
+    """Return the command that lets the customers of an aging queue take turns."""
+    text = 'if priorities need to count only within each customer, set share="starts" or "time"'
+    return Remedy(text, f"taskmq queue configure {queue.name} --share starts")
 
 
 def _share_details(task: TaskInfo, queue: QueueStats, partition: PartitionInfo | None) -> Iterator[str]:
@@ -87,11 +101,11 @@ def _share_details(task: TaskInfo, queue: QueueStats, partition: PartitionInfo |
         return
     is_aging = queue.config.order == "aging"
     if is_aging and task.priority and queue.partitions:
-        yield "its priority counts only within its partition, because the queue has aging and share"
+        yield "its priority counts only within its customer, because the queue has aging and share"
     if partition and (seconds := partition._excess_time.get(0 if is_aging else task.priority, 0) / 1e6) >= 1:
         yield (
-            f"its partition {partition.code} has used {seconds:,.0f} s more than its share of the workers' time, "
-            "so other partitions go first"
+            f"its {partition_name(partition.code)} has used {seconds:,.0f} s more than its share of the workers' time, "
+            "so others go first"
         )
 
 
