@@ -281,8 +281,8 @@ def test_commands_name_an_unknown_queue_failed_tasks_and_a_remaining_pause(app):
         app.ref("send", partition=name).enqueue()
     claim(app, Dead("failed"))
     assert "1 failed task" in customer("show", "acme", exit_code=3).output
-    assert "there is no queue defualt" in customer("resume", "acme", "--queue", "defualt", exit_code=3).output
-    assert "there is no queue defualt" in customer("pause", "acme", "--queue", "defualt").output
+    assert "queue defualt does not exist" in customer("resume", "acme", "--queue", "defualt", exit_code=3).output
+    assert "queue defualt does not exist" in customer("pause", "acme", "--queue", "defualt").output
     customer("pause", "bolt")
     assert "stays paused in defualt, mail" in CliRunner().invoke(cli, ["partition", "resume", "default", "bolt"]).output
     assert CliRunner().invoke(cli, ["failed", "retry", "--all", "--partition", "bolt", "--since", "1h"]).exit_code == 0

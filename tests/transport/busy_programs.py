@@ -1,4 +1,4 @@
-"""Random programs that keep a store busy, and open it anew as commands and restarted processes do.
+"""Random programs that keep a store busy, and open it again as commands and restarted processes do.
 
 Hypothesis enables only some of the rules of ``StoreMachine`` in each program, so most of its programs have no task.
 """

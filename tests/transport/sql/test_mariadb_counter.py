@@ -187,13 +187,13 @@ def test_interrupted_repair_can_be_repeated(damaged_url, monkeypatch):
     check_repaired(damaged_url)
 
 
-def test_repair_changes_nothing_beside_a_lease_or_an_open_transaction(damaged_url, database, monkeypatch):
+def test_repair_changes_nothing_during_a_lease_or_an_open_transaction(damaged_url, database, monkeypatch):
     server = mariadb_server()
     with App(damaged_url) as app:
         (delivery,) = app.store.reserve(Reserve(queues=["aging"], limit=1, worker="w7", lease=10**9)).deliveries
         assert app.handle(delivery.id).state() is TaskState.RUNNING
     damaged_checksums = checksums(database)
-    with pytest.raises(ConfigError, match="not safe beside the worker w7: stop all workers"):
+    with pytest.raises(ConfigError, match="not safe while worker w7 runs: stop all workers"):
         open_schema(damaged_url).up()
     assert checksums(database) == damaged_checksums
     server.execute("UPDATE taskmq_tasks SET due_at=0 WHERE state=2", database)

@@ -52,7 +52,7 @@ def reject_active_workers(cursor: MysqlCursor) -> None:
         cursor.execute(query)
         for (worker,) in cursor.fetchall():
             raise ConfigError(
-                f"{DAMAGED_COUNTER}, and the repair is not safe beside the worker {worker}: {REPAIR_ADVICE}. "
+                f"{DAMAGED_COUNTER}, and the repair is not safe while worker {worker} runs: {REPAIR_ADVICE}. "
                 "A worker that was killed counts as running until its record and its leases expire"
             )
 
