@@ -12,9 +12,9 @@ from functools import cache
 from pathlib import Path
 
 import taskmq
-from tests.public_surface import MODULES
+from tests.public_surface import public_modules
 
-PUBLIC_MODULES = {*MODULES, "taskmq.cli.main", "taskmq.django"}
+PUBLIC_MODULES = {*public_modules(), "taskmq.cli.main"}
 PUBLIC_NAMES = {*taskmq.__all__, "Envelope", "encode", "new_id", "Moment", "SECOND"}
 """The names that are public in any module. Stores need the last five to build a message."""
 WORDING_PARAMETERS = (
