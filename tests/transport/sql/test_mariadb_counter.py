@@ -11,11 +11,15 @@ import pytest
 from click.testing import CliRunner
 
 from taskmq import App, ConfigError, TaskState
+from taskmq._utils.ids import workflow_of
 from taskmq.cli.main import cli
-from taskmq.transport.base import Reserve
+from taskmq.outcome import Ack
+from taskmq.transport.base import Reserve, Settle, Settlement
+from taskmq.transport.common.unopened_steps import UnopenedSteps
 from taskmq.transport.registry import open_schema
 from taskmq.transport.sql.id_ranges import SPARE_IDS
 from taskmq.transport.sql.mysql import counter_repair
+from taskmq.transport.sql.operations import workflows
 from taskmq.transport.sql.schema import migrations
 from tests.releases.upgrade import extract
 from tests.support.mariadb_server import mariadb_server
@@ -203,3 +207,38 @@ def test_repair_changes_nothing_during_a_lease_or_an_open_transaction(damaged_ur
         with pytest.raises(ConfigError, match="another transaction"):
             open_schema(damaged_url).up()
     assert open_schema(damaged_url).up() == ["repair the task counter"]
+
+
+def test_order_still_waits_for_unopened_steps_after_the_repair(url, database, monkeypatch):
+    monkeypatch.setattr(workflows, "MAX_OPENED_STEPS", 2)
+    monkeypatch.setattr(UnopenedSteps, "_open_next", lambda self: self.workflows.clear())
+    mariadb_server().execute(f"ALTER TABLE taskmq_seqs AUTO_INCREMENT={SPARE_IDS + 2}", database)
+    with App(url) as app:
+        ship = app.task(name="ship")(lambda: None)
+        dependency = ship.using(queue="first").step()
+        queues = ["other"] * 9 + ["default"]
+        app.start([ship.using(after=dependency, queue=queue, ordered_by="7").step() for queue in queues])
+        (delivery,) = app.store.reserve(Reserve(queues=["first"], limit=1, worker="w")).deliveries
+        app.store.settle(Settle(items=[Settlement(delivery, Ack())]))
+    assert mariadb_server().execute("SELECT 1 FROM taskmq_stages WHERE min_seq IS NOT NULL", database)
+    assert open_schema(url).up() == ["repair the task counter"]
+    with App(url) as app:
+        app.ref("ship", ordered_by="7").enqueue()
+        claim = Reserve(queues=["default"], limit=10, worker="w")
+        # The first claim may only open the step.
+        step, *_ = app.store.reserve(claim).deliveries or app.store.reserve(claim).deliveries
+        assert workflow_of(step.id) == workflow_of(delivery.id)
+
+
+def test_user_without_lock_tables_changes_nothing(damaged_url, database):
+    server = mariadb_server()
+    server.execute("CREATE USER IF NOT EXISTS migrator@localhost")
+    server.execute(f"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, ALTER, INDEX ON {database}.* TO migrator@localhost")
+    server.execute("ALTER TABLE taskmq_stages DROP COLUMN max_seq", database)
+    schema = open_schema(server.url(database, user="migrator"))
+    pending_steps = schema.status().steps
+    with pytest.raises(ConfigError, match="needs the privilege LOCK TABLES"):
+        schema.up()
+    assert schema.status().steps == pending_steps
+    server.execute(f"GRANT LOCK TABLES ON {database}.* TO migrator@localhost")
+    assert schema.up() == pending_steps

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Iterable
 
 from taskmq.errors import ConfigError
 from taskmq.transport.sql.constants import RUNNING
@@ -38,15 +39,24 @@ _COLUMNS = {
     "taskmq_tasks": ("seq", "lane", "run_lane"),
     "taskmq_flows": ("flow_id", "hseq", "k3", "pseq", "blocked_seq", "started_seq", "lent_seq"),
     "taskmq_history": ("seq",),
+    "taskmq_stages": ("min_seq", "max_seq"),
 }
-"""The columns that contain a ``seq`` or a partition id. The first is the primary key, except in the history."""
+"""The columns that contain a ``seq`` or a partition id."""
+_TEXT_KEYS = {"taskmq_history": "id", "taskmq_stages": "workflow"}
+"""The column by which a table is paged, unless that is its first column in ``_COLUMNS``."""
 _ACTIVE_WORKERS = (
     f"SELECT id FROM taskmq_workers WHERE expires_at>{CLOCK} LIMIT 1",
     f"SELECT worker FROM taskmq_tasks WHERE state={RUNNING} AND due_at>{CLOCK} LIMIT 1",
 )
 
 
-def reject_active_workers(cursor: MysqlCursor) -> None:
+def check_repair_is_possible(cursor: MysqlCursor) -> None:
+    """Raise ConfigError if the repair would be refused. The caller must close the connection to release a lock."""
+    _reject_active_workers(cursor)
+    _lock_tables(cursor, ())
+
+
+def _reject_active_workers(cursor: MysqlCursor) -> None:
     """Raise ConfigError if a worker is registered or has a lease, because it knows its tasks by their ``seq``."""
     for query in _ACTIVE_WORKERS:
         cursor.execute(query)
@@ -60,8 +70,8 @@ def reject_active_workers(cursor: MysqlCursor) -> None:
 def repair_counter(cursor: MysqlCursor) -> None:
     """Renumber the rows and reset the counter. The caller must close the connection, which releases the locks."""
     highest_in_customer_ids = _read_highest_in_customer_ids(cursor)
-    _lock_tables(cursor)
-    reject_active_workers(cursor)
+    _lock_tables(cursor, _COLUMNS)
+    _reject_active_workers(cursor)
     offset = SPARE_IDS - 1 - max(highest_in_customer_ids, _read_highest_value(cursor, below=SPARE_IDS))
     highest_value = max(read_counter(cursor), _read_highest_value(cursor, below=CUSTOMER_IDS), SPARE_IDS)
     for table in _COLUMNS:
@@ -72,10 +82,10 @@ def repair_counter(cursor: MysqlCursor) -> None:
     log.warning("the task counter has been repaired")
 
 
-def _lock_tables(cursor: MysqlCursor) -> None:
-    """Begin a transaction, and exclude all other sessions until the connection closes."""
+def _lock_tables(cursor: MysqlCursor, tables: Iterable[str]) -> None:
+    """Begin a transaction, and exclude other sessions from the tables and the counter until the connection closes."""
     cursor.execute(f"SET SESSION autocommit=0, lock_wait_timeout={LOCK_TIMEOUT}")
-    write_locks = ", ".join(f"{table} WRITE" for table in (*_COLUMNS, "taskmq_seqs"))
+    write_locks = ", ".join(f"{table} WRITE" for table in (*tables, "taskmq_seqs"))
     try:
         cursor.execute(f"LOCK TABLES {write_locks}, taskmq_workers READ")
     except Exception as error:  # each driver has its own classes
@@ -117,8 +127,8 @@ def _renumber(cursor: MysqlCursor, table: str, offset: int) -> None:
         table=table,
         assignments=", ".join(f"{name}=if({conditions[name]}, {name}-{offset}, {name})" for name in columns),
         missing=f"({' OR '.join(conditions.values())})",
-        key="id" if table == "taskmq_history" else columns[0],
-        start="" if table == "taskmq_history" else 0,
+        key=_TEXT_KEYS.get(table, columns[0]),
+        start="" if table in _TEXT_KEYS else 0,
     )
     total, changed_count, report_at = read_value(f"SELECT count(*) FROM {table} WHERE {fill.missing}"), 0, 0.0
     for page in fill.pages(read_value) if total else ():

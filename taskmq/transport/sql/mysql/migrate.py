@@ -12,7 +12,7 @@ from taskmq.errors import ConfigError, TransportUnavailable
 from taskmq.transport.base import SchemaStatus
 from taskmq.transport.sql.id_ranges import DAMAGED_COUNTER, REPAIR_ADVICE
 from taskmq.transport.sql.mysql.connection import connect, is_mariadb
-from taskmq.transport.sql.mysql.counter_repair import reject_active_workers, repair_counter
+from taskmq.transport.sql.mysql.counter_repair import check_repair_is_possible, repair_counter
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.errors import map_errors
 from taskmq.transport.sql.mysql.sequences import is_damaged
@@ -70,7 +70,7 @@ class _StoreMigrator(Migrator):
         if not self._needs_repair():
             return super().up()
         with self._open_cursor() as cursor:
-            reject_active_workers(cursor)
+            check_repair_is_possible(cursor)
         steps = super().up()  # the repair needs the columns of the latest schema
         with self._open_cursor() as cursor:
             _ExclusiveBackend(cursor).lock()
