@@ -20,6 +20,7 @@ from fastapi.testclient import TestClient
 
 from taskmq import TaskState
 from taskmq.cli.main import cli
+from tests.support.mariadb_server import mariadb_server
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
@@ -33,10 +34,16 @@ def _postgresql_url() -> str:
     return f"postgresql+asyncpg://{parts.username}@/{name}?host={parse_qs(parts.query)['host'][0]}"
 
 
+def _mariadb_url() -> str:
+    server, name = mariadb_server(), f"documents_{uuid.uuid4().hex}"
+    server.execute(f"CREATE DATABASE {name}")
+    return server.url(name, scheme="mysql+aiomysql")
+
+
 @pytest.fixture
 def service(request, tmp_path, monkeypatch):
-    is_postgresql = getattr(request, "param", None) == "postgresql"
-    monkeypatch.setenv("DATABASE_URL", _postgresql_url() if is_postgresql else f"sqlite+aiosqlite:///{tmp_path}/d.db")
+    make_url = {"postgresql": _postgresql_url, "mariadb": _mariadb_url}.get(getattr(request, "param", "sqlite"))
+    monkeypatch.setenv("DATABASE_URL", make_url() if make_url else f"sqlite+aiosqlite:///{tmp_path}/d.db")
     monkeypatch.setenv("TASKMQ_ENCRYPTION_KEYS", Fernet.generate_key().decode())
     monkeypatch.setenv("PROVIDER_PERIOD", "3600")
     monkeypatch.setenv("PROVIDER_TOKENS", "500")
@@ -73,7 +80,7 @@ def backlog(service) -> int:
     return 0 if info is None else info.parked
 
 
-@pytest.mark.parametrize("service", ["sqlite", "postgresql"], indirect=True)
+@pytest.mark.parametrize("service", ["sqlite", "postgresql", "mariadb"], indirect=True)
 def test_document_is_summarized_streamed_and_billed(service) -> None:
     path = upload(service, 3)
     with service.app.worker(pool="asyncio"):

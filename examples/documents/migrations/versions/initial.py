@@ -14,20 +14,20 @@ def upgrade() -> None:
     op.create_table(
         "customers",
         sa.Column("id", sa.Integer, primary_key=True),
-        sa.Column("name", sa.String, nullable=False),
+        sa.Column("name", sa.String(100), nullable=False),
         sa.Column("billed_tokens", sa.Integer, nullable=False),
     )
     op.create_table(
         "documents",
         sa.Column("id", sa.Integer, primary_key=True),
         sa.Column("customer_id", sa.Integer, sa.ForeignKey("customers.id"), nullable=False, index=True),
-        sa.Column("task_id", sa.String, nullable=False),
+        sa.Column("task_id", sa.String(32), nullable=False),
     )
     op.create_table(
         "summaries",
         sa.Column("document_id", sa.Integer, sa.ForeignKey("documents.id"), primary_key=True),
         sa.Column("paragraph", sa.Integer, primary_key=True),
-        sa.Column("text", sa.String, nullable=False),
+        sa.Column("text", sa.Text, nullable=False),
         sa.Column("tokens", sa.Integer, nullable=False),
     )
 
