@@ -10,7 +10,7 @@ from typing import Annotated, Any
 from fastapi import Body, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import FileResponse, JSONResponse, StreamingResponse
 from sqlalchemy import select
-from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 
 from examples.documents import settings
 from examples.documents.models import Customer, Document, Summary
@@ -36,6 +36,14 @@ async def reject(_: Request, error: Exception) -> JSONResponse:
     return JSONResponse({"detail": str(error)}, 404 if isinstance(error, TaskNotFound) else 422)
 
 
+async def join_or_commit(session: AsyncSession) -> AsyncSession | None:
+    """Return the session if tasks can join its transaction. On Redis they cannot, so commit before storing them."""
+    if settings.STORE_URL.startswith(("sqlite", "postgres", "mysql", "mariadb")):
+        return session
+    await session.commit()
+    return None
+
+
 @api.get("/")
 async def page() -> FileResponse:
     return FileResponse(Path(__file__).with_name("index.html"))
@@ -44,11 +52,12 @@ async def page() -> FileResponse:
 @api.post("/customers", status_code=201)
 async def add_customer(name: Annotated[str, Body(max_length=100)], zone: Annotated[str, Body()] = "UTC") -> int:
     """Create a customer and their nightly schedule, both or neither."""
-    async with sessions.begin() as session:
+    async with sessions() as session:
         session.add(customer := Customer(name=name))
         await session.flush()
-        message = bill.message(customer.id)
-        await app.aschedule(f"bill-{customer.id}", message, cron="0 3 * * *", tz=zone, connection=session)
+        message, connection = bill.message(customer.id), await join_or_commit(session)
+        await app.aschedule(f"bill-{customer.id}", message, cron="0 3 * * *", tz=zone, connection=connection)
+        await session.commit()
     return customer.id
 
 
@@ -56,12 +65,14 @@ async def add_customer(name: Annotated[str, Body(max_length=100)], zone: Annotat
 async def add_document(customer: int, text: Annotated[str, Body(embed=True, max_length=500_000)]) -> int:
     """Create a document and its task, both or neither."""
     provider_limit(max(paragraphs(text), key=len, default=""), SUMMARY_TOKENS)  # rejects one that can never fit
-    async with sessions.begin() as session:
+    async with sessions() as session:
         if await session.get(Customer, customer) is None:
             raise HTTPException(404, "no such customer")
         session.add(document := Document(customer_id=customer))
         await session.flush()
-        document.task_id = (await process.using(connection=session).aenqueue(customer, document.id, text)).id
+        connection = await join_or_commit(session)
+        document.task_id = (await process.using(connection=connection).aenqueue(customer, document.id, text)).id
+        await session.commit()
     return document.id
 
 

@@ -21,6 +21,7 @@ from fastapi.testclient import TestClient
 from taskmq import TaskState
 from taskmq.cli.main import cli
 from tests.support.mariadb_server import mariadb_server
+from tests.support.servers import redis_server
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 
@@ -42,12 +43,15 @@ def _mariadb_url() -> str:
 
 @pytest.fixture
 def service(request, tmp_path, monkeypatch):
-    make_url = {"postgresql": _postgresql_url, "mariadb": _mariadb_url}.get(getattr(request, "param", "sqlite"))
+    store = getattr(request, "param", "sqlite")
+    make_url = {"postgresql": _postgresql_url, "mariadb": _mariadb_url}.get(store)
     monkeypatch.setenv("DATABASE_URL", make_url() if make_url else f"sqlite+aiosqlite:///{tmp_path}/d.db")
     monkeypatch.setenv("TASKMQ_ENCRYPTION_KEYS", Fernet.generate_key().decode())
     monkeypatch.setenv("PROVIDER_PERIOD", "3600")
     monkeypatch.setenv("PROVIDER_TOKENS", "500")
     monkeypatch.delenv("TASKMQ_URL", raising=False)
+    if store == "redis":
+        monkeypatch.setenv("TASKMQ_URL", redis_server().url(f"{uuid.uuid4().hex}:"))
     monkeypatch.setattr(sys, "path", sys.path[:])  # Alembic extends it
     for name in [name for name in sys.modules if name.startswith("examples.documents")]:
         del sys.modules[name]
@@ -80,7 +84,7 @@ def backlog(service) -> int:
     return 0 if info is None else info.parked
 
 
-@pytest.mark.parametrize("service", ["sqlite", "postgresql", "mariadb"], indirect=True)
+@pytest.mark.parametrize("service", ["sqlite", "postgresql", "mariadb", "redis"], indirect=True)
 def test_document_is_summarized_streamed_and_billed(service) -> None:
     path = upload(service, 3)
     with service.app.worker(pool="asyncio"):
