@@ -21,6 +21,9 @@ def test_every_check_is_on_the_page() -> None:
     table = "".join(line for line in section("Doctor").splitlines() if line.startswith("|"))
     assert set(re.findall("`([a-z-]+)`", table)) == {fault.check for fault in FAULTS} | {
         "bookmarks",
+        "customers",
+        "index",
+        "schema",
         "queue-lock",
         "failing",
         "fairness",
