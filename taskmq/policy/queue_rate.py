@@ -1,6 +1,6 @@
 """A queue's rate limit (model.md §8), as a token bucket in integer arithmetic.
 
-A bucket holds at most ``burst`` tokens and gains ``count`` of them every ``per``. Each claimed task takes a token,
+A bucket holds at most ``burst`` tokens and gains ``count`` of them every ``per``. Each started task takes a token,
 which is never returned. The level is scaled so that it grows by ``count`` units per microsecond and a token costs
 ``per`` (in microseconds) units. The arithmetic is thus exact, and the same in Python, Lua and SQL. A level of None
 means an unused, full bucket.

@@ -43,10 +43,7 @@ def interruption_error(note: str = "") -> Interrupted:
 
 def is_collecting(delivery: Delivery) -> bool:
     """Return whether a delivery only collects the steps that its handler has returned, which is safe to repeat."""
-    try:
-        return b'"returned"' in delivery.body and envelope.decode(delivery.body).returned is not None
-    except InvalidArgument:
-        return False
+    return envelope.has_steps(delivery.body)
 
 
 def after_shutdown(delivery: Delivery) -> Outcome:
