@@ -60,6 +60,25 @@ def test_filter_can_add_its_own_customer_to_the_records_of_a_task_without_one(st
     assert record.customer == copy(record).customer == pickle.loads(pickle.dumps(record)).customer == customer
 
 
+@pytest.mark.simulated
+def test_filter_can_read_the_customer_of_a_task_without_one(caplog):
+    logger = logging.getLogger("shop.filtered")
+    logger.addFilter(lambda record: not hasattr(record, "task_id") or record.customer != "noisy")
+
+    def pay() -> None:
+        for _ in range(50):  # the interpreter specializes code that runs often
+            logger.warning("paid")
+
+    try:
+        with App("memory://") as app:
+            task = app.task(name="pay")(pay)
+            with app.worker():
+                task.enqueue().result(30)
+    finally:
+        logger.filters.clear()
+    assert [record.customer for record in caplog.records if record.name == logger.name] == [None] * 50
+
+
 def test_embedded_worker_uses_its_own_async_engine_beside_that_of_the_routes(tmp_path):
     url = Database("asyncpg", tmp_path).sqlalchemy_url
     app = App("memory://")
