@@ -111,6 +111,29 @@ def test_customer_whose_tasks_are_parked_has_waited_longest(app, limit):
     assert "more customers" in customer("list", "--limit", "1").stderr
 
 
+def test_list_begins_with_the_customer_that_has_waited_longest(app):
+    for _ in range(2):
+        app.ref("send", partition="zeta", ordered_by="zeta/1").enqueue()
+    claim(app, Dead("rejected"))
+    for name in ("bolt", "acme"):
+        app.ref("send", partition=name).enqueue()
+    assert [row["customer"] for row in rows("list")] == ["zeta", "bolt", "acme"]
+
+
+@without_server
+def test_import_that_waits_for_its_steps_or_children_is_named_as_the_cause(app):
+    push = app.task(name="push", queue="mail")(lambda: None)
+    with_steps = app.task(name="with_steps")(lambda: [push.step()])
+    with_child = app.task(name="with_child")(lambda: current().result(current().spawn("push", push.message())))
+    with_steps.using(partition="acme").enqueue()
+    _, second_task = (with_child.using(partition="bolt", ordered_by="bolt/1").enqueue() for _ in range(2))
+    with app.worker(queues=["default"]) as worker:
+        worker.drain(30)
+    statuses = {row["customer"]: row["status"] for row in rows("list", "--queue", "default")}
+    assert statuses == {"acme": "Waiting for steps", "bolt": "Suspended"}
+    assert "waits for child 'push'" in app.why(second_task.id)
+
+
 @without_server
 def test_erase_covers_tasks_steps_children_schedules_and_the_plan(app):
     push = app.task(name="push", queue="mail")(lambda: None)

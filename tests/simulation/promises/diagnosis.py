@@ -47,7 +47,7 @@ def _is_true_cause(history: History, task: TaskInfo, text: str, records: dict[st
         r"not due before": seconds_of(task.available_at) > now,
         r"waits for message": _awaits_message(history, task, now),
         r"waits for child|is behind task": any(not other.state.terminal for other in named_tasks),
-        r"is blocked until|waits for the steps": any(other.epoch for other in unfinished_neighbours),
+        r"is blocked until|waits for the (steps|suspended task)": any(other.epoch for other in unfinished_neighbours),
         r"knows the handler": max(releases, default=1) == 1
         and any(other.handler == "new_work" for other in (task, *named_tasks)),
         r"no worker subscribes": task.queue == UNSERVED_QUEUE,
