@@ -57,7 +57,8 @@ def measure_import(store: str, size: int) -> None:
     with shop.app:
         cancel = ROUTES["nested-cancel"](shop)
         enqueue_time = time.perf_counter() - began
-        report_time(f"cancelling {size:,} documents, relative to enqueueing", store, seconds(cancel), enqueue_time)
+        label = f"cancelling {size:,} documents, relative to running them until their steps are stored"
+        report_time(label, store, seconds(cancel), enqueue_time)
 
 
 def main() -> None:
