@@ -34,7 +34,7 @@ def redis_keys() -> dict[str, str]:
         for line in file.read_text().splitlines():
             if start := KEY.fullmatch(line):
                 key, words = start.groups(default="")
-                if ":" in key or words.startswith(("ZSET", "HASH", "SET", "LIST", "exists", "the last")):
+                if ":" in key or words.startswith(("ZSET", "HASH", "SET", "LIST", "STRING", "exists", "the last")):
                     found[key] = words
                 else:
                     key = None

@@ -105,7 +105,7 @@ def test_held_order_is_a_warning_that_names_its_customer(app):
         sandbox.run(raise_errors=False)
         (finding,) = findings(app, "partitions")
     assert finding.level == "warning"
-    assert finding.text.startswith("partition !endpoint (customer acme) of queue default is stopped")
+    assert finding.text.startswith("order !endpoint (customer acme) of queue default is stopped")
 
 
 def test_doctor_warns_about_an_ordered_handler_with_tasks_in_another_queue(app):

@@ -186,7 +186,7 @@ def test_error_names_the_own_retries_that_a_throttled_gather_needs(app):
         if calls == [0]:
             raise ConnectionError
 
-    @app.task
+    @app.task(retry=Retry(max_attempts=3))
     async def payroll():
         semaphore = asyncio.Semaphore(1)
 

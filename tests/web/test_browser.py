@@ -242,7 +242,7 @@ def test_progress_bar_shows_the_share_of_each_outcome(browser: Browser, shop: tu
         assert page.get_by_role("progressbar").get_attribute("aria-valuenow") == "7"
         assert "5 succeeded, 2 failed, 0 cancelled" in page.inner_text("main")
         widths = page.eval_on_selector_all(".steps rect", "parts => parts.map(p => p.getBoundingClientRect().width)")
-        assert [round(10 * width / widths[0]) for width in widths] == [10, 7, 7, 7, 5]
+        assert [round(10 * width / widths[0]) for width in widths] == [10, 7, 7, 5]
         assert Axe().run(page).violations_count == 0
 
 
