@@ -58,7 +58,7 @@ def test_filter_can_add_its_own_customer_to_the_records_of_a_task_without_one(st
     assert record.customer == customer
 
 
-def test_embedded_worker_uses_its_own_async_engine_beside_that_of_the_routes(tmp_path):
+def test_embedded_worker_does_not_share_the_async_engine_of_the_routes(tmp_path):
     url = Database("asyncpg", tmp_path).sqlalchemy_url
     app = App("memory://")
 

@@ -45,13 +45,13 @@ def test_only_a_held_order_and_the_failing_customer_are_reported(has_held_order)
 
     with app, app.worker(concurrency=8):
         time.sleep(30)
-        before, demands, rates, texts = None, [], [], set()
+        before, demands, rates, seen_findings = None, [], [], set()
         began, earlier_count = time.monotonic(), len(successes)
         for _ in range(MINUTES * 4):
             snapshot = Snapshot(app.store.now(), [app.queue("default").stats()], app.workers())
             findings = [finding for finding in app.doctor() if finding.check not in ("durability", "clock")]
             metrics = list(of_store(snapshot.queues, snapshot.workers, findings, snapshot.at, app.limits()))
-            texts |= {(finding.check, finding.text.partition(" with ")[0]) for finding in findings}
+            seen_findings |= {(finding.check, finding.text.partition(" with ")[0]) for finding in findings}
             demands.append(read_gauge(metrics, "taskmq_queue_demand"))
             assert read_gauge(metrics, "taskmq_queue_oldest_seconds") < 60
             assert read_gauge(metrics, "taskmq_queue_held") == has_held_order
@@ -62,9 +62,9 @@ def test_only_a_held_order_and_the_failing_customer_are_reported(has_held_order)
 
     assert max(demands) <= 8
     assert all(rate == pytest.approx(true_rate, rel=0.1) for rate in rates), (true_rate, rates)
-    expected_texts = {("customers", "only the tasks of customer down keep failing in deliver")}
+    expected_findings = {("customers", "only the tasks of customer down keep failing in deliver")}
     if has_held_order:
-        expected_texts.add(
+        expected_findings.add(
             ("partitions", "order !stuck/1 (customer stuck) of queue default is stopped at a failed task,")
         )
-    assert texts == expected_texts
+    assert seen_findings == expected_findings

@@ -41,8 +41,8 @@ def open_app(url, monkeypatch):
 
 
 def run(command):
-    words = [VALUES.get(word, word) for word in shlex.split(command)]
-    result = CliRunner().invoke(cli, words[1:])
+    arguments = [VALUES.get(word, word) for word in shlex.split(command)]
+    result = CliRunner().invoke(cli, arguments[1:])
     assert result.exit_code == 0, result.output
     return result.output
 
