@@ -42,7 +42,7 @@ def post_call(store, items, claim, while_waiting=lambda: None):
         return store._engine.write(work_with_callback)
 
     store._shared_calls._calls_to_post = 1
-    return store._run_shared(items, claim, write)
+    return store._exchange_for_waiting_workers(items, claim, write)
 
 
 def lead(store, claim):
@@ -52,7 +52,7 @@ def lead(store, claim):
 
 def join_fleet(store, leader: SqlTransport):
     """Make the store append, and let ``leader`` run every claim of the general path that cannot take a run."""
-    general_path, close = store._general_path, store.close
+    general_path, close = store._exchange_shared_or_alone, store.close
     orders = "SELECT 1 FROM taskmq_tasks WHERE substr(code, 1, 1)='!' LIMIT 1"
 
     def follow(items, claim, write, unopened):
@@ -67,7 +67,7 @@ def join_fleet(store, leader: SqlTransport):
         close()
         leader.close()
 
-    store._general_path, store.close = follow, close_both
+    store._exchange_shared_or_alone, store.close = follow, close_both
     return add_live_worker(store)
 
 

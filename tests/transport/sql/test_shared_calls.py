@@ -101,19 +101,19 @@ def test_frozen_follower_gets_no_task_that_has_been_reaped(leader, open_process)
 
 
 def test_failed_leader_repeats_its_own_call_and_leaves_the_others(leader, open_process, monkeypatch):
-    exchange = leader._exchange
+    exchange = leader._exchange_under_lock
 
-    def reject_combined_call(session, items, claim, unopened, followers):
-        result = exchange(session, items, claim, unopened, followers)
+    def reject_combined_call(session, items, claim, unopened, waiting_workers):
+        result = exchange(session, items, claim, unopened, waiting_workers)
         session.send()
-        if followers is not None:
+        if waiting_workers is not None:
             raise RequestRejected("the server rejects a follower's result")
         return result
 
     def fail_as_leader():
         assert customers_of(post_call(leader, (), replace(CLAIM, worker="leader"))[1]) == ["0", "1"]
 
-    monkeypatch.setattr(leader, "_exchange", reject_combined_call)
+    monkeypatch.setattr(leader, "_exchange_under_lock", reject_combined_call)
     assert customers_of(post_call(open_process(), (), CLAIM, fail_as_leader)[1]) == ["2", "3"]
     assert query(leader, CALLS) == []
 
@@ -181,8 +181,10 @@ def test_interrupted_call_gets_no_task_after_the_search_for_lost_claims(leader, 
 
 
 def test_follower_releases_the_lock_before_its_next_round_trip(leader, open_process, monkeypatch):
-    follow = shared_calls._PostedCall._follow
-    monkeypatch.setattr(shared_calls._PostedCall, "_follow", lambda *call: while_leading(leader, lambda: follow(*call)))
+    follow = shared_calls._PostedCall._read_part
+    monkeypatch.setattr(
+        shared_calls._PostedCall, "_read_part", lambda *call: while_leading(leader, lambda: follow(*call))
+    )
     assert customers_of(post_call(open_process(), (), CLAIM, lambda: lead(leader, CLAIM))[1]) == ["0", "1"]
 
 
