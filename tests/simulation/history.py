@@ -174,6 +174,11 @@ class History:
         """The exceptions that have ended a thread, with the thread's name."""
         return self._world.escaped_errors
 
+    @property
+    def start_count(self) -> int:
+        """The number of calls of the handlers whose starts the promises check."""
+        return len(self.attempts) + len(self.observed("generated run")) + len(self.observed("booking"))
+
     def observe(self, kind: str, subject: str, value: Any = None) -> None:
         self.observations.append(Observation(self.now, self._world.current.process.name, kind, subject, value))
 

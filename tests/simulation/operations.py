@@ -30,11 +30,12 @@ class Operation:
 OPERATIONS = {
     "enqueue": Operation("enqueue", ("IdempotencyKey", "OrderedPartition", "OrderedPartition", "Debouncing")),
     "start-workflow": Operation("start", ("Workflow",)),
-    "create-schedule": Operation("schedule", ("Schedule",)),
+    # A task that is not cancelled, or has no schedule, shows that the worker would have started the other one.
+    "create-schedule": Operation("schedule", ("Schedule", "Delay")),
     "cancel-task": Operation("cancel", ("Async+Cancellation",), seconds=14),
-    "cancel-parent": Operation("cancel", ("Child+Delay+Cancellation",)),
-    "cancel-workflow": Operation("cancel", ("Workflow+Delay+Cancellation",)),
-    "cancel-returned-steps": Operation("cancel", ("ReturnedSteps+Delay+Cancellation",)),
+    "cancel-parent": Operation("cancel", ("Child+Delay+Cancellation", "Child+Delay")),
+    "cancel-workflow": Operation("cancel", ("Workflow+Delay+Cancellation", "Workflow+Delay")),
+    "cancel-returned-steps": Operation("cancel", ("ReturnedSteps+Delay+Cancellation", "ReturnedSteps+Delay")),
     "retry-task": Operation("retry", ("Replay+Checkpoints",)),
     "retry-step": Operation("retry", ("Workflow+Replay",)),
     "send": Operation("send", ("Messages",)),
