@@ -10,7 +10,6 @@ python -m bench.customers.replay [LOG.csv] [--slots N] [--store NAME]
 from __future__ import annotations
 
 import argparse
-import csv
 import heapq
 import math
 from collections import Counter, deque
@@ -24,6 +23,7 @@ from typing import NamedTuple
 
 from bench.support.stores import new_url
 from taskmq import App, Partition, QueueConfig
+from taskmq._importer.reader import Reading, Row, RowError, read_rows
 from taskmq.message import Delivery
 from taskmq.outcome import Ack
 from taskmq.testing.clock import FakeClock
@@ -45,21 +45,27 @@ class Entry(NamedTuple):
 
 def read_log(path: Path) -> list[Entry]:
     """Read a CSV file. Raise ValueError with the number of the first invalid line."""
-    with path.open(newline="", encoding="utf-8-sig", errors="backslashreplace") as file:
-        reader = csv.DictReader(file, restval="", skipinitialspace=True)
+    with path.open("rb") as file:
         try:
-            if missing := [name for name in Entry._fields if name not in (reader.fieldnames or ())]:
-                raise ValueError(f"the column {missing[0]} is missing; begin the file with arrival,customer,duration")
-            if not (entries := [_parse_row(row) for row in reader]):
-                raise ValueError("the log has no tasks; add a line for each task")
-        except (ValueError, csv.Error) as error:
-            raise ValueError(f"{path}, line {max(1, reader.line_num)}: {error}") from None
+            table, rows = read_rows(file, Reading("csv"))
+            assert table is not None
+            if missing := [name for name in Entry._fields if name not in table.header]:
+                raise RowError(1, f"the column {missing[0]} is missing; begin the file with arrival,customer,duration")
+            if not (entries := [_parse_row(row) for row in rows]):
+                raise RowError(1, "the log has no tasks; add a line for each task")
+        except RowError as error:
+            raise ValueError(f"{path}, {error}") from None
     return entries
 
 
-def _parse_row(row: Mapping[str, str]) -> Entry:
-    if None in row:
-        raise ValueError("the line has more values than the header; quote values that contain a comma")
+def _parse_row(row: Row) -> Entry:
+    try:
+        return _parse_entry(row.values)
+    except ValueError as error:
+        raise RowError(row.line, str(error)) from None
+
+
+def _parse_entry(row: Mapping[str, str]) -> Entry:
     if not row["customer"] or Partition(row["customer"]).ordered:
         raise ValueError(f"customer {row['customer']!r} must be a name that does not begin with '!'")
     return Entry(

@@ -22,15 +22,20 @@ def test_log_may_have_times_and_other_columns(tmp_path: Path) -> None:
     assert read_log(path) == [Entry(60, "acme", 1.5)]
 
 
+def test_log_may_have_semicolons(tmp_path: Path) -> None:
+    (path := tmp_path / "log.csv").write_text("arrival;customer;duration\n60;acme, inc.;1.5\n")
+    assert read_log(path) == [Entry(60, "acme, inc.", 1.5)]
+
+
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("", "line 1: the column arrival is missing"),
+        ("", "line 1: no header"),
         ("arrival,customer\n1,a\n", "line 1: the column duration is missing"),
         (HEADER, "line 1: the log has no tasks"),
-        (HEADER + "1,a,1\n2,a\n", "line 3: duration ''"),
+        (HEADER + "1,a,1\n2,a\n", "line 3: 2 cells"),
         (HEADER + "1,a,-1\n", "line 2: duration '-1'"),
-        (HEADER + "1,a,1,5\n", "line 2: the line has more values"),
+        (HEADER + "1,a,1,5\n", "line 2: 4 cells"),
         (HEADER + "nan,a,1\n", "line 2: arrival 'nan'"),
         (HEADER + "1,,1\n", "line 2: customer ''"),
     ],
