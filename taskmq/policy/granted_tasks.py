@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Protocol
 
-from taskmq.policy.order import Key, band_of
+from taskmq.policy.order import Key, band_of, priority_of
 
 MAX_GRANTED_TASKS = 100
 """How many granted tasks a flow remembers. Further ones keep their positions in the ready list."""
@@ -79,7 +79,7 @@ class GrantedFirst:
         for first_key in ready_keys:
             self._first_keys.append(first_key)
             while first_key not in early_keys:
-                granted_key = next((key for key in pending if band_of(key) == band_of(first_key)), None)
+                granted_key = next((key for key in pending if _may_pass(key, first_key)), None)
                 if granted_key is None:
                     yield first_key
                     break
@@ -96,6 +96,11 @@ class GrantedFirst:
                     yield granted_key
                 else:
                     self._stale_keys.add(granted_key)
+
+
+def _may_pass(granted_key: Key, first_key: Key) -> bool:
+    """Return whether a granted task may go first. An aging queue has one band, in which priorities still count."""
+    return band_of(granted_key) == band_of(first_key) and priority_of(granted_key) >= priority_of(first_key)
 
 
 def with_grant(granted: Sequence[Key], key: Key) -> Sequence[Key]:

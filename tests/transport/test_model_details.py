@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
-from taskmq import QueueConfig, QueueFull
+from taskmq import Limit, QueueConfig, QueueFull
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.conformance.kit import Kit
+from taskmq.testing.conformance.kit import Kit, occupy
 from taskmq.transport.base import Reserve
 from tests.stores import STORES
 from tests.transport.sql.helpers import message, publish_all
@@ -52,3 +52,17 @@ def test_claim_from_two_queues_notices_the_first_block_end_and_expiry(store_name
             kit.publish(f"expires {name}", queue="other", expires=delay)
         kit.advance(11)
         assert sorted(kit.claim(4, "q", "other")) == ["early", "expires late"]
+
+
+@pytest.mark.parametrize("settings", [{}, {"order": "aging", "share": "starts"}, {"order": "aging", "share": "time"}])
+@pytest.mark.parametrize("name", STORE_NAMES)
+def test_task_that_returns_from_its_key_passes_no_more_urgent_task_of_its_customer(name, settings, tmp_path):
+    limit = Limit("provider", 1)
+    with Kit(STORES[name], tmp_path) as kit:
+        kit.configure(**settings)
+        occupy(kit, limit)
+        kit.publish("limited", partition="a", limit=limit)
+        assert kit.claim(1) == []
+        kit.ack("running")
+        kit.publish("urgent", partition="a", priority=9)
+        assert kit.work_off() == ["urgent", "limited"]
