@@ -21,6 +21,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Extend, Publish, Renewal, Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.networked import pool
+from taskmq.transport.sql.operations import fast_path
 from taskmq.transport.sql.postgresql import commit_watcher, listener
 from tests.sizes import extended
 from tests.support.counting_proxy import CountingProxy
@@ -29,6 +30,7 @@ from tests.support.servers import redis_server
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 from tests.transport.sql.fleet_kit import add_live_worker, lead, post_call
+from tests.transport.sql.helpers import message, publish_all
 
 pytestmark = extended
 
@@ -192,6 +194,18 @@ def test_a_due_retry_does_not_slow_down_an_enqueue(proxy):
     assert counts == [1] * 4
 
 
+@pytest.mark.parametrize(
+    ("proxy", "period", "expected"),
+    [("postgresql", 0, 5), ("postgresql", 3600, 2), ("mariadb", 0, 8), ("mariadb", 3600, 5)],
+    indirect=["proxy"],
+)
+def test_enqueue_without_a_live_worker_stays_within_its_budget(proxy, monkeypatch, period, expected):
+    monkeypatch.setattr(fast_path, "FALLBACK_PERIOD", period)
+    with closing(open_store(proxy.url, clock=FakeClock())) as store:
+        counts = [proxy.count(partial(publish_all, store, message(partition="acme"))) for _ in range(4)]
+    assert max(counts[2:]) <= expected
+
+
 def test_settle_without_server_scripts_reads_its_tasks_in_advance():
     with (
         closing(CountingProxy(redis_server().url(f"{uuid.uuid4().hex}:", lua="off"))) as proxy,
@@ -232,7 +246,9 @@ def test_enqueue_in_the_callers_transaction_takes_two_round_trips(proxy, connect
     with App(proxy.url) as app, closing(connect(proxy.url)) as connection:
         task = app.ref("h", queue="q", connection=connection)
         task.enqueue()
-        for options in ({}, {"key": "k"}, {"ordered_by": 1, "key": "l"}, {"delay": 5}):
+        limit = Limit("api", rate="500/m", budget="60000/m")
+        task.using(limit=limit).enqueue()
+        for options in ({}, {"key": "k"}, {"ordered_by": 1, "key": "l"}, {"delay": 5}, {"limit": limit}):
             assert proxy.count(task.using(**options).enqueue) == 2
         messages = [task.using(key=f"k{n}", partition=n).message() for n in range(LARGE)]
         assert proxy.count(lambda: app.enqueue_many(messages, connection=connection)) == 2
