@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from taskmq._utils.durations import Moment
 from taskmq.errors import IdempotencyConflict
 from taskmq.message import Message
-from taskmq.queue import Partition
+from taskmq.queue import Limit, Partition
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Store
 from taskmq.transport.registry import open_store
@@ -30,6 +30,8 @@ OPTIONS: list[dict[str, Any]] = [
     {"retention": 0},
     {"run_after": Moment(5, relative=False), "expires": Moment(HOUR, relative=True)},
     {"run_after": Moment(HOUR, relative=True), "partition": Partition('NULL, "p"', 3, 2)},
+    {"run_after": Moment(HOUR, relative=True), "partition": Partition("!order"), "customer": Partition("acme", 2)},
+    {"run_after": Moment(HOUR, relative=True), "limit": Limit("api", 2)},
     {"deadline": Moment(1 << 60, relative=False), "tags": ("a", 'b"\\')},
 ]
 KEY_LIFETIMES: list[dict[str, Any]] = [{}, {"key_ttl": 10_000 * HOUR}, {"key_until": "finished"}]
@@ -61,7 +63,7 @@ def test_statement_stores_same_rows_as_locking_path(
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch, keyed: bool
 ) -> None:
     batches, clock = _batches(keyed), FakeClock()
-    first = [replace(message(), **options) for options in OPTIONS[:3]]
+    first = [replace(message(), **options) for options in (*OPTIONS[:3], OPTIONS[-2])]  # registers the handlers
     schema = server.place(f"same rows {keyed}")
 
     def stored(owner: object, name: str, replacement: object) -> list[list[tuple[Any, ...]]]:
