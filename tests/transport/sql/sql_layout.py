@@ -37,10 +37,10 @@ def _fits(line: str) -> bool:
 
 def _split(tree: Tree, begins_part: Callable[[str, str, str], bool]) -> list[Tree]:
     """Split before each node for which ``begins_part(previous word, word, next word)`` is true."""
-    words = ["", *(node.strip() if isinstance(node, str) else "(" for node in tree), ""]
+    tokens = ["", *(node.strip() if isinstance(node, str) else "(" for node in tree), ""]
     parts: list[Tree] = []
     for position, node in enumerate(tree):
-        if not parts or begins_part(*words[position : position + 3]):
+        if not parts or begins_part(*tokens[position : position + 3]):
             parts.append([])
         parts[-1].append(node)
     return parts
