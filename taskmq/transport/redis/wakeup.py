@@ -8,6 +8,9 @@ A worker that has been idle for a while skips the poll and claims immediately, w
 sooner. Other workers poll first, because tokens arrive constantly when many wait for a slot in a queue with
 ``max_running``, and an empty claim costs the server more than a poll.
 
+A task has only one token, so a worker that cannot run the task passes the token on. It appends the name of its private
+list first, and discards a token that has this name already, so that a task that nobody can run wakes each worker once.
+
 ``wake`` pushes one token for each wait in progress to this object's private list. A wait registers itself and reads the
 wake counter under the same lock, so it cannot miss a wake before it blocks.
 
@@ -22,6 +25,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable
+from dataclasses import replace
 
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.transport.base import Wait
@@ -40,10 +44,11 @@ Poll = Callable[[], tuple[bool, float | None]]
 
 
 class Wakeup:
-    """The waits of one store object."""
+    """The waits of one store object, whose ``wait`` method is ``store_wait``."""
 
-    def __init__(self, runner: Runner, prefix: str) -> None:
+    def __init__(self, runner: Runner, prefix: str, store_wait: Callable[[Wait], bool]) -> None:
         self._runner = runner
+        self._store_wait = store_wait
         cluster = runner.settings.cluster
         self._start = (f"{prefix}{{{WAKE}}}:" if cluster else f"{prefix}wake:").encode()
         self._reset_state()
@@ -68,6 +73,7 @@ class Wakeup:
             self._reset_state()
         deadline, interval = time.monotonic() + params.timeout, params.poll_interval or POLL_INTERVAL
         lists: list[bytes] = []
+        token = None
         with self._mutex:
             wakes = self._wakes
             self._waiting += 1
@@ -76,6 +82,8 @@ class Wakeup:
                 work, due = poll()
                 if work:
                     return True
+                if token is not None and params.without:
+                    self._pass_on(params, *token)
                 block_seconds = min(deadline - time.monotonic(), interval if due is None else min(interval, due))
                 if self._wakes != wakes or deadline <= time.monotonic() or self._runner.closed:
                     return False
@@ -90,6 +98,13 @@ class Wakeup:
         finally:
             with self._mutex:
                 self._waiting -= 1
+
+    def _pass_on(self, params: Wait, key: bytes, token: bytes) -> None:
+        """Push a token back to its list if that queue has work for other handlers."""
+        if key == self._private_list or self._private_list in token:
+            return
+        if self._store_wait(replace(params, queues=[key.removeprefix(self._start).decode()], without=(), timeout=0)):
+            self._runner.command("RPUSH", key, token + self._private_list)
 
     def wake(self) -> None:
         """Make every blocked wait return."""
