@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -89,6 +90,18 @@ def admin(server: RedisServer, *command: str) -> Any:
         return connection.read_response()
     finally:
         connection.disconnect()
+
+
+def blocked_clients(store: Any) -> set[bytes]:
+    """Return the ids of the blocked connections on the server that has the store's wake lists."""
+    clients = store._runner.server_of(store._wakeup.list_of("q")).command("CLIENT", "LIST")
+    return {line.split()[0] for line in clients.splitlines() if re.search(rb" flags=\w*b", line)}
+
+
+def idle_worker_count(server: RedisServer) -> int:
+    """Return the number of waits that have lasted longer than those of a worker without ``idle_poll``."""
+    idle_times = re.findall(rb" idle=(\d+) flags=\w*b", admin(server, "CLIENT", "LIST"))
+    return sum(int(seconds) > 2 for seconds in idle_times)
 
 
 def certificates(folder: Path) -> dict[str, Path]:
