@@ -9,7 +9,7 @@ sooner. Other workers poll first, because tokens arrive constantly when many wai
 ``max_running``, and an empty claim costs the server more than a poll.
 
 A task has only one token, so a worker that cannot run the task passes the token on. It appends the name of its private
-list first, and discards a token that has this name already, so that a task that nobody can run wakes each worker once.
+list first, and discards a token that already has this name, so that no token circulates forever.
 
 ``wake`` pushes one token for each wait in progress to this object's private list. A wait registers itself and reads the
 wake counter under the same lock, so it cannot miss a wake before it blocks.
