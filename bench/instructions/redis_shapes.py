@@ -2,7 +2,7 @@
 
 With ``groups``, each task has its own order. With ``customers``, each has a customer, a limit and an order of three
 tasks. ``deep`` claims from customers with long backlogs, and ``handlers`` spreads a customer's tasks over 20 handlers.
-Lua's garbage collector varies the counts by a few percent.
+Lua's garbage collector varies the counts by a few percent, and on a busy machine the server's periodic work adds a few.
 
     python -m bench.instructions.redis_shapes [SHAPE …]
 
@@ -15,9 +15,10 @@ import argparse
 import itertools
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from functools import partial
 
-from bench.support.callgrind import Meter, callgrind
+from bench.support.callgrind import callgrind
 from taskmq import App, Limit
 from taskmq.message import Message
 from taskmq.outcome import Ack
@@ -117,15 +118,20 @@ SHAPES: dict[str, Callable[[App], Phases]] = {
 }
 
 
-def measure(shape: str, app: App, meter: Meter) -> bool:
-    """Print the counts of a shape, and return whether they are within their budgets."""
+def measure(shape: str) -> bool:
+    """Print the counts of a shape on a new server, and return whether they are within their budgets."""
     is_within_budgets = True
-    for phase, count, run_phase in SHAPES[shape](app):
-        meter()
-        run_phase()
-        thousands, budget = meter() / count / 1000, BUDGETS.get((shape, phase))
-        print(f"{shape:<10} {phase:<22} {thousands:6.0f} k" + (f"  budget {budget}" if budget else ""), flush=True)
-        is_within_budgets &= budget is None or thousands <= budget
+    with callgrind() as counter, ExitStack() as stack:
+        server = counter.redis()
+        stack.callback(server.stop)
+        app = stack.enter_context(App(server.url(socket_timeout="120"), defaults="1.3"))
+        meter = counter.meter(server.pid)
+        for phase, count, run_phase in SHAPES[shape](app):
+            meter()
+            run_phase()
+            thousands, budget = meter() / count / 1000, BUDGETS.get((shape, phase))
+            print(f"{shape:<10} {phase:<22} {thousands:6.0f} k" + (f"  budget {budget}" if budget else ""), flush=True)
+            is_within_budgets &= budget is None or thousands <= budget
     return is_within_budgets
 
 
@@ -136,19 +142,7 @@ def main() -> None:
     shapes = parser.parse_args().shapes or list(SHAPES)
     if unknown := set(shapes) - set(SHAPES):
         parser.error(f"unknown shape {', '.join(sorted(unknown))}: there are {', '.join(SHAPES)}")
-    costly_shapes = []
-    with callgrind() as count:
-        server = count.redis()
-        try:
-            meter = count.meter(server.pid)
-            for shape in shapes:
-                with App(server.url(socket_timeout="120"), defaults="1.3") as app:
-                    if not measure(shape, app, meter):
-                        costly_shapes.append(shape)
-                    app.store.flush()
-        finally:
-            server.stop()
-    if costly_shapes:
+    if costly_shapes := [shape for shape in shapes if not measure(shape)]:
         sys.exit(f"over budget: {', '.join(costly_shapes)}")
 
 
