@@ -28,7 +28,7 @@ _ACCESS = "tests/transport/redis/test_access.py"
 _NO_SCRIPTS = "test_server_without_scripting_suggests_lua_off"
 _OLD_REDIS = (
     *("tests/conformance/test_redis.py", "tests/conformance/test_redis_nolua.py"),
-    "tests/transport/redis/test_app.py",
+    *("tests/transport/redis/test_app.py", "tests/transport/redis/test_wakeup.py"),
 )
 _REDIS = (
     *(*_OLD_REDIS, "tests/conformance/test_redis_cluster.py", "tests/transport/redis/test_cluster.py"),
