@@ -1,6 +1,8 @@
 """Calls that one worker runs for others, on database servers."""
 
+import uuid
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
@@ -11,9 +13,11 @@ from taskmq.outcome import Ack
 from taskmq.state import TaskState
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
 from taskmq.transport.connections.reconnect import ServerUnreachable
+from taskmq.transport.registry import open_store
 from taskmq.transport.sql.operations import shared_calls
 from taskmq.worker.claiming.lost_claims import hand_back_lost_claims
 from tests.sizes import extended
+from tests.support.mariadb_server import mariadb_server
 from tests.transport.sql.fleet_kit import lead, post_call, query
 from tests.transport.sql.helpers import acknowledge, claim, publish_all
 
@@ -230,6 +234,35 @@ def test_database_without_the_table_works_without_sharing(leader, open_process, 
         assert caplog.text.count("cannot share their claims through taskmq_calls") == 1
     finally:
         leader._engine.write(lambda session: session.execute("ALTER TABLE taskmq_hidden RENAME TO taskmq_calls"))
+
+
+@pytest.mark.parametrize(
+    ("open_process", "posted_count"), [("mariadb", 1), ("postgresql", 0)], indirect=["open_process"]
+)
+def test_plain_queue_shares_claims_only_without_a_fast_path(open_process, posted_count, monkeypatch):
+    store, requests, encode_request = open_process(), [], shared_calls._encode_request
+    monkeypatch.setattr(shared_calls, "_encode_request", lambda *call: requests.append(call) or encode_request(*call))
+    publish_all(store, TASK.message(), TASK.message())
+    assert acknowledge(store, store.reserve(CLAIM).deliveries) == [True, True]
+    assert len(requests) == posted_count
+
+
+@extended
+@pytest.mark.parametrize("privileges", ["USAGE", "SELECT", "SELECT, INSERT, UPDATE", "SELECT, UPDATE, DELETE"])
+def test_missing_privilege_on_mysql_is_reported_only_for_a_queue_with_partitions(privileges, caplog):
+    server, user = mariadb_server(), uuid.uuid4().hex
+    database = server.place(user)
+    server.execute(f"CREATE USER '{user}'@localhost")
+    for (table,) in server.execute("SHOW TABLES", database):
+        granted = privileges if table == "taskmq_calls" else "SELECT, INSERT, UPDATE, DELETE"
+        server.execute(f"GRANT {granted} ON {table} TO '{user}'@localhost", database)
+    with closing(open_store(server.url(database, user=user))) as store:
+        for task, warning_count in ((TASK, 0), (TASK.using(partition="acme"), 1)):
+            for _ in range(3):
+                publish_all(store, task.message())
+                assert acknowledge(store, store.reserve(CLAIM).deliveries) == [True]
+            store.maintain(Maintain())
+            assert caplog.text.count("cannot share their claims") == len(caplog.records) == warning_count
 
 
 @extended
