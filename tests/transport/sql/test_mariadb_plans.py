@@ -23,9 +23,10 @@ from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql import statements
 from taskmq.transport.sql.mysql.connection import connect
-from taskmq.transport.sql.mysql.dialect import COUNTS, DIALECT, NEXT_DUE, records, seq_table
+from taskmq.transport.sql.mysql.dialect import DIALECT, NEXT_DUE, records, seq_table
 from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.settings import Settings
+from taskmq.transport.sql.mysql.timers import READS
 from taskmq.transport.sql.operations.due import RECORDS
 from taskmq.transport.sql.operations.retention import OLD_RECORDS
 from taskmq.transport.sql.statements.fragments import claimable
@@ -146,7 +147,7 @@ STATEMENTS: dict[str, tuple[str, Any, str]] = {
         "ix_taskmq_history_delete",
     ),
     "a poll for records to be deleted": (DIALECT.text(RECORDS), {"now": 5}, "ix_taskmq_history_delete"),
-    "a poll for work": (DIALECT.text(claimable(COUNTS)), NAMES, LINE),
+    "a poll for work": (DIALECT.text(claimable(DIALECT.counts, READS)), NAMES, LINE),
     "the next due time": (NEXT_DUE, NAMES, "ix_taskmq_tasks_due"),
 }
 OURS = ("taskmq_tasks", "taskmq_flows", "taskmq_history", "t", "f", "d", "h")

@@ -13,16 +13,19 @@ from taskmq._utils.durations import Moment
 from taskmq.outcome import Retry
 from taskmq.queue import Limit, QueueConfig
 from taskmq.state import TaskState
+from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Find, Line, Maintain, Reserve, Settle, Settlement, Wait
 from taskmq.transport.registry import open_store
+from taskmq.transport.sql.mysql.timers import MAX_FILTERED
+from taskmq.transport.sql.operations.due import namespaces_with_due_work, read_due_work
 from tests.sizes import extended
-from tests.support.mariadb_server import MariadbServer
+from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.transport.sql.helpers import acknowledge, claim, message, publish_all
 from tests.transport.sql.reads import new_place
 
 pytestmark = extended
 
-BACKLOG = 4_000
+BACKLOG, LARGE = 4_000, MAX_FILTERED + 100
 HOUR = 3_600_000_000
 QUEUES = ("plain", "aging", "customer", "orders", "delayed", "limited", "limited-aging")
 DISTINCT_COUNTS = (
@@ -50,7 +53,7 @@ OPERATIONS = {
     "ranked claim": lambda store, queues: run_tasks(store, [*queues, *(f"idle-{number}" for number in range(60))]),
     "poll": lambda store, queues: store.wait(Wait(queues=queues, timeout=0)),
     "maintain": lambda store, _: store.maintain(Maintain()),
-    "stats of one queue": lambda store, queues: store.stats(queues[:1]),
+    "stats": lambda store, queues: store.stats(queues),
     "line": lambda store, queues: store.line(Line(queue=queues[0], state=TaskState.QUEUED)),
     "find": lambda store, queues: store.find(Find(queue=queues[0], look=100)),
     "backlog": lambda store, queues: store.partition_backlogs(queues[0], ["~large"], 100),
@@ -112,6 +115,48 @@ def test_small_customers_do_not_read_the_backlog_of_a_large_one(flooded_database
         publish_all(store, *(message("customer", f"~small-{number % 9}") for number in range(90)))
         for limit in (3, 10, 20):
             assert count_reads(server, claim, store, limit, "customer") < BACKLOG / 2
+
+
+@pytest.fixture
+def database_with_timers():
+    """Return the server, a store and its clock. No task may start, and a block and an expiry end in an hour."""
+    server, clock = mariadb_server(), FakeClock()
+    with closing(open_store(server.url(new_place(server)), clock=clock)) as store:
+        publish_all(store, message("small"), message("blocked", "!retried"))
+        acknowledge(store, claim(store, 1, "small"))
+        store.settle(Settle(items=[Settlement(*claim(store, 1, "blocked"), Retry(delay=HOUR))]))
+        delay = Moment(9 * HOUR, True)
+        publish_all(store, *(replace(message("expiring"), run_after=delay) for _ in range(LARGE)))
+        publish_all(store, replace(message("expiring"), run_after=Moment(HOUR - 1, True), expires=Moment(HOUR, True)))
+        limit = Limit("slot", 1)
+        publish_all(store, *(message("blocked", f"!{number}", limit) for number in range(LARGE)))
+        publish_all(store, *(message("keys", limit=Limit(f"key-{n // 2}", 1)) for n in range(2 * LARGE)))
+        for queue in ("blocked", "keys"):
+            while store.wait(Wait(queues=[queue], timeout=0)):  # each claim parks a part of the backlog
+                store.reserve(Reserve(queues=[queue], limit=500, worker="w", lease=9 * HOUR))
+        yield server, store, clock
+
+
+def test_timers_among_large_backlogs_are_found_without_reading_these(database_with_timers):
+    server, store, clock = database_with_timers
+    queues = ["blocked", "keys", "small"]
+    operations = {name: OPERATIONS[name] for name in ("poll", "claim", "maintain", "stats")} | {
+        "stats of all queues": lambda store, _: store.stats([]),
+        "due namespaces": lambda store, _: namespaces_with_due_work(store._engine),
+    }
+    read_counts = {name: count_reads(server, operation, store, queues) for name, operation in operations.items()}
+    assert {name: count for name, count in read_counts.items() if count > LARGE / 2} == {}
+
+    def due_queues():
+        return store._engine.read(lambda queries: read_due_work(queries, clock.now(), "")).queues
+
+    assert not store.wait(Wait(queues=queues, timeout=0))
+    assert store.reserve(Reserve(queues=queues, limit=1, worker="w")).next_due == clock.now() + HOUR
+    assert due_queues() == []
+    clock.advance(3601)
+    assert store.wait(Wait(queues=queues, timeout=0))
+    assert sorted(due_queues()) == ["blocked", "expiring"]
+    assert store.stats([]) == [store.stats([queue])[0] for queue in ("blocked", "expiring", "keys", "small")]
 
 
 def test_claim_from_two_queues_skips_the_rows_without_timers(flooded_database):

@@ -3,12 +3,19 @@
 If a statement covers several queues, MySQL and MariaDB seek only to the equality conditions of a subquery, and filter
 the remaining index entries. The indexes of blocks and expiries begin with all rows that have no such timer. The last
 timer is therefore always one index lookup, but the first timer is one only in a statement for a single queue.
+A large queue with such timers therefore gets its own statement.
 """
 
 from __future__ import annotations
 
-from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, Kind, ListReads
+from collections.abc import Collection, Sequence
 
+from taskmq.transport.sql.constants import COUNT_QUEUED
+from taskmq.transport.sql.statements.fragments import BLOCK, EXPIRY, LEASE, TASK, Kind, ListReads, count_expression
+
+COUNTS = ("taskmq_counts", "taskmq_count_deltas")
+MAX_FILTERED = 1000
+"""The most tasks or partitions of a queue that a statement for several queues may filter."""
 _BLOCK_INDEX, _EXPIRY_INDEX = "ix_taskmq_flows_due", "ix_taskmq_tasks_expiry"
 
 
@@ -31,6 +38,10 @@ FIRST_EXPIRY, LAST_EXPIRY = _first_timer(EXPIRY, _EXPIRY_INDEX), _last_timer(EXP
 _FIRST_DUE_TIME = _first_timer(TASK, "ix_taskmq_tasks_due", "d.queue_id, d.state")
 _FIRST_LEASE_END = _first_timer(LEASE, "ix_taskmq_tasks_due", "d.queue_id, d.state")
 _FIRST_BLOCK_END_IF_ANY = f"IF({LAST_BLOCK_END} IS NULL, NULL, {FIRST_BLOCK_END})"
+HAS_BLOCK_IN_BACKLOG = f"q.flows>{MAX_FILTERED} AND {LAST_BLOCK_END} IS NOT NULL"
+_HAS_EXPIRY_IN_BACKLOG = (
+    f"{LAST_EXPIRY} IS NOT NULL AND {count_expression(*COUNT_QUEUED, tables=COUNTS)}>{MAX_FILTERED}"
+)
 
 READS = ListReads(
     first_due_time=_FIRST_DUE_TIME,
@@ -40,4 +51,14 @@ READS = ListReads(
     has_due_task=f"{_FIRST_DUE_TIME}<=:now",
     has_ended_lease=f"{_FIRST_LEASE_END}<=:now",
     has_ended_block=f"{_FIRST_BLOCK_END_IF_ANY}<=:now",
+    has_owed_slot="""EXISTS (SELECT 1 FROM taskmq_handlers h WHERE h.queue_id=q.queue_id AND (SELECT owed
+  FROM taskmq_parked p FORCE INDEX (ix_taskmq_parked_owed) WHERE p.handler_id=h.handler_id
+  ORDER BY p.handler_id DESC, owed DESC LIMIT 1)>0)""",
+    needs_own_statement=f"({HAS_BLOCK_IN_BACKLOG} OR {_HAS_EXPIRY_IN_BACKLOG})",
 )
+
+
+def statement_groups(names: Sequence[str], large_names: Collection[str]) -> list[list[str]]:
+    """Return the names for each statement: one for every large queue, and one for all others."""
+    groups = [[name for name in names if name not in large_names], *([name] for name in names if name in large_names)]
+    return [group for group in groups if group]
