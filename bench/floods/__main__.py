@@ -14,7 +14,7 @@ import os
 import signal
 import time
 
-from bench.floods.routes import ROUTES, Shop
+from bench.floods.routes import ROUTES, Shop, start_import, store_steps_of_documents
 from bench.floods.runs import run_flood
 from bench.support.common import Median, duration, report, seconds
 from bench.support.stores import STORES, new_url, read_words, server_of
@@ -52,13 +52,15 @@ def measure_steps(store: str, size: int) -> None:
 
 
 def measure_import(store: str, size: int) -> None:
-    """Report the time to cancel an import of documents with steps, relative to the time to store all of them."""
+    """Report the time to cancel an import of documents with steps, relative to the time to store its tasks."""
     shop, began = Shop(new_url(store), os.devnull, size), time.perf_counter()
     with shop.app:
-        cancel = ROUTES["nested-cancel"](shop)
-        enqueue_time = time.perf_counter() - began
-        label = f"cancelling {size:,} documents, relative to running them until their steps are stored"
-        report_time(label, store, seconds(cancel), enqueue_time)
+        handle = start_import(shop)
+        start_time = time.perf_counter() - began
+        total_time = start_time + seconds(lambda: store_steps_of_documents(shop))
+        cancel_time, label = seconds(handle.cancel), f"cancelling {size:,} documents with two steps each"
+        report_time(f"{label}, relative to storing all tasks", store, cancel_time, total_time)
+        report_time(f"{label}, relative to enqueueing only the documents", store, cancel_time, start_time)
 
 
 def main() -> None:
@@ -69,7 +71,7 @@ def main() -> None:
     arguments = parser.parse_args()
     all_parts = [*ROUTES, "steps"]
     parts = [word for word in arguments.words if word in all_parts] or all_parts
-    stores, size = read_words([word for word in arguments.words if word not in parts], 50_000, STORES)
+    stores, size = read_words([word for word in arguments.words if word not in parts], 20_000, STORES)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the processes of a run are stopped too
     for store in stores:
         if store == "mariadb":

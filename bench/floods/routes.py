@@ -163,11 +163,21 @@ def prepare_cancel(shop: Shop) -> Flood:
 
 def prepare_nested_cancel(shop: Shop) -> Flood:
     """Cancel an import whose documents have returned steps, which wait in a queue without workers."""
-    handle = shop.app.start([shop.document.step(number) for number in range(shop.size)])
+    handle = start_import(shop)
+    store_steps_of_documents(shop)
+    return handle.cancel
+
+
+def start_import(shop: Shop) -> Handle[Any]:
+    """Start a workflow with a step for each document."""
+    return shop.app.start([shop.document.step(number) for number in range(shop.size)])
+
+
+def store_steps_of_documents(shop: Shop) -> None:
+    """Run the documents of an import until all of them have returned their steps."""
     with shop.app.worker(queues=["default"], concurrency=8):
         while sum(queue.ready for queue in shop.app.store.stats(["provider"])) < shop.size * STEPS_PER_DOCUMENT:
-            time.sleep(0.25)
-    return handle.cancel
+            time.sleep(1)
 
 
 def prepare_purge(shop: Shop) -> Flood:

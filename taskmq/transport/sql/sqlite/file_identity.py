@@ -73,5 +73,5 @@ class FileIdentity:
                 continue
             raise TransportError(
                 f"{os.fsdecode(name)} was {change} while this process had it open; nothing was stored. "
-                "Stop every process that uses the database, then start them again (see docs/operation/backup.md)"
+                "Stop every process that uses the database, then start them again (see docs/operation/sqlite.md)"
             )
