@@ -55,9 +55,9 @@ def measure_import(store: str, size: int) -> None:
     """Report the time to cancel an import of documents with steps, relative to the time to store its tasks."""
     shop, began = Shop(new_url(store), os.devnull, size), time.perf_counter()
     with shop.app:
-        handle = start_import(shop)
+        handle = start_import(shop, size)
         start_time = time.perf_counter() - began
-        total_time = start_time + seconds(lambda: store_steps_of_documents(shop))
+        total_time = start_time + seconds(lambda: store_steps_of_documents(shop, size))
         cancel_time, label = seconds(handle.cancel), f"cancelling {size:,} documents with two steps each"
         report_time(f"{label}, relative to storing all tasks", store, cancel_time, total_time)
         report_time(f"{label}, relative to enqueueing only the documents", store, cancel_time, start_time)

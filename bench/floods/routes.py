@@ -163,20 +163,21 @@ def prepare_cancel(shop: Shop) -> Flood:
 
 def prepare_nested_cancel(shop: Shop) -> Flood:
     """Cancel an import whose documents have returned steps, which wait in a queue without workers."""
-    handle = start_import(shop)
-    store_steps_of_documents(shop)
+    document_count = shop.size // (1 + STEPS_PER_DOCUMENT)
+    handle = start_import(shop, document_count)
+    store_steps_of_documents(shop, document_count)
     return handle.cancel
 
 
-def start_import(shop: Shop) -> Handle[Any]:
+def start_import(shop: Shop, document_count: int) -> Handle[Any]:
     """Start a workflow with a step for each document."""
-    return shop.app.start([shop.document.step(number) for number in range(shop.size)])
+    return shop.app.start([shop.document.step(number) for number in range(document_count)])
 
 
-def store_steps_of_documents(shop: Shop) -> None:
+def store_steps_of_documents(shop: Shop, document_count: int) -> None:
     """Run the documents of an import until all of them have returned their steps."""
     with shop.app.worker(queues=["default"], concurrency=8):
-        while sum(queue.ready for queue in shop.app.store.stats(["provider"])) < shop.size * STEPS_PER_DOCUMENT:
+        while sum(queue.ready for queue in shop.app.store.stats(["provider"])) < document_count * STEPS_PER_DOCUMENT:
             time.sleep(1)
 
 
