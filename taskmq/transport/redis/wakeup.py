@@ -80,10 +80,10 @@ class Wakeup:
         try:
             while True:
                 work, due = poll()
-                if work:
-                    return True
                 if token is not None and params.without:
                     self._pass_on(params, *token)
+                if work:
+                    return True
                 block_seconds = min(deadline - time.monotonic(), interval if due is None else min(interval, due))
                 if self._wakes != wakes or deadline <= time.monotonic() or self._runner.closed:
                     return False
@@ -100,7 +100,7 @@ class Wakeup:
                 self._waiting -= 1
 
     def _pass_on(self, params: Wait, key: bytes, token: bytes) -> None:
-        """Push a token back to its list if that queue has work for other handlers."""
+        """Push a token back to its list if that queue has work, which may be for other handlers."""
         if key == self._private_list or self._private_list in token:
             return
         if self._store_wait(replace(params, queues=[key.removeprefix(self._start).decode()], without=(), timeout=0)):
