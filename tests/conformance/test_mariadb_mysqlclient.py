@@ -1,4 +1,4 @@
-"""Run the driver-dependent conformance scenarios on MariaDB with mysqlclient instead of PyMySQL."""
+"""Run the conformance suite on MariaDB with mysqlclient. CI runs a sample of the driver-dependent scenarios."""
 
 from __future__ import annotations
 
@@ -21,4 +21,5 @@ def _opened(clock: FakeClock, folder: Path) -> Store:
 
 
 FAMILIES = ("publish", "idempotency", "settle", "runs", "limits")
+globals().update({name: exhaustive(test) for name, test in conformance(_opened).items()})
 globals().update(sample_each_family(conformance(_opened, FAMILIES), 3, others=exhaustive))
