@@ -2,14 +2,16 @@
 
 python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rounds N]
 
-The parts are customers, highest, backlog, overload, idle, peers and share. MILLISECONDS is the measured time of each
-run. With ``--against``, that git revision runs too. The ratio in a row that names a revision or a library is the
-working tree's figure divided by that row's.
+The parts are customers, highest, backlog, overload, idle, peers and queues. These run only if they are named: plain,
+highest-customers and share. MILLISECONDS is the measured time of each run. With ``--against``, that git revision runs
+too. The ratio in a row that names a revision or a library is the working tree's figure divided by that row's.
+A figure is marked as an overload if the workers fell behind the offered rate in at least half of its rounds.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import signal
 import subprocess
 import sys
@@ -17,33 +19,51 @@ import uuid
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+from bench.fleet.bottlenecks import busiest_lock_time, busiest_master_time
 from bench.fleet.runs import Figures, Fleet, Program, run_fleet
 from bench.instructions.plain import checkout_of
 from bench.peers import HOME, PEERS
 from bench.support.common import Format, Median, duration, rate, report
 from bench.support.stores import STORES, new_url, read_words, redis_of, server_of
+from tests.support.redis_cluster import redis_cluster
 
 FOLDER = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")
-PARTS = ("customers", "highest", "backlog", "overload", "idle", "peers")
-EXTRA_PARTS = ("share",)
+PARTS = ("customers", "highest", "backlog", "overload", "idle", "peers", "queues")
+EXTRA_PARTS = ("plain", "highest-customers", "share")
 """The parts that run only if they are named."""
+ROUNDS = 3
 MEASURES: dict[str, tuple[str, Format]] = {
     "throughput": ("throughput", rate),
     "enqueue_time": ("enqueue", duration),
     "round_trips_per_task": ("round trips per task", "{:.1f}".format),
 }
 """The label and the format of each reported field of ``Figures``."""
-RATE_STEP, MAX_RATE_STEPS, KEPT_UP_SHARE = 1.5, 7, 0.9
-"""The search for the highest throughput changes the offered rate by this factor, until the workers start or stop
-running this share of it."""
+RATE_STEP, MAX_RATE_STEPS = 1.5, 7
+"""The search for the highest throughput changes the offered rate by this factor, until an overload begins or ends."""
 AMPLE_FLEET = Fleet(workers=4, slots=192, producers=8, rate=600, warm_up_time=2.0)
 """The fleet with which that search begins. Its slots suffice for about 2,800 tasks a second."""
 OVERLOAD_TIME = 10.0
+DIVIDED_FLEET = Fleet(
+    shape="plans", workers=12, slots=16, producers=8, rate=120, backlog=1, round_trip=0, warm_up_time=3.0
+)
+LOCK_RATE = 30
+"""The rate of that fleet on PostgreSQL. At higher rates, the holder of a lock mostly waits for one of two cores."""
+QUEUE_COUNTS = (1, 3, 12)
+QUEUE_NAMES = tuple(f"sync{number}" for number in (*range(1, 12), 14))
+"""The first three and all twelve are spread evenly over three masters. With ``sync12``, one master would have five."""
+BOTTLENECKS = {"redis": "Redis Cluster: busiest master", "postgresql": "PostgreSQL: busiest lock"}
+"""The column of each store in the part "queues"."""
 
 Runs = Sequence[Figures]
+
+
+def overload_remark(runs: Runs) -> str:
+    """Return the remark for a figure of these runs, which is empty unless at least half of them were overloads."""
+    return "overload" if 2 * sum(run.is_overload for run in runs) >= len(runs) else ""
 
 
 def taskmq_program(name: str, checkout: Path) -> Program:
@@ -104,7 +124,7 @@ class Benchmark:
         figure, *sides = (Median([getattr(run, field) for run in series]) for series in (runs, *(ratio_of or ())))
         if any(figure.rounds) or field == "throughput":  # SQLite has no round trips
             ratio = sides[0].over(sides[1]) if sides and all(sides[1].rounds) else None
-            report(row.format(label), STORES[self.store], figure, format_figure, ratio)
+            report(row.format(label), STORES[self.store], figure, format_figure, ratio, overload_remark(runs))
 
     def compare(self, title: str, fleet: Fleet, programs: Sequence[Program], fields: Sequence[str]) -> None:
         """Report each program's figures. A ratio is the working tree's figure divided by that program's."""
@@ -113,6 +133,10 @@ class Benchmark:
             self.report(f"{title}: {{}}", field, own_runs)
             for program, runs in zip(programs[1:], other_runs, strict=True):
                 self.report(f"{title}: {{}}, {program.name}", field, runs, (own_runs, runs))
+
+    def measure_plain(self) -> None:
+        """Compare plain tasks with those of the other revision."""
+        self.compare("plain tasks", Fleet(shape="plain"), self.programs, list(MEASURES))
 
     def measure_customers(self) -> None:
         """Compare the tasks of customers with plain tasks, and with those of the other revision."""
@@ -138,14 +162,16 @@ class Benchmark:
             self.compare(f"{workers} workers on a backlog at 5 ms", fleet, self.programs, ["throughput"])
 
     def find_maximum(self, program: Program, shape: str) -> Figures:
-        """Return the run with the highest throughput among several offered rates."""
-        fleet, runs, has_kept_up = AMPLE_FLEET._replace(shape=shape), list[Figures](), set[bool]()
-        while len(has_kept_up) < 2 and len(runs) < MAX_RATE_STEPS:
+        """Return the run with the highest throughput. The last offered rate lies between the two before it."""
+        fleet, runs, step = AMPLE_FLEET._replace(shape=shape), list[Figures](), RATE_STEP
+        for _ in range(MAX_RATE_STEPS):
             runs.append(self.run(program, fleet))
-            keeps_up = runs[-1].throughput >= KEPT_UP_SHARE * fleet.rate
-            has_kept_up.add(keeps_up)
-            fleet = fleet._replace(rate=round(fleet.rate * RATE_STEP if keeps_up else fleet.rate / RATE_STEP))
-        return max(runs, key=lambda run: run.throughput)
+            if step < RATE_STEP:
+                break
+            if runs[-1].is_overload != runs[0].is_overload:
+                step = math.sqrt(RATE_STEP)
+            fleet = fleet._replace(rate=round(fleet.rate / step if runs[-1].is_overload else fleet.rate * step))
+        return max(runs, key=lambda run: run.throughput)._replace(is_overload=False)  # a maximum needs no remark
 
     def compare_maxima(self, title: str, shape: str, programs: Sequence[Program]) -> None:
         """Report each program's highest throughput. A ratio is the working tree's divided by that program's."""
@@ -158,6 +184,10 @@ class Benchmark:
     def measure_highest(self) -> None:
         """Measure the highest throughput of plain tasks and of the tasks of customers."""
         self.compare_maxima("plain tasks", "plain", self.programs)
+        self.measure_highest_customers()
+
+    def measure_highest_customers(self) -> None:
+        """Measure the highest throughput of the tasks of customers."""
         self.compare_maxima("customers", "customers", self.programs)
 
     def measure_overload(self) -> None:
@@ -188,13 +218,35 @@ class Benchmark:
             self.compare_maxima("ordered groups", "groups", programs)
             self.compare("ordered groups", Fleet(shape="groups"), programs, ["enqueue_time"])
 
+    def run_divided(self, queue_count: int) -> Figures:
+        """Run a fleet whose customers are divided among queues, and measure the store's bottleneck."""
+        fleet = DIVIDED_FLEET._replace(queues=QUEUE_NAMES[:queue_count])
+        if self.store == "redis":
+            url = redis_cluster().url(f"{uuid.uuid4().hex}:")
+            meter = partial(busiest_master_time, redis_cluster())
+        else:
+            url, fleet = new_url(self.store), fleet._replace(rate=LOCK_RATE)
+            meter = partial(busiest_lock_time, url)
+        return run_fleet(self.programs[0], url, fleet, self.seconds, meter)
+
+    def measure_queues(self) -> None:
+        """Measure the time per task of the busiest master or lock, relative to that with one queue."""
+        if self.store not in BOTTLENECKS:
+            return
+        rounds = [[self.run_divided(count) for count in QUEUE_COUNTS] for _ in range(self.rounds)]
+        all_runs = list(zip(*rounds, strict=True))
+        busy_times = [Median([run.bottleneck_time_per_task for run in runs]) for runs in all_runs]
+        for count, runs, busy_time in zip(QUEUE_COUNTS, all_runs, busy_times, strict=True):
+            row, ratio = (f"{count} queues", busy_time.over(busy_times[0])) if count > 1 else ("1 queue", None)
+            report(row, BOTTLENECKS[self.store], busy_time, duration, ratio, overload_remark(runs))
+
 
 def main() -> None:
     """Measure the named stores, or all."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("words", nargs="*", metavar="WORD")
     parser.add_argument("--against", metavar="REV", help="a commit to compare this tree with")
-    parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--rounds", type=int, default=ROUNDS)
     arguments = parser.parse_args()
     parts = [word for word in arguments.words if word in PARTS + EXTRA_PARTS] or PARTS
     stores, milliseconds = read_words([word for word in arguments.words if word not in parts], 5000, STORES)
@@ -204,8 +256,9 @@ def main() -> None:
         if arguments.against:
             programs.append(taskmq_program(arguments.against, stack.enter_context(checkout_of(arguments.against))))
         for store in stores:
+            benchmark = Benchmark(store, programs, milliseconds / 1000, arguments.rounds)
             for part in parts:
-                getattr(Benchmark(store, programs, milliseconds / 1000, arguments.rounds), f"measure_{part}")()
+                getattr(benchmark, f"measure_{part.replace('-', '_')}")()
 
 
 if __name__ == "__main__":

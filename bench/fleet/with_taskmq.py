@@ -1,15 +1,20 @@
 """The fleet on taskmq. It also runs on earlier revisions, from 1.3 on."""
 
 # mypy: ignore-errors
+import logging
 import signal
 import sys
 import time
+import zlib
 
 from workload import SETTINGS, backlog, produce, record, run_processes, task_duration
 
-from taskmq import App, Limit
+from taskmq import App, Limit, QueueConfig
 
-app = App(SETTINGS["url"], defaults="1.3")
+QUEUES = SETTINGS["queues"]
+PLANS = dict.fromkeys(QUEUES, QueueConfig(partition_max_running=SETTINGS["limit"]))
+app = App(SETTINGS["url"], defaults="1.3", **({"queues": PLANS} if SETTINGS["shape"] == "plans" else {}))
+logging.getLogger("taskmq.worker").addFilter(lambda entry: not entry.getMessage().startswith("no handler has a queue"))
 
 
 @app.task(name="ship")
@@ -25,10 +30,13 @@ def task_for(order):
     if SETTINGS["shape"] == "groups":
         return ship.using(ordered_by=order)
     customer = order.partition("-")[0]
+    if SETTINGS["shape"] == "plans":  # the recipe in docs/operation/redis.md
+        queue = QUEUES[zlib.crc32(customer.encode()) % len(QUEUES)]
+        return ship.using(queue=queue, partition=customer, ordered_by=order)
     return ship.using(partition=customer, ordered_by=order, limit=Limit(f"customer:{customer}", SETTINGS["limit"]))
 
 
-def run_worker(_number):
+def run_worker(number):
     reserve = app.store.reserve
 
     def record_claim(claim):
@@ -36,7 +44,7 @@ def run_worker(_number):
         return reserve(claim)
 
     app.store.reserve = record_claim
-    with app.worker(concurrency=SETTINGS["slots"]):
+    with app.worker(queues=[QUEUES[number % len(QUEUES)]], concurrency=SETTINGS["slots"]):
         record("ready")
         signal.pause()
 

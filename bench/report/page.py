@@ -1,7 +1,7 @@
 """Run the benchmarks of ``bench/report/sections.py``, and write ``docs/reference/benchmarks.md`` and its chart.
 
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
-Omissions and failed commands are listed below the table. A run takes about 80 minutes on two cores.
+Omissions and failed commands are listed below the table. A run takes about two hours on two cores.
 
     python -m bench.report.page [--try] [--section TITLE]
 
@@ -44,7 +44,7 @@ from tests.support.sql_servers import programs
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE, CHART = ROOT / "docs/reference/benchmarks.md", ROOT / "docs/images/benchmarks.svg"
-COMMAND_TIMEOUT = 1500
+COMMAND_TIMEOUT = 2400
 TRIAL_SIZE = 1000
 NARROW_SPREAD = 1.2
 NEXT_HEADING = "\n## "

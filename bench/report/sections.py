@@ -57,11 +57,26 @@ FLEET = Section(
     "The workers on a backlog have four slots each. With ordered groups, each customer has one endless order and no "
     "limit. The ratio in a row that names a library is taskmq's figure divided by that library's. All processes share "
     "the machine's cores, so the enqueues of an overload take CPU time from the workers. For the highest throughputs "
-    "and the overload, eight producers offer rising rates to four workers with 192 slots each.",
-    ["fleet postgresql 5000", "fleet mariadb customers highest 5000", "fleet redis customers highest peers 5000"],
+    "and the overload, eight producers offer rising rates to four workers with 192 slots each. In a figure "
+    "that is marked as an overload, the workers started less than 90% of the offered tasks.",
+    [
+        *(f"fleet postgresql mariadb redis {part} 5000" for part in ("customers", "highest")),
+        "fleet postgresql backlog overload idle 5000",
+        "fleet postgresql redis peers 5000",
+    ],
+)
+QUEUES = Section(
+    "Customers in several queues",
+    "Eight producers enqueue ordered tasks singly, 120 a second on Redis and 30 on PostgreSQL. Their 1,000 customers "
+    "and twelve workers are [divided among the queues](../operation/redis.md#dividing-customers-among-queues). A "
+    "figure is the CPU time of the busiest of three masters, or the time for which the busiest queue was locked, "
+    "divided by the tasks of all queues. A ratio is relative to one queue. The queues' names spread them evenly over "
+    "the masters. The locks are sampled, and their time includes waits for a core. There is no network delay.",
+    ["fleet redis postgresql queues 6000"],
 )
 SECTIONS = (
     FLEET,
+    QUEUES,
     Section(
         "Floods",
         "The longest wait of a small customer's task or an urgent one, while 50,000 ordered tasks of a large customer "
@@ -177,6 +192,7 @@ LIMITS = """\
   ones, while a thousand due tasks wait for maintenance, or during a long write transaction on PostgreSQL.
 * PostgreSQL: after a million rows have changed, claims can take twice as long until autovacuum has run.
 * MariaDB has no notifications, so an idle worker polls every 40 ms.
+* MariaDB: with `mysql+mysqldb://`, the calls for a customer's task need 30% less CPU time in Python than with PyMySQL.
 * Redis: when hundreds of thousands of tasks become due together, single scripts block the server for up to 10 ms.
 * Redis with `?lua=off`: concurrent claims from one queue conflict, so several processes are no faster than one.
 * Redis Cluster: a claim runs one script for each queue that it takes tasks from. Give each worker few queues.

@@ -153,12 +153,14 @@ def times(value: float) -> str:
 Format = Callable[[float], str]
 
 
-def report(row: str, column: str, figure: Median, format_figure: Format = rate, ratio: Median | None = None) -> None:
+def report(
+    row: str, column: str, figure: Median, format_figure: Format = rate, ratio: Median | None = None, remark: str = ""
+) -> None:
     """Print a cell of a table in ``docs/reference/benchmarks.md``: its row, its column, the figure and its spread.
 
     ``ratio`` is relative to the other side of a comparison. If it is given, the spread is that of the ratio.
     """
-    text = format_figure(figure) if ratio is None else f"{format_figure(figure)}, {times(ratio)}"
+    text = ", ".join(filter(None, [format_figure(figure), "" if ratio is None else times(ratio), remark]))
     measured, unit = (figure, format_figure) if ratio is None else (ratio, times)
     low, high = map(unit, measured.spread())
     spread = f"{low.removesuffix(high.lstrip('0123456789.,'))} to {high}" if len(measured.rounds) > 1 else ""

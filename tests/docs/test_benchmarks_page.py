@@ -9,7 +9,8 @@ from xml.etree import ElementTree
 import pytest
 
 from bench.comparison.realistic import VARIANTS
-from bench.fleet.__main__ import PARTS
+from bench.fleet.__main__ import PARTS, overload_remark
+from bench.fleet.runs import Fleet, _figures
 from bench.report.page import (
     PAGE,
     SUMMARIZED,
@@ -22,7 +23,7 @@ from bench.report.page import (
     summary,
     with_section,
 )
-from bench.report.sections import SECTIONS, Section
+from bench.report.sections import QUEUES, SECTIONS, Section
 from bench.support.stores import NAMES
 from tests.docs.pages import PAGES
 
@@ -111,6 +112,21 @@ def test_capacity_page_follows_from_the_published_costs(store: str) -> None:
     assert re.findall(r"([\d,]+)/s", row) == [f"{float(f'{rate:.2g}'):,.0f}" for rate in rates], (
         "update the rates in docs/operation/capacity.md"
     )
+
+
+def test_estimate_for_many_queues_follows_from_the_published_times() -> None:
+    master_time, lock_time = (cell.value for cell in published_cells(QUEUES) if cell.row == "12 queues")
+    masters, queues = (f"{float(f'{10_000 * time:.2g}'):.0f}" for time in (3 * master_time, 12 * lock_time))
+    assert f"{masters} masters of a Redis Cluster busy, or the locks of {queues} " in PAGES["capacity.md"].read_text()
+
+
+@pytest.mark.parametrize(
+    ("start_counts", "producers", "remark"),
+    [([90], 1, ""), ([89], 1, "overload"), ([89], 0, ""), ([50, 99, 99], 1, ""), ([50, 50, 99], 1, "overload")],
+)
+def test_figure_is_an_overload_if_most_rounds_fell_behind(start_counts: list[int], producers: int, remark: str) -> None:
+    fleet = Fleet(rate=100, producers=producers)
+    assert overload_remark([_figures([["start"]] * count, fleet, 1.0, 0, 0.0) for count in start_counts]) == remark
 
 
 def test_chart_bars_are_proportional_to_rates() -> None:
