@@ -21,7 +21,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -30,10 +29,9 @@ from bench.comparison.others import WAYS
 from bench.report.chart import bar_chart
 from bench.report.sections import (
     COMPARISON,
-    FLEET,
+    HIGHEST,
     LIMITS,
     METHOD,
-    REALISTIC,
     SECTIONS,
     SEPARATE_MEASUREMENTS,
     SUMMARY,
@@ -48,18 +46,6 @@ COMMAND_TIMEOUT = 2400
 TRIAL_SIZE = 1000
 NARROW_SPREAD = 1.2
 NEXT_HEADING = "\n## "
-SUMMARY_COLUMNS = {
-    "idle": WAYS["work"],
-    "single": WAYS["single"],
-    "flushed": "single enqueue, flushed to disk",
-    "throughput": "throughput",
-    "latency": "median start latency",
-    "cpu": "worker CPU per task",
-}
-"""The column of the comparisons that fills each placeholder of ``SUMMARY``."""
-GROUP_ROWS = {"ordered groups: highest throughput": "groups", "ordered groups: enqueue": "group_enqueue"}
-"""The placeholder that each of the fleet's comparisons fills."""
-SUMMARIZED = (FLEET, COMPARISON, REALISTIC)
 
 
 class Cell(NamedTuple):
@@ -180,59 +166,16 @@ def section_text(section: Section, output: Output) -> str:
     return "\n\n".join(filter(None, [f"## {section.title}", section.introduction, _table(table), omissions]))
 
 
-def ratios(comparison: Output, realistic: Output) -> dict[str, dict[str, float]]:
-    """Return taskmq's figures divided by those of each ``library, store``, for each column of the comparisons."""
-    own_values = {(cell.store, cell.column): cell.value for cell in _cells(realistic) if cell.library == "taskmq"}
-    cell_ratios = {cell: cell.ratio for cell in _cells(comparison) if cell.ratio is not None}
-    for cell in _cells(realistic):
-        if cell.library != "taskmq" and (cell.store, cell.column) in own_values:
-            cell_ratios[cell] = own_values[cell.store, cell.column] / cell.value
-    columns: dict[str, dict[str, float]] = defaultdict(dict)
-    for cell, ratio in cell_ratios.items():
-        library = re.sub(r" [\d.]+", "", cell.library)
-        columns[cell.column][f"{library}, {cell.store}"] = ratio
-    return columns
-
-
-def _format_ratio(ratio: float) -> str:
-    """Format a ratio with two significant digits."""
-    text = f"{ratio:#.2g}"
-    return text if float(text) < 10 else f"{float(text):.0f}"
-
-
-def _fleet_ratios(fleet: Output) -> Iterator[tuple[str, str, float]]:
-    """Yield the placeholder, the store or library, and the ratio of each cell of the fleet that ``SUMMARY`` names."""
-    for cell in _cells(fleet):
-        if cell.ratio is None:
-            continue
-        measure, _, library = cell.row.rpartition(", ")
-        if cell.row == "customers, relative to plain tasks: throughput":
-            yield "fleet", cell.column, cell.ratio
-        elif measure in GROUP_ROWS:
-            yield GROUP_ROWS[measure], library, cell.ratio
-
-
-def summary(fleet: Output, comparison: Output, realistic: Output) -> str:
-    """Return the introduction with this run's ratios. A question mark stands for one that was not measured."""
-    columns = ratios(comparison, realistic)
-    placeholders: dict[str, dict[str, str]] = {
-        name: defaultdict(lambda: "?") for name in (*SUMMARY_COLUMNS, *GROUP_ROWS.values(), "fleet")
-    }
-    for name, subject, ratio in _fleet_ratios(fleet):
-        placeholders[name][subject] = _format_ratio(ratio)
-    for name, column in SUMMARY_COLUMNS.items():
-        placeholders[name].update({row: _format_ratio(ratio) for row, ratio in columns[column].items()})
-    return SUMMARY.format(**placeholders)
-
-
 def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
     """Return the page, given the output of each section by its title."""
     parts = [
         "# Benchmarks",
-        summary(*(outputs[section.title] for section in SUMMARIZED)),
+        section_text(HIGHEST, outputs[HIGHEST.title]),
+        "## Summary",
+        SUMMARY,
         "## Method",
         METHOD.format(minutes=minutes, machine=machine(), versions=versions()),
-        *(section_text(section, outputs[section.title]) for section in SECTIONS),
+        *(section_text(section, outputs[section.title]) for section in SECTIONS if section is not HIGHEST),
         "## What limits the speed",
         LIMITS,
         "## Separate measurements",
@@ -267,7 +210,7 @@ def main() -> None:
     """Run every section, then write or print the page."""
     parser = argparse.ArgumentParser(prog="make bench", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--try", dest="trial", action="store_true", help="use very few tasks, and only print the page")
-    separate_sections = {section.title: section for section in SECTIONS if section not in SUMMARIZED}
+    separate_sections = {section.title: section for section in SECTIONS if section is not COMPARISON}
     parser.add_argument("--section", choices=separate_sections, metavar="TITLE", help="measure only this section")
     arguments, began = parser.parse_args(), time.monotonic()
     trial, only_section = arguments.trial, separate_sections.get(arguments.section)

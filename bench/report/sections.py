@@ -50,17 +50,23 @@ REALISTIC = Section(
         "comparison.realistic sqlite 4000",
     ],
 )
+HIGHEST = Section(
+    "Highest rates",
+    "Eight producers enqueue singly into one queue at rising rates, and four workers have 192 slots each. Each of "
+    "1,000 customers has orders and a limit. All processes and the store share two cores.",
+    ["fleet postgresql mariadb redis highest 5000"],
+)
 FLEET = Section(
     "Many customers",
     "Sixteen producers enqueue 250 tasks a second singly, and sixteen workers with eight slots each run them. A round "
-    "trip takes 1 ms, and a handler waits 50 to 500 ms. Each of 1,000 customers has orders of three tasks and a limit. "
-    "The workers on a backlog have four slots each. With ordered groups, each customer has one endless order and no "
-    "limit. The ratio in a row that names a library is taskmq's figure divided by that library's. All processes share "
-    "the machine's cores, so the enqueues of an overload take CPU time from the workers. For the highest throughputs "
-    "and the overload, eight producers offer rising rates to four workers with 192 slots each. In a figure "
-    "that is marked as an overload, the workers started less than 90% of the offered tasks.",
+    "trip takes 1 ms, and a handler waits 50 to 500 ms. Each of 1,000 customers has orders of three tasks and a "
+    "limit. The workers on a backlog have four slots each. With ordered groups, each customer has one endless order "
+    "and no limit. The ratio in a row that names a library is taskmq's figure divided by that library's. In an "
+    "*overload*, the workers start less than 90% of the offered tasks, as on MariaDB, whose highest rate is below "
+    "250. The rate then falls further, because [each arrival takes the queue's "
+    "lock](../operation/capacity.md#overload), and the producers take CPU time from the workers.",
     [
-        *(f"fleet postgresql mariadb redis {part} 5000" for part in ("customers", "highest")),
+        "fleet postgresql mariadb redis customers 5000",
         "fleet postgresql backlog overload idle 5000",
         "fleet postgresql redis peers 5000",
     ],
@@ -75,6 +81,7 @@ QUEUES = Section(
     ["fleet redis postgresql queues 6000"],
 )
 SECTIONS = (
+    HIGHEST,
     FLEET,
     QUEUES,
     Section(
@@ -144,31 +151,16 @@ SECTIONS = (
 )
 
 SUMMARY = """\
-**Customers, orders and limits lower the highest throughput.** At 250 offered tasks a second, \
-[a fleet](#many-customers) that serves a \
-thousand customers runs {fleet[PostgreSQL]} times as many tasks as with plain tasks on PostgreSQL, {fleet[MariaDB]} \
-times as many on MariaDB, and {fleet[Redis]} times as many on Redis. Its highest rate of ordered groups is \
-{groups[graphile-worker]} times that of graphile-worker, {groups[procrastinate]} times that of Procrastinate, and \
-{groups[groupmq]} times that of GroupMQ. An enqueue takes {group_enqueue[groupmq]} times as long as with GroupMQ.
-
-**With short tasks, a worker of taskmq is faster than those of the other libraries.** If the handlers do nothing, it \
-runs {idle[celery, Redis]} times as many tasks as Celery on Redis, and {idle[dramatiq, Redis]} times as many as \
-Dramatiq. The closest library is BullMQ on Redis, huey on SQLite and pgqueuer on PostgreSQL. taskmq is \
-{idle[bullmq, Redis]}, {idle[huey, SQLite]} and {idle[pgqueuer, PostgreSQL]} times as fast as these.
-
-**The difference shrinks when handlers do real work.** With [a realistic workload](#a-realistic-workload) on Redis, \
-taskmq runs {throughput[celery, Redis]} times as many tasks as Celery, and {throughput[dramatiq, Redis]} times as \
-many as Dramatiq. On PostgreSQL, it runs {throughput[pgqueuer, PostgreSQL]} times as many as pgqueuer on one machine, \
-and {throughput[pgqueuer, PostgreSQL at 5 ms]} times as many if a round trip takes 5 ms.
-
-**Some libraries are better at single tasks.** On PostgreSQL, a task takes {latency[pgqueuer, PostgreSQL]} times as \
-long to start as with pgqueuer, and the worker needs {cpu[pgqueuer, PostgreSQL]} times the CPU time. Single enqueues \
-run at {single[pgqueuer, PostgreSQL]} times pgqueuer's rate. They run at {single[huey, Redis]} times huey's rate on \
-Redis, and on SQLite at {single[huey, SQLite]} times its rate, or {flushed[huey, SQLite]} times if both flush each \
-commit to disk. With such flushes, they run at {flushed[taskmq-py, SQLite]} times the rate of taskmq-py.
+* With short tasks, a worker of taskmq is [faster than those of the other \
+libraries](#comparison-with-other-libraries). The difference shrinks [when handlers do real \
+work](#a-realistic-workload).
+* [Ordered groups](#many-customers) are faster than with graphile-worker and Procrastinate, and slower than with \
+GroupMQ.
+* Some libraries are better at single tasks. pgqueuer starts a task sooner and needs less CPU time. Single enqueues \
+are faster with pgqueuer, huey and GroupMQ, and as fast with taskmq-py if both flush to disk.
 
 To estimate what your own store sustains, see [Capacity planning](../operation/capacity.md)."""
-"""The page's introduction. Each placeholder is taskmq's figure divided by that of a library, or of plain tasks."""
+"""The conclusions below the first table. A test compares them with the tables."""
 
 METHOD = """\
 `make bench` wrote this page in one run of {minutes:.0f} minutes. The machine had {machine}, which producers, workers \
@@ -205,16 +197,22 @@ compare the figures only within a table.
 
 ### Waits of light and heavy customers
 
-`python -m bench.customers.replay` runs a generated day of 11,805 tasks on four slots, in simulated time. Of \
-200 customers, 12
-heavy ones bring half of the work. To replay your own log, pass a CSV file with the columns `arrival`, `customer` and
-`duration`, and your number of `--slots`.
+In a checkout, `python -m bench.customers.replay LOG.csv --slots N` replays a log with the columns `arrival`, \
+`customer` and `duration` in simulated time. The *heavy* customers are the fewest who bring half of the work.
 
-| wait | light: mean | light: 99th percentile | heavy: mean |
-| --- | --- | --- | --- |
-| no partitions | 174 s | 1,268 s | 361 s |
-| turns | 99 s | 1,372 s | 504 s |
-| `share="time"` | 29 s | 275 s | 352 s |
+The table has the mean waits at two sites of the LCG grid log (Parallel Workloads Archive, provided by Hui Li), with \
+each user as a customer. The slots give loads of 30, 50 and 75%. This command converts site 12:
+
+    zcat LCG.swf.gz | awk 'BEGIN {print "arrival,customer,duration"} $16 == 12 {print $2 "," $12 "," $4}'
+
+| site, slots | light, with turns | light, with `share="time"` | heavy, with turns | heavy, with `share="time"` |
+| --- | --- | --- | --- | --- |
+| 12, 149 | 8.2 min | 4.7 min | 73.3 min | 85.4 min |
+| 12, 89 | 47.1 min | 14.1 min | 285.5 min | 285.6 min |
+| 12, 59 | 381.6 min | 67.6 min | 764.8 min | 748.9 min |
+| 29, 145 | 2.4 min | 1.1 min | 283.1 min | 284.0 min |
+| 29, 87 | 28.2 min | 12.3 min | 974.4 min | 981.2 min |
+| 29, 58 | 87.4 min | 39.5 min | 2,528.8 min | 2,557.2 min |
 
 ### Celery projects
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from importlib.util import find_spec
 from xml.etree import ElementTree
 
@@ -11,16 +12,14 @@ import pytest
 from bench.comparison.realistic import VARIANTS
 from bench.fleet.__main__ import PARTS, overload_remark
 from bench.fleet.runs import Fleet, _figures
+from bench.report import sections
 from bench.report.page import (
     PAGE,
-    SUMMARIZED,
     Cell,
     chart_text,
     parse,
-    ratios,
     run,
     section_text,
-    summary,
     with_section,
 )
 from bench.report.sections import QUEUES, SECTIONS, Section
@@ -73,20 +72,22 @@ def published_cells(section: Section) -> list[Cell]:
     return [Cell(row, *cell) for row, *figures in rows for cell in zip(columns, figures, strict=True) if cell[1]]
 
 
-def test_summary_has_the_ratios_of_the_run() -> None:
-    comparison = [Cell("celery 5.7.0, Redis", "one worker", "100/s, 124 × (91 to 134 ×)")]
-    realistic = [Cell("taskmq, Redis", "throughput", "3,000/s"), Cell("celery 5.7.0, Redis", "throughput", "2,000/s")]
-    fleet = [Cell("ordered groups: enqueue, groupmq", "Redis", "1.66 ms, 1.22 ×")]
-    text = summary(fleet, comparison, realistic)
-    assert "takes 1.2 times as long as with GroupMQ" in text
-    assert "runs 120 times as many tasks as Celery on Redis, and ? times as many as Dramatiq" in text
-    assert "runs 1.5 times as many tasks as Celery" in text
+def ratios(comparison: list[Cell], realistic: list[Cell]) -> dict[str, dict[str, float]]:
+    """Return taskmq's figures divided by those of each ``library, store``, for each column of the comparisons."""
+    own_values = {(cell.store, cell.column): cell.value for cell in realistic if cell.library == "taskmq"}
+    cell_ratios = {cell: cell.ratio for cell in comparison if cell.ratio is not None}
+    for cell in realistic:
+        if cell.library != "taskmq" and (cell.store, cell.column) in own_values:
+            cell_ratios[cell] = own_values[cell.store, cell.column] / cell.value
+    columns: dict[str, dict[str, float]] = defaultdict(dict)
+    for cell, ratio in cell_ratios.items():
+        library = re.sub(r" [\d.]+", "", cell.library)
+        columns[cell.column][f"{library}, {cell.store}"] = ratio
+    return columns
 
 
 def test_published_summary_agrees_with_its_tables() -> None:
-    fleet, comparison, realistic = map(published_cells, SUMMARIZED)
-    assert "?" not in summary(fleet, comparison, realistic)
-    columns = ratios(comparison, realistic)
+    columns = ratios(published_cells(sections.COMPARISON), published_cells(sections.REALISTIC))
     assert min(columns["one worker"].values()) > 1
     better_libraries = {
         row.partition(",")[0]
@@ -94,7 +95,7 @@ def test_published_summary_agrees_with_its_tables() -> None:
         for row, ratio in rows.items()
         if (ratio > 1 if "latency" in column or "CPU" in column else ratio < 1)
     }
-    paragraph = PAGE.read_text().partition("**Some libraries are better")[2].partition("\n\n")[0]
+    paragraph = PAGE.read_text().partition("Some libraries are better")[2].partition("\n\n")[0]
     assert [library for library in better_libraries if library not in paragraph] == []
 
 
