@@ -3,7 +3,7 @@
 import pymysql
 import pytest
 
-from taskmq import App, RequestRejected, TaskFailed
+from taskmq import App, IdempotencyConflict, RequestRejected, TaskFailed
 from tests.support.mariadb_server import mariadb_server
 
 
@@ -48,3 +48,17 @@ def test_oversized_enqueue_leaves_the_callers_transaction_usable(app, tmp_path):
         render.using(connection=connection, key="report").enqueue("after")
         connection.commit()
     assert sorted(task.args for task in app.tasks()) == [["after"], ["before"]]
+
+
+def test_batch_above_the_limit_is_sent_in_parts_and_stays_atomic():
+    server = mariadb_server()
+    with App(server.url(server.place("large_batch"))) as app:
+        task = app.ref("job", partition="acme")
+        messages = [task.message(number, "x" * 200_000) for number in range(90)]  # above the default of 16 MiB
+        task.using(key="used").enqueue()
+        with pytest.raises(IdempotencyConflict):
+            app.enqueue_many([*messages, task.using(key="used").message("other")])
+        assert sum(queue.ready + queue.scheduled for queue in app.store.stats()) == 1
+        handles = app.enqueue_many(messages)
+        records = app.store.get([handle.id for handle in handles])
+        assert [record.args[0] for record in sorted(records, key=lambda record: record.seq)] == list(range(90))
