@@ -86,10 +86,11 @@ SECTIONS = (
     QUEUES,
     Section(
         "Floods",
-        "The longest wait of a small customer's task or an urgent one, while 50,000 ordered tasks of a large customer "
+        "The longest wait of a small customer's task or an urgent one, while 20,000 ordered tasks of a large customer "
         "arrive or leave. Two workers have eight slots each, and a task takes about 0.1 s. A ratio is relative to the "
-        "wait with an existing backlog.",
-        _each_store("floods", 50000, 50000),
+        "wait with an existing backlog. The large arguments are 80 MB in one atomic call. That call and a transaction "
+        "hold SQLite's only write lock until they commit.",
+        _each_store("floods", 20000, 20000),
     ),
     COMPARISON,
     REALISTIC,
