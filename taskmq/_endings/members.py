@@ -37,7 +37,7 @@ def step_ids_of(workflow: str, count: int) -> list[str]:
 def child_ids_by_parent(store: object, task_ids: Sequence[str]) -> dict[str, list[str]]:
     """Return the ids of the children of each of these tasks that has spawned any."""
     return {
-        task_id: child_ids_in(stored_values(store, [task_id])[0])
+        task_id: sorted(child_ids_in(stored_values(store, [task_id])[0]))  # Redis returns the values in random order
         for page in pages_of(task_ids, PAGE)
         for task_id, has_children in zip(page, stored_values(store, page, HAS_CHILDREN), strict=True)
         if has_children
