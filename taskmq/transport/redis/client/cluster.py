@@ -239,7 +239,7 @@ class Cluster:
 
     def checkup(self) -> list[Finding]:
         """Return problems with the cluster and its masters' settings."""
-        return checkup_cluster({address: self.server(address) for address in self.masters()}, self._table())
+        return list(checkup_cluster({address: self.server(address) for address in self.masters()}, self._table()))
 
     @property
     def closed(self) -> bool:

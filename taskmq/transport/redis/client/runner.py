@@ -81,7 +81,7 @@ class OneServer:
     def checkup(self) -> list[Finding]:
         """Return problems with the server's settings."""
         sentinels = self.server.sentinels
-        return checkup_watched(self.server, sentinels) if sentinels else checkup(self.server)
+        return list(checkup_watched(self.server, sentinels) if sentinels else checkup(self.server))
 
 
 class OnServer(OneServer):
