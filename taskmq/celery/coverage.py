@@ -1,4 +1,4 @@
-"""What becomes of each of Celery's settings, task options and signals on taskmq.
+"""What becomes of Celery's settings and signals on taskmq.
 
 Every name is applied, is irrelevant, or is reported by ``taskmq doctor`` when a project uses it. A test compares these
 tables with the installed Celery, so that a new name cannot be ignored silently.
@@ -130,35 +130,8 @@ def treatment_of_setting(name: str) -> Treatment | None:
     return "irrelevant" if name in _IRRELEVANT_SETTINGS else None
 
 
-# ── task options ──
-
-TASK_OPTIONS: dict[str, Treatment] = {
-    **dict.fromkeys(("name", "typing", "max_retries", "default_retry_delay", "rate_limit", "ignore_result"), "applied"),
-    **dict.fromkeys(
-        ("trail", "store_errors_even_if_ignored", "serializer", "time_limit", "soft_time_limit"), "applied"
-    ),
-    **dict.fromkeys(
-        ("track_started", "acks_late", "acks_on_failure_or_timeout", "acks_on_timeout", "throws"), "applied"
-    ),
-    **dict.fromkeys(("reject_on_worker_lost", "retry_on_worker_lost", "expires", "priority"), "applied"),
-    **dict.fromkeys(("resultrepr_maxsize", "store_eager_result"), "applied"),
-    **dict.fromkeys(
-        ("send_events", "acks_on_failure", "abstract", "request_stack", "from_config", "app"), "irrelevant"
-    ),
-    **dict.fromkeys(("Request", "Strategy"), "reported"),
-}
-
 # ── signals ──
 
-SENT_SIGNALS = frozenset(
-    {
-        *("before_task_publish", "after_task_publish", "task_sent", "task_received", "task_prerun", "task_postrun"),
-        *("task_success", "task_retry", "task_failure", "task_internal_error", "task_revoked", "import_modules"),
-        *("celeryd_init", "celeryd_after_setup", "worker_init", "worker_before_create_process", "worker_process_init"),
-        *("worker_process_shutdown", "worker_ready", "worker_shutting_down", "worker_shutdown", "heartbeat_sent"),
-        *("setup_logging", "after_setup_logger", "after_setup_task_logger"),
-    }
-)
 UNSENT_SIGNALS: dict[str, str] = {
     "task_unknown": "such a task waits for a worker that knows it, and `taskmq doctor` reports it",
     "task_rejected": "the store holds only tasks, so no message is rejected as unknown",

@@ -53,10 +53,6 @@ class SubmitGroups:
             timer.cancel()
             waiting.pop(done, None)
 
-    def waiting_count(self, environment_id: str) -> int:
-        """Return the number of an environment's submits that wait for a group."""
-        return len(self._waiting.get(environment_id, ()))
-
     async def _run(self, identity: Identity, work: Callable[[Sequence[Any]], None]) -> None:
         """Store an environment's groups until no submit is waiting."""
         resources, environment_id = self._resources, identity.environment_id

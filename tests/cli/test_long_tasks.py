@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from taskmq import App, Dead, Handle, current
-from taskmq.testing.signals import TIMEOUT
 from tests.cli.project import Taskmq
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 from tests.web.shop import opened, text
 

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from taskmq import App, Dead, Limit, TaskState, current
 from taskmq.cli.task import command
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 

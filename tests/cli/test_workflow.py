@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 
 from taskmq import App, Retry
 from taskmq.cli.main import cli
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 
 
 class Shell:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from taskmq import App, Debounce, Retry, outcome
-from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement
 from tests.server.kit import Running
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 

@@ -654,7 +654,7 @@ def test_worker_runs_tasks_that_were_declared_for_another_backend(tasks: Any) ->
 @pytest.mark.parametrize("state", [False, True])
 def test_context_and_signals_on_rabbitmq(tasks: Any, backend: Settings, tmp_path: Path, state: bool) -> None:
     from taskmq.django.framework import task_finished
-    from taskmq.testing.signals import Record
+    from tests.support.signals import Record
 
     finished = Record[Any]()
 

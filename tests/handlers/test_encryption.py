@@ -31,8 +31,8 @@ from taskmq import (
     current,
 )
 from taskmq.testing import Sandbox
-from taskmq.testing.signals import TIMEOUT
 from tests.stores import STORES
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 if TYPE_CHECKING:

@@ -24,8 +24,8 @@ from sentry_sdk.transport import Transport
 
 from taskmq import App, Encrypted, EncryptionError, Limit, Retry, current, sentry, trace
 from taskmq.cli.task import command
-from taskmq.testing.signals import TIMEOUT
 from tests.support.servers import redis_server
+from tests.support.signals import TIMEOUT
 from tests.support.sql_servers import postgres_server
 from tests.support.waiting import until
 from tests.web.shop import opened

@@ -30,9 +30,9 @@ from taskmq import (
     current,
 )
 from taskmq.testing import Sandbox
-from taskmq.testing.signals import TIMEOUT
 from taskmq.worker.execution import eager
 from tests.long_tasks.long_task_kit import failing
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 

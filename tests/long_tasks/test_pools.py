@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, Retry, current
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated

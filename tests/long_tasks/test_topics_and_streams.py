@@ -11,7 +11,7 @@ from taskmq import InvalidArgument, MessageConflict, TaskFinished, TaskNotFound,
 from taskmq._long_tasks import streams
 from taskmq._utils.ids import new_id
 from taskmq.testing import Sandbox
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 
 
 def test_topic_delivers_each_post_once_in_order_and_survives_a_timeout(app):

@@ -11,9 +11,9 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from taskmq import App, MessageConflict, Retry, TaskFailed, current
 from taskmq.server.database.engine import Database
-from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.registry import open_schema
 from tests.server.databases import KINDS, database
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import cast
 
-from taskmq.testing.faulty import Faulty
 from taskmq.transport.base import Maintain, Store
 from taskmq.transport.protocols.server_store import ServingStore
 from taskmq.transport.sql.sqlite.connection import Settings as Url
 from tests.server.kit import Running
+from tests.support.faulty import Faulty
 
 
 @contextmanager

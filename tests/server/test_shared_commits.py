@@ -71,9 +71,8 @@ class Group:
     def add(self, key: str, token: str | None = None, **fields: Any) -> None:
         """Send a submit and wait until it has joined the group."""
         self.connections.append(self.send(key, token, **fields))
-        until(
-            lambda: self.tenant.application.node.submits.waiting_count(self.tenant.environment) == len(self.connections)
-        )
+        waiting_submits = self.tenant.application.node.submits._waiting
+        until(lambda: len(waiting_submits.get(self.tenant.environment, ())) == len(self.connections))
 
     def commit(self) -> tuple[list[int], list[dict[str, Any]]]:
         """Let the group run. Return the status, and the data or error, of each response."""

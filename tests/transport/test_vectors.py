@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.vectors import Program
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.operations import many_queues
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.sizes import every_nth_case, size
 from tests.stores import STORES
 from tests.transport.make_vectors import make_program
+from tests.transport.vector_program import Program
 
 PROGRAMS = json.loads((Path(__file__).parent / "vectors.json").read_text())
 IN_PROCESS = ("memory", "sqlite")

@@ -10,8 +10,8 @@ import pytest
 from taskmq import App
 from taskmq._utils.clock import Clock
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.faulty import Faulty
 from taskmq.transport.registry import open_store
+from tests.support.faulty import Faulty
 
 
 class Site:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.faulty import Faulty
+from tests.support.faulty import Faulty
 
 
 def wait_for_renewal(faulty: Faulty) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from taskmq import App
 from taskmq.message import Message
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 
 pytestmark = pytest.mark.simulated
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from taskmq import App
-from taskmq.testing.signals import TIMEOUT
 from tests.sizes import every_nth_case
+from tests.support.signals import TIMEOUT
 
 PROGRAM = """
 import multiprocessing, os, signal, sys, threading

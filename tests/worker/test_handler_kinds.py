@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import TaskInfo, TaskState
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 
 pytestmark = pytest.mark.simulated
 

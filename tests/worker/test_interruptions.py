@@ -15,12 +15,12 @@ import pytest
 from taskmq import App, Defer, Retry, current
 from taskmq.policy import lease
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.signals import Record
 from taskmq.worker.execution.loop import LoopThread
 from taskmq.worker.lifecycle import process_exit
 from taskmq.worker.lifecycle.os_signals import SignalWaiter
 from tests.stores import STORES, rabbitmq
 from tests.support.rabbitmq_server import GROUP
+from tests.support.signals import Record
 
 
 @pytest.mark.simulated

@@ -12,9 +12,9 @@ import pytest
 from taskmq import App, QueueConfig, Retry, TaskState, current
 from taskmq.outcome import Ack
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.faulty import Faulty
-from taskmq.testing.signals import Gate, Record
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
+from tests.support.faulty import Faulty
+from tests.support.signals import Gate, Record
 
 pytestmark = pytest.mark.simulated
 

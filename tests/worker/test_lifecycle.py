@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, InvalidArgument, QueueConfig, TaskMQError, current
-from taskmq.testing.signals import Gate, Record
+from tests.support.signals import Gate, Record
 
 pytestmark = pytest.mark.simulated
 

@@ -11,9 +11,9 @@ import pytest
 
 from taskmq.message import Delivery
 from taskmq.outcome import Ack, Defer, Outcome, Retry
-from taskmq.testing.signals import Record
 from taskmq.worker.core.jobs import Job, jobs_of
 from taskmq.worker.core.local_queue import LocalQueue
+from tests.support.signals import Record
 
 pytestmark = pytest.mark.simulated
 

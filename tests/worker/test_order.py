@@ -14,9 +14,9 @@ from taskmq import App, Defer, QueueConfig, Retry, RetryLater, TaskState, curren
 from taskmq.message import Delivery
 from taskmq.outcome import Yield
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.faulty import Call, Faulty
-from taskmq.testing.signals import Gate, Record
 from taskmq.transport.base import Reserve, Settlement
+from tests.support.faulty import Call, Faulty
+from tests.support.signals import Gate, Record
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated

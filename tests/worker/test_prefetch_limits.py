@@ -5,7 +5,7 @@ import time
 import pytest
 
 from taskmq import App, Limit, QueueConfig
-from taskmq.testing.signals import Gate
+from tests.support.signals import Gate
 
 pytestmark = pytest.mark.simulated
 

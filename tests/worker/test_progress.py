@@ -12,8 +12,8 @@ from taskmq import App, Context, Dead, InvalidArgument, current
 from taskmq._utils.envelope import Envelope
 from taskmq.message import Delivery
 from taskmq.state import Progress
-from taskmq.testing.faulty import Faulty
-from taskmq.testing.signals import Gate, Record
+from tests.support.faulty import Faulty
+from tests.support.signals import Gate, Record
 
 pytestmark = pytest.mark.simulated
 

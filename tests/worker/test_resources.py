@@ -10,8 +10,8 @@ import pytest
 
 from taskmq import App, ConfigError, InvalidArgument, Retry, TaskState
 from taskmq.testing import Sandbox
-from taskmq.testing.signals import TIMEOUT
 from tests.sizes import every_nth_case
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated

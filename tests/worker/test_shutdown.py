@@ -18,10 +18,10 @@ import pytest
 
 from taskmq import App, Retry, TaskState
 from taskmq.outcome import Yield
-from taskmq.testing.faulty import Faulty
-from taskmq.testing.signals import TIMEOUT, Gate, Record
 from taskmq.transport.base import Reserve
 from tests.sizes import every_nth_case
+from tests.support.faulty import Faulty
+from tests.support.signals import TIMEOUT, Gate, Record
 
 pytestmark = pytest.mark.simulated
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, ConfigError, Retry, TaskState, TransportError
-from taskmq.testing.signals import Gate, Record
+from tests.support.signals import Gate, Record
 
 pytestmark = pytest.mark.simulated
 

@@ -10,7 +10,7 @@ import pytest
 
 from taskmq import App, Retry
 from taskmq.client import Client, Credentials
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 
 pytestmark = pytest.mark.simulated
 

@@ -10,10 +10,10 @@ import pytest
 
 from taskmq import App
 from taskmq.errors import TransportUnavailable
-from taskmq.testing.signals import Record
 from taskmq.transport.base import Transport, Wait
 from taskmq.worker.claiming.waiter import Waiter, pause_before
 from taskmq.worker.core.backoff import SharedFailures
+from tests.support.signals import Record
 
 pytestmark = pytest.mark.simulated
 

@@ -7,13 +7,13 @@ import pytest
 from taskmq import App, Retry, TaskState
 from taskmq.outcome import Defer
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
 from taskmq.worker.core.failure import after_shutdown
 from taskmq.worker.execution import workflows
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
 from tests.stores import STORES
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 
 

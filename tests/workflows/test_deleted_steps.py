@@ -3,7 +3,7 @@
 import pytest
 
 from taskmq import TaskNotFound, TaskState
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 from tests.web.shop import opened, text
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import nullcontext
 
 from taskmq import App, current
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 
 
 def test_returned_steps_get_carried_headers_and_the_inherited_ones_that_fit():

@@ -14,9 +14,9 @@ import pytest
 from taskmq import App, QueueFull, Retry, TaskFailed, TaskState, current, ended, failed
 from taskmq._endings.workflow_recovery import recover_workflows
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
-from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.registry import open_store
 from tests.stores import STORES
+from tests.support.signals import TIMEOUT
 
 
 class Shop:

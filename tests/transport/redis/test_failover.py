@@ -13,12 +13,12 @@ import pytest
 from taskmq import App
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.outcome import Ack
-from taskmq.testing.signals import Gate
 from taskmq.transport.base import Reserve, Settle, Settlement, Store, Wait
 from taskmq.transport.registry import open_store
 from tests.sizes import extended
 from tests.support.redis_cluster import wait_until
 from tests.support.servers import free_port, redis_server
+from tests.support.signals import Gate
 from tests.transport.redis.helpers import admin, own_server, publish, work_off
 from tests.transport.redis.proxy import Front
 

@@ -8,11 +8,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pytest
 
 from taskmq.outcome import Ack
-from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.redis import watch
 from taskmq.transport.registry import open_store
 from tests.support.servers import RedisServer
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 from tests.transport.redis.helpers import admin, own_server, publish
 

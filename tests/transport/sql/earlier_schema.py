@@ -20,12 +20,12 @@ import pymysql
 from taskmq._utils.ids import new_id
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.constants import COUNT_READY
-from taskmq.transport.sql.schema.generate import INDEXES
 from taskmq.transport.sql.schema.migrations import Fill, Step
 from taskmq.transport.sql.schema.plan import store_plan
 from tests.support.mariadb_server import MariadbServer
 from tests.support.sql_fill import Server
 from tests.transport.sql.helpers import message, publish_all
+from tests.transport.sql.make_schema import INDEXES
 
 ORDER = {
     "dispatch_at": ("BIGINT", "{0}available_at - {0}priority * {0}aging_us"),

@@ -20,10 +20,10 @@ from taskmq import Retry as RetryPolicy
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Defer, Outcome, Retry
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.base import Extend, Maintain, Renewal, Settle, Settlement
 from taskmq.transport.registry import open_schema, open_store
 from tests.support.mariadb_server import mariadb_server
+from tests.support.signals import TIMEOUT
 from tests.support.sql_servers import postgres_server
 from tests.transport.sql.helpers import claim, message, publish_all
 

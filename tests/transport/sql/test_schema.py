@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from taskmq.transport.sql.schema.generate import MODULES, files
 from tests.server.databases import KINDS, database
+from tests.transport.sql.make_schema import MODULES, files
 
 
 @pytest.mark.parametrize("module", MODULES)

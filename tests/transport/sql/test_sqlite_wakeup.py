@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.sql.sqlite import wakeup
 from taskmq.transport.sql.sqlite.wakeup import HAS_WORK, NEVER, InotifySleeper, PollingSleeper, Wakeup
+from tests.support.signals import TIMEOUT
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="inotify is Linux's")
 

@@ -15,7 +15,7 @@ from time import monotonic
 from typing import Any
 
 from taskmq import App, QueueConfig, Retry, RetryLater, current
-from taskmq.testing.signals import TIMEOUT
+from tests.support.signals import TIMEOUT
 
 app = App(os.environ.get("CREW_URL", "memory://"), queues={"small": QueueConfig()})
 wire = Path(os.environ.get("CREW_WIRE", "."))

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from taskmq import App, Retry, TaskState, current
-from taskmq.testing.signals import TIMEOUT, Gate, Record
 from taskmq.transport.base import Maintain, Reserve
+from tests.support.signals import TIMEOUT, Gate, Record
 
 pytestmark = pytest.mark.simulated
 

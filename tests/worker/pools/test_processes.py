@@ -25,8 +25,6 @@ from taskmq._utils.clock import monotonic
 from taskmq.outcome import Ack, Yield, blocked_by
 from taskmq.state import Progress
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.faulty import Faulty
-from taskmq.testing.signals import TIMEOUT
 from taskmq.transport.base import Maintain, Reserve
 from taskmq.transport.registry import open_store
 from taskmq.worker.claiming.fetch import Fetch
@@ -37,7 +35,9 @@ from taskmq.worker.pools.processes.child_process import Process
 from taskmq.worker.pools.processes.termination import Enforcement
 from taskmq.worker.worker import Worker
 from tests.sizes import every_nth_case
+from tests.support.faulty import Faulty
 from tests.support.processes import is_running
+from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 from tests.worker.heartbeats import outlast_lease
 

@@ -1,4 +1,4 @@
-"""Reading the SQL files that ``generate.py`` writes."""
+"""Reading the SQL files that ``make schema`` writes."""
 
 from __future__ import annotations
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
-from taskmq.testing.signals import Record
 from taskmq.transport.base import Store
+from tests.support.signals import Record
 
 Fault = Callable[[], BaseException]
 
