@@ -14,13 +14,7 @@ from taskmq._utils.validation import short
 from taskmq.batch import Batching, batch_task
 from taskmq.errors import ConfigError, InvalidArgument
 from taskmq.message import Message
-from taskmq.task import (
-    AsyncTask,
-    Publisher,
-    Task,
-    TaskOptions,
-    gives_coroutine,
-)
+from taskmq.task import AsyncTask, Publisher, Task, TaskOptions, gives_coroutine
 
 if TYPE_CHECKING:
     from taskmq.policy.schedule import Definition

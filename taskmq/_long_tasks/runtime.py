@@ -58,23 +58,18 @@ class Spawner(Protocol):
 
     def outcome_of(self, store: Store, task: TaskInfo) -> ChildOutcome:
         """Return the outcome of a finished child, with the results of the steps that it has returned."""
-        ...
 
     def decrypt_result(self, outcome: ChildOutcome) -> Any:
         """Return a child's result as plaintext JSON data."""
-        ...
 
     def matches(self, handler: str, result: Any) -> bool:
         """Return whether a child's result matches the return type of its handler, or that handler is unknown."""
-        ...
 
     def takes_customer(self, message: Message) -> bool:
         """Return whether the message inherits a customer if it has its own order."""
-        ...
 
     def sets_priority(self, message: Message) -> bool:
         """Return whether the message's handler or call has chosen its priority."""
-        ...
 
 
 class Runtime:

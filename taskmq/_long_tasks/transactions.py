@@ -23,7 +23,6 @@ class Transaction(Protocol):
         That function returns False after a commit and after a rollback. ``is_stored`` asks the store whether the
         joined write has been committed.
         """
-        ...
 
 
 class ConnectionTransaction:

@@ -20,7 +20,6 @@ class Clock(Protocol):
 
     def now(self) -> int:
         """Return the microseconds since the epoch."""
-        ...
 
 
 class SystemClock:

@@ -7,15 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from taskmq._utils.clock import SystemClock
-from taskmq.cli.credentials import (
-    credentials,
-    days,
-    file_options,
-    new_file,
-    scope_options,
-    validate_name,
-    write,
-)
+from taskmq.cli.credentials import credentials, days, file_options, new_file, scope_options, validate_name, write
 from taskmq.cli.database import MISSING, check_migrated, database_option, open_server_database
 from taskmq.cli.errors import USAGE, CliError
 from taskmq.cli.output import echo_fields, echo_json, echo_table, iso, json_option

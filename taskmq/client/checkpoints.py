@@ -57,9 +57,7 @@ class ServerCheckpoints:
         """Delete all values of dead letters, those from a checkpoint on, or some of their failures."""
         for page_ids in pages_of(task_ids, store_api.MAX_TASKS):
             page = store_api.ClearCheckpoints(
-                list(page_ids),
-                "" if try_again else from_checkpoint,
-                try_again=tuple(try_again),
+                list(page_ids), "" if try_again else from_checkpoint, try_again=tuple(try_again)
             )
             self._checkpoint_request("clear_checkpoints", page, list[bool])
 

@@ -29,11 +29,9 @@ class GrantedTaskChecks(Protocol):
 
     def hides(self, key: Key) -> bool:
         """Return whether the claim cannot run the task."""
-        ...
 
     def shares_list(self, key: Key, granted_key: Key) -> bool:
         """Return whether two tasks have the same handler and limit key."""
-        ...
 
 
 class GrantedFirst:

@@ -130,8 +130,4 @@ def django(respond: Responder) -> Callable[..., Any]:
 
 
 def _headers(response: Response) -> list[tuple[str, str]]:
-    return [
-        ("content-type", response.kind),
-        ("content-length", str(len(response.body))),
-        *response.headers.items(),
-    ]
+    return [("content-type", response.kind), ("content-length", str(len(response.body))), *response.headers.items()]

@@ -43,11 +43,9 @@ class SignIn(Protocol):
 
     def access(self, request: Request) -> Access | None:
         """Return the user's access, or None if the request is not authenticated."""
-        ...
 
     def answer(self, request: Request) -> Response | str | None:
         """Handle an unauthenticated request. Return a response, an error for the sign-in form, or nothing."""
-        ...
 
 
 def read_cookie(request: Request, name: str) -> str:

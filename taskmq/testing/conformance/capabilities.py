@@ -219,9 +219,7 @@ def hidden_is_a_matter_of_each_claim(kit: Kit) -> None:
 def hidden_tasks_come_back_hidden(kit: Kit) -> None:
     """After a retry, yield or lease expiry, a task is still hidden from claims that cannot run it (§8)."""
     kit.publish("A", handler="g", max_attempts=9)
-    ways: list[Callable[[], object]] = [
-        *(lambda: kit.retry("A"), lambda: kit.hand_back("A"), kit.lose_leases),
-    ]
+    ways: list[Callable[[], object]] = [*(lambda: kit.retry("A"), lambda: kit.hand_back("A"), kit.lose_leases)]
     for back in ways:
         assert kit.claim(9, handlers=H) == []
         assert kit.claim(9, handlers=G) == ["A"]

@@ -94,7 +94,7 @@ def max_running_is_freed_by_every_end(kit: Kit) -> None:
     kit.configure(max_running=1)
     kit.publish("A", "B", max_attempts=99)
     ends: list[Callable[[], None]] = [
-        *(lambda: kit.retry("A"), lambda: kit.defer("A", 0), lambda: kit.hand_back("A"), kit.lose_leases),
+        *(lambda: kit.retry("A"), lambda: kit.defer("A", 0), lambda: kit.hand_back("A"), kit.lose_leases)
     ]
     for end in ends:
         assert kit.claim(9) == ["A"]

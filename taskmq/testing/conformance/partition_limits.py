@@ -32,7 +32,7 @@ def partition_max_running_is_freed_by_every_end(kit: Kit) -> None:
     """Ack, retry, defer, yield, dead-lettering and lease expiry each free one slot and preserve order (§6)."""
     kit.publish("A", "B", "C", partition="x", most=1, max_attempts=99)
     ends: list[Callable[[], object]] = [
-        *(lambda: kit.retry("A"), lambda: kit.defer("A", 0), lambda: kit.hand_back("A"), kit.lose_leases),
+        *(lambda: kit.retry("A"), lambda: kit.defer("A", 0), lambda: kit.hand_back("A"), kit.lose_leases)
     ]
     for end in ends:
         assert kit.claim(9) == ["A"]

@@ -64,7 +64,7 @@ def progress_begins_anew_with_the_next_claim(kit: Kit) -> None:
     """A new attempt starts without the previous attempt's progress (state.py, TaskInfo)."""
     kit.publish("A", max_attempts=9)
     ways: list[Callable[[], object]] = [
-        *(lambda: kit.retry("A"), lambda: kit.defer("A", 0), lambda: kit.hand_back("A"), kit.lose_leases),
+        *(lambda: kit.retry("A"), lambda: kit.defer("A", 0), lambda: kit.hand_back("A"), kit.lose_leases)
     ]
     for back in ways:
         kit.claim()

@@ -19,11 +19,7 @@ from taskmq.transport.amqp.delay_queues import DelayQueues
 from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.records import StoredTask, outgoing_message, to_stored_task
 from taskmq.transport.amqp.topology import HandlerVersion, ReadyList, shard_of
-from taskmq.transport.base import (
-    Capabilities,
-    Publish,
-    Receipt,
-)
+from taskmq.transport.base import Capabilities, Publish, Receipt
 
 MAX_SEND_ATTEMPTS = 3
 """How often a batch is sent before giving up, if its broker queue keeps being deleted."""

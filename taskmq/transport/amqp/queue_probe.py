@@ -43,17 +43,14 @@ class ProbeLink(Protocol):
     @property
     def is_usable(self) -> bool:
         """Whether the connection is open."""
-        ...
 
     def join(
         self, opened: Callable[[SelectConnection], object], on_close: Callable[[SelectConnection, Any], object]
     ) -> QuickConnection:
         """Open another connection to the same node."""
-        ...
 
     def drop_socket(self, connection: SelectConnection) -> None:
         """Drop a connection immediately."""
-        ...
 
 
 class QueueProbe:

@@ -27,11 +27,7 @@ from taskmq.transport.amqp.settle import SettleResult
 from taskmq.transport.amqp.settling import AmqpSettling
 from taskmq.transport.amqp.shards import CLAIM_BITS, ShardMessage
 from taskmq.transport.amqp.topology import HandlerVersion
-from taskmq.transport.base import (
-    IncompleteClaim,
-    Reserve,
-    Reserved,
-)
+from taskmq.transport.base import IncompleteClaim, Reserve, Reserved
 
 log = logging.getLogger("taskmq.amqp")
 

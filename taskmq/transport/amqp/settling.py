@@ -25,12 +25,7 @@ from taskmq.transport.amqp.records import MILLISECOND, StoredTask, cap_delay, ou
 from taskmq.transport.amqp.settle import SettleResult
 from taskmq.transport.amqp.shards import ShardMessage, Shards
 from taskmq.transport.amqp.topology import HandlerVersion
-from taskmq.transport.base import (
-    Extend,
-    Renewed,
-    Settle,
-    WorkerInfo,
-)
+from taskmq.transport.base import Extend, Renewed, Settle, WorkerInfo
 
 log = logging.getLogger("taskmq.amqp")
 

@@ -32,16 +32,7 @@ from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.settle import SettleResult
 from taskmq.transport.amqp.state_db import Ended, StateDatabase, is_held_back
 from taskmq.transport.amqp.transport import AmqpTransport
-from taskmq.transport.base import (
-    Capabilities,
-    Extend,
-    Find,
-    Found,
-    Maintain,
-    Maintained,
-    Receipt,
-    Renewed,
-)
+from taskmq.transport.base import Capabilities, Extend, Find, Found, Maintain, Maintained, Receipt, Renewed
 from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 
 log = logging.getLogger("taskmq.amqp")

@@ -39,11 +39,9 @@ class ReportsAborted(Protocol):
 
     def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
         """Return up to ``limit`` unreported tasks of these queues."""
-        ...
 
     def mark_reported(self, task_ids: Sequence[str]) -> None:
         """Give unreported tasks their normal deletion time. Ignore any other id."""
-        ...
 
 
 def is_aborted(state: TaskState, error: str | None) -> bool:

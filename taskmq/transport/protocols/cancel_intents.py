@@ -18,8 +18,6 @@ class CancelIntents(Protocol):
 
     def add_cancel_intents(self, tasks: Sequence[TaskInfo], action: Action, connection: Any) -> set[str]:
         """Add an intent in the caller's transaction for each task that is still waiting, and return their ids."""
-        ...
 
     def read_cancel_intent(self, task_id: str) -> IntentState:
         """Return the state of the intent for a claimed task whose envelope has ``has_cancel_intent``."""
-        ...

@@ -43,22 +43,18 @@ class Checkpoints(Protocol):
         A value replaces an earlier one, unless its key is write-once. A store may return ``"cancel_requested"`` instead
         of True, so that the worker need not wait for a heartbeat to learn of a cancellation.
         """
-        ...
 
     def load_checkpoints(self, task_ids: Sequence[str], key: str | None = None) -> list[dict[str, str]]:
         """Return the values of each task, or only the value of ``key``."""
-        ...
 
     def send_message(self, task_id: str, key: str, data: str) -> Sent:
         """Store a message or a post for an unfinished or FAILED task. Make the task due if it is suspended on it."""
-        ...
 
     def replace_checkpoints(self, queue: str, values: Mapping[str, Mapping[str, str]]) -> None:
         """Replace all values of these tasks, by task id. Skip a task that exists and is not FAILED.
 
         A task that does not exist is about to be moved to ``queue`` from another store.
         """
-        ...
 
 
 @marked_by("complete_within")
@@ -67,15 +63,12 @@ class Joining(Protocol):
 
     def save_within(self, delivery: Delivery, values: Mapping[str, str], connection: Any) -> bool:
         """Add values under new keys. Return False if the lease is lost, or another worker has added one of the keys."""
-        ...
 
     def send_within(self, task_id: str, key: str, data: str, connection: Any) -> Sent:
         """Store a message as ``send_message`` does. After the commit, the task wakes by the next maintenance."""
-        ...
 
     def deliver_outbox(self) -> None:
         """Wake the tasks of the messages that ``send_within`` has committed, without waiting for maintenance."""
-        ...
 
     def complete_within(self, delivery: Delivery, result: str, connection: Any) -> bool:
         """Write ``completed`` in the open transaction of ``connection``. Return False if the lease is lost.
@@ -83,7 +76,6 @@ class Joining(Protocol):
         Once that transaction commits, every end of the delivery is a success with the JSON ``result``. While it is
         open, the delivery cannot end in any other way. Raises InvalidArgument for an unsuitable connection.
         """
-        ...
 
 
 def has_checkpoints(store: object) -> bool:

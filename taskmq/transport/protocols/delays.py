@@ -17,7 +17,6 @@ class Delays(Protocol):
 
         A task that waits for workflow steps is not changed. Pauses, limits and the order of partitions still apply.
         """
-        ...
 
 
 def can_end_delays(store: object) -> bool:

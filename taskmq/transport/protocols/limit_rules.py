@@ -45,19 +45,15 @@ class DefinesLimits(Protocol):
 
     def limit_definitions(self) -> StoredDefinitions:
         """Return the namespace's definitions."""
-        ...
 
     def define_limits(self, definitions: StoredDefinitions, seen_revision: int) -> bool:
         """Store new definitions. Return False and change nothing unless the stored ones have ``seen_revision``."""
-        ...
 
     def refresh_limit(self, key: str, refill_time: int) -> None:
         """Let claims examine a key's parked tasks again after its rules have changed (``KeyLine.follow_rules``)."""
-        ...
 
     def waiting_messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
         """Return the messages of those of a queue's tasks that are waiting, in any order."""
-        ...
 
 
 def label_of(limit: Limit) -> str:

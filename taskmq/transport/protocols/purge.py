@@ -21,4 +21,3 @@ class SupportsPurge(Protocol):
         Running tasks and tasks enqueued during the call are unaffected. Other clients are blocked for one batch at
         most.
         """
-        ...

@@ -81,11 +81,9 @@ class ScheduleTable(Protocol):
         Each write is atomic. If QueueFull is raised, any of the writes may have been applied, and the caller must retry
         them one by one.
         """
-        ...
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
         """Return the named schedules, or all schedules, ordered by name."""
-        ...
 
 
 @marked_by("write_schedules")
@@ -94,11 +92,9 @@ class Scheduling(ScheduleTable, Protocol):
 
     def schedule_names(self) -> list[str]:
         """Return the sorted names of all schedules."""
-        ...
 
     def due_schedules(self, params: LookForDue) -> DueSchedules:
         """Return the schedules that must be evaluated now, without changing anything."""
-        ...
 
 
 @marked_by("schedules_within")
@@ -107,7 +103,6 @@ class TransactionalSchedules(Protocol):
 
     def schedules_within(self, connection: Any) -> ScheduleTable:
         """Return the schedules as the open transaction of ``connection`` reads and writes them."""
-        ...
 
 
 def keeps_schedules(store: Transport) -> bool:

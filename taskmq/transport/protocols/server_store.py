@@ -201,23 +201,18 @@ class Serving(Protocol):
 
     def for_namespace(self, namespace: str) -> ServingStore:
         """Return the store of another namespace that shares these connections. Closing one store closes all."""
-        ...
 
     def namespaces_with_due_work(self) -> set[str]:
         """Return all namespaces in which something is due, or may become due without a notification."""
-        ...
 
     def steps(self, session: str, steps: Sequence[Step]) -> list[StepResult]:
         """Apply one session's steps in order, in one transaction. A rejected step does not affect the others."""
-        ...
 
     def steps_of_sessions(self, calls: Sequence[NamespaceSteps]) -> list[list[StepResult]]:
         """Apply the steps of several sessions in one transaction."""
-        ...
 
     def exchange(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Exchanged:
         """Apply the steps and then the claims in one transaction, so that the claims see what the steps released."""
-        ...
 
     def keep(self, session: str, items: Sequence[RenewLease], *, reserve: int, longest: int) -> list[RenewResult]:
         """Renew a session's tasks: started tasks by their lease, and reserved tasks by ``reserve``.
@@ -225,50 +220,39 @@ class Serving(Protocol):
         A reservation never extends more than ``longest`` past its claim, and a lease never extends past the task's
         deadline.
         """
-        ...
 
     def held(self, session: str) -> list[HeldDelivery]:
         """Return the tasks that a session holds."""
-        ...
 
     def withdraw(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         """Cancel waiting and reserved tasks and ask running ones to stop. Return each state, or None if unknown."""
-        ...
 
     def revive(self, revival: Revival) -> TaskInfo | None:
         """Requeue a finished task with a new retry budget. Do nothing and return None if its state forbids that."""
-        ...
 
     def search(self, params: Search) -> Found:
         """Return one page of matching tasks."""
-        ...
 
     def queues_with(self, handler: str) -> list[str]:
         """Return the queues that may have a claimable task of this handler, so that a caller can poll only those."""
-        ...
 
     def configure_latest(self, queue: str, settings: Callable[[], QueueConfig | None]) -> None:
         """Lock a queue, call ``settings`` and store the result. A result of None leaves the queue unchanged."""
-        ...
 
     def close_queue(self, queue: str) -> None:
         """Make enqueueing raise QueueFull, as for a limit of 0, until the queue is configured again."""
-        ...
 
     def enforce_quotas(self, quotas: Collection[str]) -> None:
         """Start enforcing these quotas of the application that owns the namespace.
 
         Enqueueing beyond a quota raises QuotaReached. Claims for a reservation return fewer tasks, or none.
         """
-        ...
 
     def allowances(self) -> tuple[Allowance, Allowance]:
         """Return the application's submit and start quotas, enforced or not, with usage over all its namespaces."""
-        ...
 
     def keyed(self, queue: str, keys: Sequence[str]) -> dict[str, Keyed]:
         """Return the holders of those idempotency keys that are taken."""
-        ...
 
 
 class ServingStore(Store, Serving, Protocol):

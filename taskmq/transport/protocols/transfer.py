@@ -39,14 +39,12 @@ class SupportsTransfer(Protocol):
 
         Each task is returned as a message that recreates it in another store.
         """
-        ...
 
     def let_go(self, task_ids: Sequence[str]) -> int:
         """Mark these tasks as CANCELLED with ``reason="moved"`` if they are waiting, and return the count.
 
         Other tasks are unaffected, so running tasks continue.
         """
-        ...
 
 
 class MovingStore(Store, SupportsTransfer, Protocol):

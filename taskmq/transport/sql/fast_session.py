@@ -26,7 +26,6 @@ class UnlockedStatements(Protocol):
 
     def keep_queues(self, names: Sequence[str]) -> None:
         """Prevent deletion of these queues until the transaction ends."""
-        ...
 
     def publish_unlocked(self, messages: Sequence[Message], *, appends: bool) -> Promise[bool]:
         """Store tasks with distinct ids and keys, if their queues meet the conditions in operations/appending.py.
@@ -34,23 +33,18 @@ class UnlockedStatements(Protocol):
         Without ``appends``, the tasks must be plain. The result is False, and nothing is stored, if the conditions fail
         or a task id or key exists. An engine without ``FastStatements`` accepts only what passes ``is_simple_append``.
         """
-        ...
 
     def read_queues_unlocked(self, names: Sequence[str], ids: Sequence[str]) -> tuple[list[QueueRow], set[str]]:
         """Return the queues' rows without locking them, and which of these task ids exist."""
-        ...
 
     def append_tasks(self, rows: Sequence[NewTask]) -> None:
         """Insert tasks with newly assigned seqs, ignoring the seqs in the rows."""
-        ...
 
     def add_deltas(self, rows: Sequence[CountRow]) -> None:
         """Add to the counts of unlocked queues, without contention."""
-        ...
 
     def select_uncommitted(self, rows: Sequence[DeltaRow]) -> set[DeltaRow]:
         """Return those of these delta rows that belong to a caller's open transaction. Their ``n`` is ignored."""
-        ...
 
 
 class FastStatements(Protocol):
@@ -58,11 +52,9 @@ class FastStatements(Protocol):
 
     def extend_distinct(self, items: Sequence[Renewal]) -> Promise[list[Renewed]]:
         """Renew the leases of distinct tasks, as operations/leases.py does."""
-        ...
 
     def notify_after_commit(self, notice: Notice) -> None:
         """Send a notification in the round trip of COMMIT, but outside the transaction."""
-        ...
 
     def succeed_plain(
         self, rows: Sequence[PlainSuccess], queues: Collection[str], keep: int, counts: Sequence[StageCount] = ()
@@ -72,11 +64,9 @@ class FastStatements(Protocol):
         The queues need not be locked. ``counts`` lists the stages that workflow steps among the tasks count towards.
         Nothing is done if these successes would complete one of those stages.
         """
-        ...
 
     def claim_plain(self, claim: Reserve, batch: int) -> Promise[PlainClaim | None]:
         """Claim from a locked queue if it is simple and has nothing due. Otherwise change nothing and give None."""
-        ...
 
 
 class CallStatements(Protocol):
@@ -84,20 +74,15 @@ class CallStatements(Protocol):
 
     def commit_and_begin(self) -> None:
         """Commit the preceding statements, and continue in a new transaction."""
-        ...
 
     def try_group_lock(self, group_id: int) -> Promise[bool]:
         """Take a group's lock until the transaction ends. The result is False if another transaction has it."""
-        ...
 
     def await_response(self, key: CallKey) -> Promise[bool]:
         """Wait for the group's lock, and keep it only if the call has no response. The result is False on a timeout."""
-        ...
 
     def assign(self, rows: Sequence[Assignment]) -> None:
         """Mark ready tasks as running, without a ``batch``."""
-        ...
 
     def confirm(self, rows: Sequence[Assignment], batch: int) -> Promise[list[ClaimedTask]]:
         """Set the ``batch`` of those of one worker's tasks that are still assigned as in these rows, and read them."""
-        ...

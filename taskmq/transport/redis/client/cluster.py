@@ -38,12 +38,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from redis.crc import key_slot
-from redis.exceptions import (
-    AskError,
-    ClusterDownError,
-    MovedError,
-    TryAgainError,
-)
+from redis.exceptions import AskError, ClusterDownError, MovedError, TryAgainError
 
 from taskmq._utils.backoff import exponential
 from taskmq._utils.fork_safety import renew_in_forks

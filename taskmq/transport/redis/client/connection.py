@@ -25,13 +25,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Literal
 
 from redis.backoff import NoBackoff
-from redis.exceptions import (
-    AuthenticationError,
-    NoPermissionError,
-    NoScriptError,
-    RedisError,
-    ResponseError,
-)
+from redis.exceptions import AuthenticationError, NoPermissionError, NoScriptError, RedisError, ResponseError
 from redis.retry import Retry
 
 from taskmq._utils.clock import monotonic

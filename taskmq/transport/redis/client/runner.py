@@ -19,43 +19,34 @@ class Runner(Protocol):
     @property
     def settings(self) -> Settings:
         """The settings from the URL."""
-        ...
 
     def scripts(self, calls: Sequence[ScriptCall], *, idempotent: bool = False) -> list[Any]:
         """Run scripts in as few round trips as possible and return their replies.
 
         ``idempotent`` allows rerunning them if a reply is lost.
         """
-        ...
 
     def command(self, *command: bytes | str | int | float) -> Any:
         """Run a command and return its reply."""
-        ...
 
     def commands(self, commands: Sequence[Command]) -> list[Any]:
         """Run commands in one round trip and return their replies."""
-        ...
 
     def block(self, command: Command, seconds: float) -> Any:
         """Run a command that blocks for up to ``seconds`` and return its reply, or None if there is none."""
-        ...
 
     def server_of(self, key: bytes) -> Server:
         """Return the server that owns a key."""
-        ...
 
     def checkup(self) -> list[Finding]:
         """Return problems with the server's settings."""
-        ...
 
     @property
     def closed(self) -> bool:
         """Whether the runner is closed."""
-        ...
 
     def close(self) -> None:
         """Close all connections."""
-        ...
 
 
 class OneServer:

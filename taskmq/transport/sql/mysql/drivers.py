@@ -39,23 +39,18 @@ class MysqlCursor(Protocol):
 
     def mogrify(self, query: str, args: Any = None) -> str:
         """Return the statement with its parameters interpolated."""
-        ...
 
     def execute(self, query: str, args: Any = None) -> Any:
         """Run one or more statements."""
-        ...
 
     def nextset(self) -> Any:
         """Advance to the next statement's result, and return a true value if there is one."""
-        ...
 
     def fetchall(self) -> Sequence[tuple[Any, ...]]:
         """Return all rows of the result."""
-        ...
 
     def fetchone(self) -> tuple[Any, ...] | None:
         """Return the next row."""
-        ...
 
     def __enter__(self) -> MysqlCursor: ...
 
@@ -69,27 +64,21 @@ class MysqlConnection(Protocol):
 
     def cursor(self) -> MysqlCursor:
         """Return a cursor of the connection's default class."""
-        ...
 
     def autocommit(self, on: bool) -> Any:
         """Turn autocommit on or off."""
-        ...
 
     def get_autocommit(self) -> Any:
         """Return whether autocommit is on."""
-        ...
 
     def get_server_info(self) -> Any:
         """Return the server's version."""
-        ...
 
     def rollback(self) -> Any:
         """Roll back the transaction."""
-        ...
 
     def close(self) -> Any:
         """Close the connection."""
-        ...
 
 
 NO_TLS, NO_TLS_TEXT = 2026, "TLS is required, but the server does not support it"
@@ -111,27 +100,21 @@ class Driver(Protocol):
 
     def connect(self, parameters: Mapping[str, Any], tls: Tls, read_timeout: float | None) -> MysqlConnection:
         """Open an autocommit connection with multi-statement support. ``read_timeout`` is in seconds."""
-        ...
 
     def allow(self, connection: Any, read_timeout: float) -> None:
         """Change the read timeout, if the driver allows it."""
-        ...
 
     def watch(self, connection: Any, detector: FailoverDetector) -> None:
         """Consult ``detector`` while a response is overdue, if the driver allows it."""
-        ...
 
     def socket(self, connection: Any) -> int:
         """Return the file descriptor of the connection's socket."""
-        ...
 
     def cursor(self, connection: Any) -> MysqlCursor:
         """Return a tuple cursor, regardless of the connection's default cursor class."""
-        ...
 
     def in_transaction(self, connection: Any) -> bool:
         """Return whether a transaction is open, as far as the driver knows."""
-        ...
 
 
 class _ProbingReader(io.RawIOBase):

@@ -15,15 +15,7 @@ from taskmq.transport.sql.mysql.drivers import driver_of
 from taskmq.transport.sql.networked.timeouts import CONNECT_TIMEOUT, OPTIONS, READ_TIMEOUT
 
 POOL, POOL_TIMEOUT = 4, 30.0
-_OPTION_NAMES = (
-    "pool",
-    "timeout",
-    "read_timeout",
-    "connect_timeout",
-    "unix_socket",
-    *tls.OPTIONS,
-    *PASSWORD_OPTIONS,
-)
+_OPTION_NAMES = ("pool", "timeout", "read_timeout", "connect_timeout", "unix_socket", *tls.OPTIONS, *PASSWORD_OPTIONS)
 _IGNORED = ("charset", "use_unicode", "binary_prefix", "reconnect", "connection_limit", "pool_timeout")
 """Options for an application's own connections, which are common in URLs that it shares with taskmq."""
 

@@ -28,7 +28,6 @@ class Closable(Protocol):
 
     def close(self) -> Any:
         """Close the connection."""
-        ...
 
 
 C = TypeVar("C", bound=Closable)

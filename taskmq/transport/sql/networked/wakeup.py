@@ -183,11 +183,7 @@ class Waiters:
         return self._until(lambda: HAS_WORK if poll() else NEVER, None, timeout, seconds)
 
     def _until(
-        self,
-        poll: Callable[[], int],
-        queues: Collection[str] | None,
-        timeout: float,
-        seconds: Callable[[int], float],
+        self, poll: Callable[[], int], queues: Collection[str] | None, timeout: float, seconds: Callable[[int], float]
     ) -> bool:
         end = time.monotonic() + timeout
         wakes = self._wakes

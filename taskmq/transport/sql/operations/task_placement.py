@@ -14,19 +14,10 @@ from taskmq.policy.partition_fairness import IDLE_BLOCK
 from taskmq.policy.partition_settings import NO_SETTINGS, Declared
 from taskmq.queue import Limit, Partition, Rate
 from taskmq.transport.common.limit_encoding import join
-from taskmq.transport.sql.constants import (
-    LIMITED,
-    PARKED,
-    RATED,
-    READY,
-)
+from taskmq.transport.sql.constants import LIMITED, PARKED, RATED, READY
 from taskmq.transport.sql.operations.limit_rows import list_id_of
 from taskmq.transport.sql.operations.limit_state import waiting_task
-from taskmq.transport.sql.operations.loaded_queue import (
-    SOME_HEAD,
-    Head,
-    LoadedQueue,
-)
+from taskmq.transport.sql.operations.loaded_queue import SOME_HEAD, Head, LoadedQueue
 from taskmq.transport.sql.rows.partitions import PartitionRow
 from taskmq.transport.sql.rows.tasks import TaskRow
 from taskmq.transport.sql.session import Session

@@ -38,20 +38,16 @@ class CallerConnection(Protocol):
     @property
     def closed(self) -> bool:
         """Whether the connection has been closed or lost."""
-        ...
 
     @property
     def backend_pid(self) -> int:
         """The id that the server, or a pooler, has given the connection."""
-        ...
 
     def execute(self, statement: str, parameters: Parameters = ()) -> tuple[Rows, int]:
         """Run a statement, and return its rows and the number of rows that it has changed or returned."""
-        ...
 
     def execute_script(self, script: str, query: str) -> Rows:
         """Run several statements without parameters and then a query, in as few round trips as the driver allows."""
-        ...
 
 
 @contextmanager

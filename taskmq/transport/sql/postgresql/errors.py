@@ -10,14 +10,7 @@ from contextlib import contextmanager
 
 import psycopg
 
-from taskmq.errors import (
-    ConfigError,
-    RequestRejected,
-    StoreFull,
-    TaskMQError,
-    TransportError,
-    TransportUnavailable,
-)
+from taskmq.errors import ConfigError, RequestRejected, StoreFull, TaskMQError, TransportError, TransportUnavailable
 from taskmq.transport.connections.reconnect import (
     LockTimeout,
     MissingPrivilege,

@@ -214,27 +214,21 @@ class MigrationBackend(Protocol):
 
     def lock(self) -> None:
         """Block other migrations until the connection closes."""
-        ...
 
     def query(self, statement: str) -> Any:
         """Return the first value of a query's result, or None if there are no rows."""
-        ...
 
     def lacks(self, names: Iterable[str]) -> list[str]:
         """Return the objects among these that do not exist (``missing_names``)."""
-        ...
 
     def together(self, statements: Sequence[str]) -> None:
         """Run statements in one transaction, retrying if a lock times out."""
-        ...
 
     def fill(self, fill: Fill) -> None:
         """Run a backfill, with one transaction for each page."""
-        ...
 
     def alone(self, statements: Sequence[str]) -> None:
         """Run statements outside a transaction. A retry may start again with the first one."""
-        ...
 
 
 def reject_foreign_tables(backend: MigrationBackend) -> None:

@@ -58,14 +58,12 @@ class Sleeper(Protocol):
 
     def signal(self) -> None:
         """Interrupt the current or next sleep. Safe to call from any thread."""
-        ...
 
     def sleep(self, timeout: float, *, ignore_writes: bool = False) -> tuple[bool, bool]:
         """Sleep for at most ``timeout`` seconds. Return whether ``signal`` was called and the file was written.
 
         With ``ignore_writes``, a write does not end the sleep.
         """
-        ...
 
 
 class PollingSleeper:
