@@ -65,6 +65,13 @@ def test_queue_without_handlers_logs_warning(site: MakeSite, caplog: pytest.LogC
     assert "serves (b); they use a." in message
 
 
+def test_configured_queue_without_handlers_logs_no_warning(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
+    app = ready(site(queues={"b": QueueConfig()}).app)
+    with caplog.at_level(logging.WARNING), app.worker(queues="b"):
+        pass
+    assert [text for text in caplog.messages if "no handler has a queue" in text] == []
+
+
 @pytest.mark.parametrize("queues", ["a=", "a=x", "a=0", "a=-1", "a=1.5", "a=1000001", "=3", "a=²"])
 def test_invalid_weight_is_rejected(site: MakeSite, queues: str) -> None:
     with pytest.raises(InvalidArgument):

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from taskmq._config.app_config import Config
 from taskmq._utils.validation import covers
 from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig
@@ -66,12 +67,12 @@ def reject_soft_timeouts(registered: Iterable[Task[..., Any]], options: Options)
         raise ConfigError(f"soft_timeout is set for {', '.join(sorted(names))}, but {problem}")
 
 
-def warn_about_mismatches(store: Store, safe_url: str, registered: Iterable[Task[..., Any]], options: Options) -> None:
+def warn_about_mismatches(store: Store, config: Config, registered: Iterable[Task[..., Any]], options: Options) -> None:
     """Warn about queues, handlers, the pool and the store that do not work together."""
     pool = options.pool
     tasks = dict.fromkeys(registered)
     queues = sorted({task.queue for task in tasks})
-    if queues and not any(covers(options.queues, queue) for queue in queues):
+    if queues and not any(covers(options.queues, queue) for queue in (*queues, *config.queues)):
         text = "no handler has a queue that this worker serves (%s); they use %s. Tasks arrive only by using(queue=…)"
         log.warning(text, ",".join(options.queues), ",".join(queues))
     for task in tasks:
@@ -89,5 +90,5 @@ def warn_about_mismatches(store: Store, safe_url: str, registered: Iterable[Task
     if pool == "processes" and not store.capabilities.shared:
         log.warning(
             "the store %s exists only in this process: tasks that a handler enqueues in a child process are lost",
-            safe_url,
+            config.safe_url,
         )
