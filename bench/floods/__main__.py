@@ -4,7 +4,8 @@ python -m bench.floods [STORE…] [ROUTE…] [steps] [TASKS] [--relative-to TASK
 
 The routes are bulk, large-arguments, transaction, fan-out, due, expiry, retry, cancel, nested-cancel, purge and erase.
 A ratio is relative to the wait with an existing backlog, or with ``--relative-to``, to the same route with that many
-tasks. The part "steps" compares cancelling ordered steps, and documents with steps, with enqueueing them.
+tasks. The part "steps" runs only if it is named. It compares cancelling ordered steps, and documents with steps, with
+enqueueing them.
 """
 
 from __future__ import annotations
@@ -64,13 +65,12 @@ def measure_import(store: str, size: int) -> None:
 
 
 def main() -> None:
-    """Measure the named stores and routes, or all."""
+    """Measure the named stores and parts, or all stores and routes."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("words", nargs="*", metavar="WORD")
     parser.add_argument("--relative-to", type=int, metavar="TASKS")
     arguments = parser.parse_args()
-    all_parts = [*ROUTES, "steps"]
-    parts = [word for word in arguments.words if word in all_parts] or all_parts
+    parts = [word for word in arguments.words if word in (*ROUTES, "steps")] or list(ROUTES)
     stores, size = read_words([word for word in arguments.words if word not in parts], 20_000, STORES)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the processes of a run are stopped too
     for store in stores:

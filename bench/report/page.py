@@ -1,7 +1,7 @@
 """Run the benchmarks of ``bench/report/sections.py``, and write ``docs/reference/benchmarks.md`` and its chart.
 
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
-Omissions and failed commands are listed below the table. A run takes about two hours on two cores.
+Omissions and failed commands are listed below the table. A run takes about 90 minutes on two cores.
 
     python -m bench.report.page [--try] [--section TITLE]
 
@@ -152,7 +152,8 @@ def _cells(output: Output, column: str | None = None) -> list[Cell]:
 
 
 def _table(rows: Sequence[Sequence[str]]) -> str:
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in [rows[0], ["---"] * len(rows[0]), *rows[1:]])
+    header, *lines = (f"| {' | '.join(cells)} |" for cells in rows)
+    return "\n".join([header, "|---" * len(rows[0]) + "|", *lines])
 
 
 def section_text(section: Section, output: Output) -> str:

@@ -89,7 +89,7 @@ SECTIONS = (
         "The longest wait of a small customer's task or an urgent one, while 20,000 ordered tasks of a large customer "
         "arrive or leave. Two workers have eight slots each, and a task takes about 0.1 s. A ratio is relative to the "
         "wait with an existing backlog. The large arguments are 80 MB in one atomic call. That call and a transaction "
-        "hold SQLite's only write lock until they commit.",
+        "hold SQLite's only write lock until they commit. Each figure is one run.",
         _each_store("floods", 20000, 20000),
     ),
     COMPARISON,
@@ -107,12 +107,6 @@ SECTIONS = (
         "held. A proxy adds the round-trip time. A slower disk lowers these rates, because the lock is held until the "
         "commit is flushed.",
         ["throughput.queue_lock 20000"],
-    ),
-    Section("Enqueueing", "One process enqueues the tasks.", _each_store("throughput.publish", 1000, 300)),
-    Section(
-        "Workers",
-        "Handlers do nothing, so these rates are the limits of taskmq and the store.",
-        _each_store("throughput.worker", 20_000, 4_000),
     ),
     Section(
         "Start latency",
@@ -137,12 +131,6 @@ SECTIONS = (
         "[Capacity planning](../operation/capacity.md) uses these figures. SQLite runs in the calling process, "
         "whose CPU time includes it.",
         _each_store("throughput.costs", 30_000, 10_000),
-    ),
-    Section(
-        "Redis Cluster",
-        "Three masters with twelve queues, relative to one server. All of them share this machine's cores, so the "
-        "table shows the client's overhead, not the capacity of a cluster.",
-        ["throughput.cluster 3000"],
     ),
     Section(
         "The server",
@@ -193,8 +181,7 @@ LIMITS = """\
   default. Claim in batches."""
 
 SEPARATE_MEASUREMENTS = """\
-`make bench` does not repeat these measurements. They come from two AMD EPYC cores that other programs shared, so \
-compare the figures only within a table.
+`make bench` does not repeat these measurements, which do not depend on the machine.
 
 ### Waits of light and heavy customers
 
@@ -207,7 +194,7 @@ each user as a customer. The slots give loads of 30, 50 and 75%. This command co
     zcat LCG.swf.gz | awk 'BEGIN {print "arrival,customer,duration"} $16 == 12 {print $2 "," $12 "," $4}'
 
 | site, slots | light, with turns | light, with `share="time"` | heavy, with turns | heavy, with `share="time"` |
-| --- | --- | --- | --- | --- |
+|---|---|---|---|---|
 | 12, 149 | 8.2 min | 4.7 min | 73.3 min | 85.4 min |
 | 12, 89 | 47.1 min | 14.1 min | 285.5 min | 285.6 min |
 | 12, 59 | 381.6 min | 67.6 min | 764.8 min | 748.9 min |
@@ -215,47 +202,8 @@ each user as a customer. The slots give loads of 30, 50 and 75%. This command co
 | 29, 87 | 28.2 min | 12.3 min | 974.4 min | 981.2 min |
 | 29, 58 | 87.4 min | 39.5 min | 2,528.8 min | 2,557.2 min |
 
-### Celery projects
-
-One app runs on both workers in turn, with the same Redis. The first four rows are medians of three rounds with two \
-children (`--tasks 3000`). The others are one round with four children, of a project that loads 200 MB \
-(`--children --rounds 1`).
-
-| `python -m bench.comparison.celery_bridge` | Celery's prefork worker | taskmq |
-| --- | --- | --- |
-| tasks that do nothing | 1,052/s | 1,683/s |
-| the same with `--acks-late` | 1,219/s | 8,061/s |
-| one `delay()` | 530 µs | 520 µs |
-| worker's memory before and after 100,000 tasks delayed by a day |  | 141.9 and 142.1 MiB |
-| memory of all processes (PSS) | 407 MiB | 306 MiB |
-| CPU time to start | 5.6 s | 3.5 s |
-| CPU time per task, with `worker_max_tasks_per_child = 1` | 286 ms | 53 ms |
+### Celery's integration tests
 
 Of 337 of Celery 5.7.0's integration tests, 298 pass, three of them only when repeated with one child. Five are \
 skipped or expected to fail, and 34 fail: 16 expect the worker in the test's process, 10 use protocol 1, 7 use \
-rejected remote commands, and one expects a duplicate message to run twice.
-
-### Long runs
-
-One worker runs tasks with a retention of ten seconds. A sample follows each tenth of the tasks, and the ranges cover \
-the samples from the third on.
-
-| `python -m bench.throughput.soak` | tasks | worker's memory | size of the store | size of its indexes | a \
-claim of ten |
-| --- | --- | --- | --- | --- | --- |
-| Redis | 10 million in 21 minutes | 42.4 to 43.4 MiB | 34 to 54 MiB |  | 0.5 to 15 ms |
-| PostgreSQL | 1 million in 17 minutes | 35.2 to 35.3 MiB | 87 to 119 MiB | 41 to 44 MiB | 5 to 24 ms |
-
-### Free-threaded Python
-
-A CPU-bound handler runs on Redis with free-threaded Python 3.14.7. The ranges cover three runs.
-
-| `python -m bench.throughput.free_threading URL` | GIL | one thread | two threads | time blocked, two threads |
-| --- | --- | --- | --- | --- |
-| the extra `redis-pure` | off | 31 to 42/s | 45 to 62/s | 0% |
-| the extra `redis` | on | 33 to 44/s | 30 to 42/s | 24 to 25% |
-
-### Migrations
-
-While `migrate up` updates a million waiting tasks, a worker's longest transaction takes 0.9 s \
-(`python -m tests.transport.sql.online_migration`)."""
+rejected remote commands, and one expects a duplicate message to run twice."""

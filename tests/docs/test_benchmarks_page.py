@@ -68,7 +68,7 @@ def test_separately_measured_section_replaces_only_its_own_text() -> None:
 def published_cells(section: Section) -> list[Cell]:
     """Return the cells of a section's table on the page in the repository."""
     text = PAGE.read_text().partition(f"## {section.title}\n")[2].partition("\n## ")[0]
-    (_, *columns), _, *rows = (line[2:-2].split(" | ") for line in text.splitlines() if line.startswith("| "))
+    (_, *columns), *rows = (line[2:-2].split(" | ") for line in text.splitlines() if line.startswith("| "))
     return [Cell(row, *cell) for row, *figures in rows for cell in zip(columns, figures, strict=True) if cell[1]]
 
 

@@ -14,11 +14,9 @@ from tests.pairs.scenario import Feature
 PAGE = Path(__file__).parents[2] / "docs/reference/store-features.md"
 COLUMNS = {
     "SQL": ("sqlite", "postgresql", "mariadb"),
-    "Redis, Valkey": ("redis",),
-    "Redis Cluster": ("redis-cluster",),
+    "Redis, Valkey, memory": ("redis", "redis-cluster", "memory"),
     "RabbitMQ": ("rabbitmq", "rabbitmq-state"),
     "Server": ("server",),
-    "Memory": ("memory",),
 }
 
 
@@ -51,9 +49,11 @@ def _stores_table() -> str:
 
 
 def _pairs_table() -> str:
-    rows = []
-    for feature in FEATURES:
-        conflicts = [other for pair in rejections.PAIRS if feature in pair for other in pair if other is not feature]
+    """List each pair once, under the feature that has more conflicts."""
+    rows, pairs = [], list(rejections.PAIRS)
+    for feature in sorted(FEATURES, key=lambda feature: -sum(feature in pair for pair in rejections.PAIRS)):
+        conflicts = [other for pair in pairs if feature in pair for other in pair if other is not feature]
+        pairs = [pair for pair in pairs if feature not in pair]
         if conflicts:
             rows.append([feature.__doc__, "; ".join(other.__doc__ for other in conflicts)])
     return _table(["Feature", "Cannot be combined with"], rows)
