@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
 from typing import TypeGuard
 
 import msgspec
@@ -53,17 +54,33 @@ def failed_children_of(store: Inspect, task_ids: Sequence[str]) -> list[TaskInfo
     """Return the failed children that have made these tasks fail, and in turn the children that made those fail."""
     children: dict[str, TaskInfo] = {}
     while task_ids:
-        lists = {
-            task_id: msgspec.json.decode(parse_entry(text).value, type=tuple[int, list[str]])
-            for task_id, values in zip(task_ids, stored_values(store, task_ids, FAILED_CHILDREN), strict=True)
-            for text in values.values()
-        }
-        parents = filter(_has_failed, store.get(list(lists)) if lists else ())
-        child_ids = [child_id for task in parents if lists[task.id][0] == task.epoch for child_id in lists[task.id][1]]
-        generation = list(filter(_has_failed, store.get(child_ids) if child_ids else ()))
+        lists = _failed_child_lists(store, task_ids)
+        generation = _listed_children(store, lists, filter(_has_failed, store.get(list(lists)) if lists else ()))
         task_ids = [child.id for child in generation if child.id not in children]
         children |= {child.id: child for child in generation}
     return list(children.values())
+
+
+def unhandled_failed_children(store: Inspect, task: TaskInfo) -> list[TaskInfo]:
+    """Return the children whose failures have ended the task's last attempt, and that nobody has retried since."""
+    return _listed_children(store, _failed_child_lists(store, [task.id]), [task])
+
+
+def _failed_child_lists(store: Inspect, task_ids: Sequence[str]) -> dict[str, tuple[int, list[str]]]:
+    """Return the epoch and the children's ids for each task that a child's failure has interrupted."""
+    return {
+        task_id: msgspec.json.decode(parse_entry(text).value, type=tuple[int, list[str]])
+        for task_id, values in zip(task_ids, stored_values(store, task_ids, FAILED_CHILDREN), strict=True)
+        for text in values.values()
+    }
+
+
+def _listed_children(
+    store: Inspect, lists: Mapping[str, tuple[int, list[str]]], parents: Iterable[TaskInfo]
+) -> list[TaskInfo]:
+    current_lists = (lists[task.id][1] for task in parents if task.id in lists and lists[task.id][0] == task.epoch)
+    child_ids = list(chain.from_iterable(current_lists))
+    return list(filter(_has_failed, store.get(child_ids) if child_ids else ()))
 
 
 def _has_failed(task: TaskInfo | None) -> TypeGuard[TaskInfo]:

@@ -50,6 +50,7 @@ from taskmq.transport.protocols.checkpoints import stored_values
 
 AWAITS_LIMIT = "waiting for a limit"
 AWAITS_MESSAGE = "waiting for a message"
+RETRIES_CHECKPOINT = "retrying a checkpoint"
 _SUSPENDED_STATES = (TaskState.RETRYING, TaskState.SCHEDULED)
 
 
@@ -102,7 +103,7 @@ def _activity(keys: list[str]) -> str:
         return AWAITS_MESSAGE
     if any(key.startswith((RESULTS, FIRST)) for key in keys):
         return "waiting for children"
-    return "sleeping" if any(key.startswith(SLEEP) for key in keys) else "retrying a checkpoint"
+    return "sleeping" if any(key.startswith(SLEEP) for key in keys) else RETRIES_CHECKPOINT
 
 
 class _Listing:

@@ -7,13 +7,15 @@ import shlex
 import pytest
 from click.testing import CliRunner
 
-from taskmq import App, Limit, QueueConfig
+import taskmq
+from taskmq import App, Limit, QueueConfig, current
 from taskmq._diagnostics.explain import blocking_reason
 from taskmq._protocol.credentials import FORMAT
 from taskmq.cli.main import cli
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.transport.base import Reserve, Settle, Settlement
 from tests.server.kit import running
+from tests.support.waiting import until
 from tests.web.shop import opened, text, worker
 
 NAME, KEY, HOUR = "Bob's shop", "Bob's key", 3_600_000_000
@@ -174,3 +176,37 @@ def test_customer_s_pages_and_commands_give_the_cause_of_why(app, name):
     with opened(app) as visitor:
         assert cause in text(visitor.get("/partitions?queue=default&code=Bob%27s+shop"))
         assert details["status"] in text(visitor.get("/partitions?queue=default"))
+
+
+@pytest.mark.parametrize("asked_task", ["parent", "next task of the order"])
+def test_commands_of_why_let_a_parent_continue_after_its_child_has_failed(app, asked_task):
+    causes = ["the page is broken"]
+
+    @app.task(name="fetch")
+    def fetch():
+        if causes:
+            raise taskmq.Dead(causes[0])
+
+    @app.task(name="sync", ordered_by=NAME, retry=taskmq.Retry(max_attempts=9, base="1h", cap="1h", jitter=False))
+    def sync():
+        current().result(current().spawn("fetch", fetch.message()))
+
+    parent, successor = sync.enqueue(), sync.enqueue()
+    with app.worker():
+        until(lambda: parent.info().error)
+        causes.clear()
+        explanation = run(f"taskmq why {parent.id if asked_task == 'parent' else successor.id}")
+        retry_command, run_command = dict.fromkeys(re.findall(r"taskmq task .*", explanation))
+        run(retry_command)
+        run(run_command)
+        successor.result(timeout=30)
+    assert parent.state() == "SUCCEEDED"
+
+
+def test_doctor_does_not_report_an_order_that_waits_for_a_message(app):
+    approve = app.task(name="approve", ordered_by=NAME)(lambda: current().receive("approval", timeout="1d"))
+    first = approve.enqueue()
+    approve.enqueue()
+    with app.worker():
+        until(lambda: first.status().waiting_for)
+    assert [finding for finding in app.doctor() if finding.check == "partitions"] == []

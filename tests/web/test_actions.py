@@ -37,6 +37,14 @@ def test_undo_resumes_paused_queue(app: App) -> None:
     assert not app.queue("mail").stats().config.paused
 
 
+def test_pause_of_a_customer_names_its_only_queue(app: App) -> None:
+    app.ref("send", queue="mail", partition="acme").enqueue()
+    with opened(app) as visitor:
+        assert "Pause in this queue" in text(visitor.get("/partitions?queue=mail&code=acme"))
+        page = visitor.follow(visitor.post("/do/pause_partition", queue="mail", code="acme", back="/"))
+    assert "Customer acme is paused in queue mail. To pause the customer in all queues" in text(page)
+
+
 def test_bulk_retry_runs_ten_then_the_rest(app: App) -> None:
     with opened(app) as visitor:
         page = visitor.get("/failures")

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from taskmq._diagnostics.failing import error_class
 from taskmq._diagnostics.reasons import Reason, Remedy, ask_why, format_time
 from taskmq._diagnostics.rules.workers import has_misfit, misfit_reason
+from taskmq._endings.members import unhandled_failed_children
 from taskmq._long_tasks.listing import warning_of
 from taskmq._long_tasks.state_names import is_deferred
 from taskmq._utils.text import counted
@@ -19,6 +20,8 @@ from taskmq.state import Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Store
 
 MAX_NAMED = 3
+MAX_RETRIED = 20
+"""The number of failed children that one printed command retries."""
 _STEP_ERROR = re.compile(r"^(\S+) ended FAILED: (?:(?:max_attempts|failed): )?")
 """The beginning of a workflow's stored error: the step's handler, and a reason that adds nothing to the error."""
 
@@ -51,7 +54,7 @@ def running_reason(task: TaskInfo) -> Reason:
     return Reason("state", cause, "runs", task.lease_until, details=[lease])
 
 
-def retry_reason(task: TaskInfo) -> Reason:
+def retry_reason(store: Store, task: TaskInfo) -> Reason:
     """Explain a RETRYING task that is not suspended."""
     if has_misfit(task):
         return misfit_reason(task)._replace(about="due", rule="not_due", until=task.available_at)
@@ -64,9 +67,18 @@ def retry_reason(task: TaskInfo) -> Reason:
     details = [f"it will be retried at {due}"]
     if task.attempt >= FAILING_AFTER and task.error:
         details.append(f"it has {task.max_attempts} attempts, and its last error was {error_class(task)}")
-    remedy = Remedy("to retry it now", f"taskmq task run {task.id}")
     cause = f"its attempt {task.attempt} failed"
-    return Reason("due", cause, "not_due", task.available_at, details=details, remedies=[remedy])
+    return Reason("due", cause, "not_due", task.available_at, details=details, remedies=retry_remedies(store, task))
+
+
+def retry_remedies(store: Store, task: TaskInfo) -> list[Remedy]:
+    """Return the commands that let a retrying task continue now. Its own retry runs no failed child again."""
+    run_command = f"taskmq task run {task.id}"
+    if not (children := unhandled_failed_children(store, task)):
+        return [Remedy("to retry the task now", run_command)]
+    child_ids = " ".join(child.id for child in children[:MAX_RETRIED])
+    text = f"each attempt fails until you retry the task's {counted(len(children), 'failed child', 'failed children')}"
+    return [Remedy(text, f"taskmq task retry {child_ids}"), Remedy("then, to end its backoff", run_command)]
 
 
 def suspension_reason(store: Store, task: TaskInfo, checkpoints: Sequence[Checkpoint]) -> Reason | None:
