@@ -17,6 +17,7 @@ from taskmq.policy.workflow import parents_of
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect, Unblocking
 from taskmq.transport.markers import supports
+from taskmq.transport.protocols.partition_lookup import read_partition
 
 SEARCH_SPANS = tuple(4**power for power in range(2, 12))
 """The growing numbers of steps around a blocked trigger that are searched for its cause."""
@@ -100,7 +101,8 @@ def _awaited_tasks(store: Inspect, task: TaskInfo) -> Iterator[TaskInfo]:
     if task.state is TaskState.RUNNING or not in_ordered_partition(task):
         return
     code = task.partition or ""
-    head_ids = [partition.head for partition in store.partitions(task.queue, [code]) if partition.head]
+    partition = read_partition(store, task.queue, code)
+    head_ids = [partition.head] if partition is not None and partition.head else []
     yield from filter(None, (*store.get(head_ids), partition_holder(store, task.queue, code)))
     if task.epoch and is_step(task.id):  # this step may block its own partition while it waits for its triggers
         yield from undecided_steps(store, _triggers_of(store, task))

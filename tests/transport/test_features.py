@@ -11,12 +11,13 @@ from taskmq.transport.base import Store
 from taskmq.transport.markers import MARKERS
 from taskmq.transport.protocols.endings import KeepsOrders
 from taskmq.transport.protocols.large_workflows import CountsSteps
+from taskmq.transport.protocols.partition_lookup import SkipsCounts
 
 
 def test_every_optional_protocol_is_exported_and_documented():
     manual = (Path(__file__).parents[2] / "docs/reference/api.md").read_text(encoding="utf-8")
     for protocol, marker in MARKERS.items():
-        if protocol in (CountsSteps, KeepsOrders):  # private: only the built-in stores implement these
+        if protocol in (CountsSteps, KeepsOrders, SkipsCounts):  # private: only the built-in stores implement these
             continue
         assert protocol.__name__ in features.__all__
         assert hasattr(protocol, marker)
