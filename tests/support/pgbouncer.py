@@ -31,6 +31,7 @@ server_login_retry = 1
 default_pool_size = {pool}
 max_client_conn = 200
 ignore_startup_parameters = extra_float_digits{ignored}
+server_round_robin = {rotates:d}
 """
 
 
@@ -41,10 +42,11 @@ _DATABASE = "{schema} = host={server} dbname=postgres user=postgres connect_quer
 class Pgbouncer:
     """A PgBouncer on a unix socket in a private folder. Each test location on the server is a database here.
 
-    With ``deaf``, it ignores a client's startup settings instead of rejecting the client.
+    With ``deaf``, it ignores a client's startup settings instead of rejecting the client. With ``rotates``, each
+    transaction gets another session, as it does under load.
     """
 
-    def __init__(self, server: PostgresServer, *, deaf: bool = False) -> None:
+    def __init__(self, server: PostgresServer, *, deaf: bool = False, rotates: bool = False) -> None:
         program = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
         if program is None:
             skip_or_fail("pgbouncer", "apt-get install pgbouncer")
@@ -55,7 +57,9 @@ class Pgbouncer:
         schemas = [f"place{number}" for number in range(SCHEMAS)]
         databases = "\n".join(_DATABASE.format(schema=schema, server=server.folder) for schema in schemas)
         ignored = ",options" if deaf else ""
-        settings.write_text(_SETTINGS.format(databases=databases, folder=self.folder, pool=POOL, ignored=ignored))
+        settings.write_text(
+            _SETTINGS.format(databases=databases, folder=self.folder, pool=POOL, ignored=ignored, rotates=rotates)
+        )
         user = unprivileged()
         if user:
             shutil.chown(self.folder, user["user"], user["group"])

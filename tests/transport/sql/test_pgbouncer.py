@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 import uuid
@@ -12,7 +13,12 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy import NullPool
+from sqlalchemy.ext.asyncio import create_async_engine
 
+import taskmq.alembic
 from taskmq import App, Config
 from taskmq.errors import ConfigError, TransportUnavailable
 from taskmq.transport.base import Wait
@@ -174,3 +180,47 @@ def test_new_connection_times_out_while_the_pooler_has_no_free_session(pooler, s
             stack.enter_context(psycopg.connect(conninfo)).execute("SELECT 1")
         with pytest.raises(TransportUnavailable, match="no answer for"):
             open_store(pooler.url(schema_name, prepared="off", read_timeout="1"))
+
+
+def test_first_calls_of_a_process_share_one_timeout_while_the_pooler_has_no_free_session(pooler, schema_name):
+    """Each caller may hold a session itself, so waiting in turn would stall all of them for the sum of the timeouts."""
+    barrier = threading.Barrier(POOL)
+
+    def open_app(app):
+        barrier.wait()
+        with pytest.raises(TransportUnavailable, match="no answer for") as failure:
+            _ = app.store
+        return failure.value
+
+    with App(pooler.url(schema_name, prepared="off", read_timeout="2")) as app:
+        with ExitStack() as stack, ThreadPoolExecutor(POOL) as threads:
+            conninfo = f"host={pooler.folder} port=6432 user=postgres dbname={schema_name}"
+            for _ in range(POOL):
+                stack.enter_context(psycopg.connect(conninfo)).execute("SELECT 1")
+            assert len(set(threads.map(open_app, [app] * POOL))) == 1
+        assert app.ref("send").enqueue().state() == "QUEUED"
+
+
+def test_alembic_names_the_pooler_that_loses_its_prepared_statements(pooler, schema_name):
+    def upgrade(connection):
+        context = MigrationContext.configure(connection)
+        with context.begin_transaction():
+            taskmq.alembic.upgrade(Operations(context))
+
+    async def run_alembic(folder):
+        url = f"postgresql+asyncpg://postgres@/{schema_name}?host={folder}&port=6432&prepared_statement_cache_size=0"
+        options = {"statement_cache_size": 0, "prepared_statement_name_func": lambda: f"_{uuid.uuid4().hex}"}
+        async with create_async_engine(url, poolclass=NullPool, connect_args=options).connect() as connection:
+            await connection.run_sync(upgrade)
+
+    with ExitStack() as stack:
+        rotating_pooler = Pgbouncer(pooler.server, rotates=True)
+        stack.callback(rotating_pooler.stop)
+        conninfo = f"host={rotating_pooler.folder} port=6432 user=postgres dbname={schema_name}"
+        with psycopg.connect(conninfo) as first, psycopg.connect(conninfo) as second:  # the pooler opens two sessions
+            first.execute("SELECT 1")
+            second.execute("SELECT 1")
+        pooler.server.execute("DROP INDEX ix_taskmq_history_died", schema_name)
+        stack.callback(open_schema(pooler.server.url(schema_name)).up)
+        with pytest.raises(ConfigError, match="connect Alembic to the server itself"):
+            asyncio.run(run_alembic(rotating_pooler.folder))
