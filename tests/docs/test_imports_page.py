@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from random import Random
 
 import pytest
 
+from taskmq import Dead
+from taskmq.testing import Sandbox
 from tests.docs.code_blocks import blocks
 
 pytestmark = pytest.mark.simulated
@@ -58,3 +61,48 @@ def test_live_changes_pass_the_import_and_stay(code: str) -> None:
 def test_import_overwrites_live_changes_without_the_check(code: str) -> None:
     stale_documents, _ = run_import(code.replace("if revision == texts[customer, document][0]:", "if True:"))
     assert len(stale_documents) == 5
+
+
+@pytest.fixture
+def page(code: str) -> Iterator[dict]:
+    """Return the page's names, with 30 documents and an open sandbox."""
+    names = {"__name__": "page"}
+    exec(compile(code, "imports", "exec", dont_inherit=True), names)
+    names["texts"].update({("acme", document): (1, f"text {document}") for document in range(30)})
+    with Sandbox(names["app"]) as names["sandbox"]:
+        yield names
+
+
+def test_retry_runs_only_the_failed_and_blocked_steps(page: dict) -> None:
+    calls, broken_texts = [], {"text 7"}
+
+    def call_provider(text: str) -> dict:
+        calls.append(text)
+        if text in broken_texts:
+            raise Dead("the provider rejects the text")
+        return {"status": 200, "summary": text}
+
+    page["call_provider"] = call_provider
+    job = page["import_all"].enqueue("acme")
+    page["sandbox"].run("5m", raise_errors=False)
+    assert (job.state(), len(page["summaries"])) == ("FAILED", 29)
+    broken_texts.clear()
+    job.retry()
+    page["sandbox"].run("5m")
+    assert (job.state(), len(page["summaries"]), calls[30:]) == ("SUCCEEDED", 30, ["text 7"])
+
+
+def test_cancelled_import_counts_its_steps_as_done_and_cannot_be_retried(page: dict) -> None:
+    job = page["import_all"].enqueue("acme")
+    page["sandbox"].run()
+    job.cancel()
+    assert (job.status().progress.done, job.retry()) == (30, False)
+
+
+@pytest.mark.parametrize(("age", "first_call"), [("8h", "new"), ("10h", "text 0")])
+def test_import_goes_first_again_after_nine_hours(page: dict, age: str, first_call: str) -> None:
+    page["summarize"].using(partition="acme").enqueue("text 0")
+    page["sandbox"].advance(age)
+    page["summarize"].using(partition="acme", priority=9).enqueue("new")
+    page["sandbox"].run()
+    assert page["calls"][0] == first_call
