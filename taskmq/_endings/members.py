@@ -62,7 +62,7 @@ def failed_children_of(store: Inspect, task_ids: Sequence[str]) -> list[TaskInfo
 
 
 def unhandled_failed_children(store: Inspect, task: TaskInfo) -> list[TaskInfo]:
-    """Return the children whose failures have ended the task's last attempt, and that nobody has retried since."""
+    """Return the children whose failures have ended the task's last attempt, and that have not been retried since."""
     return _listed_children(store, _failed_child_lists(store, [task.id]), [task])
 
 

@@ -60,9 +60,9 @@ class Site:
     def __init__(self, folder: Path) -> None:
         self.url = f"sqlite:///{folder}/q.db"
         self.folders = {"old": folder / "old", "new": folder / "new"}
-        for place, code in zip(self.folders.values(), (OLD_SHOP, NEW_SHOP), strict=True):
-            place.mkdir()
-            (place / "shop.py").write_text(code)
+        for version_folder, code in zip(self.folders.values(), (OLD_SHOP, NEW_SHOP), strict=True):
+            version_folder.mkdir()
+            (version_folder / "shop.py").write_text(code)
         self.workers: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, version: str, *arguments: str) -> subprocess.Popen[bytes]:

@@ -20,7 +20,7 @@ from taskmq.state import Checkpoint, TaskInfo, TaskState
 from taskmq.transport.base import Store
 
 MAX_NAMED = 3
-MAX_RETRIED = 20
+MAX_RETRIED_CHILDREN = 20
 """The number of failed children that one printed command retries."""
 _STEP_ERROR = re.compile(r"^(\S+) ended FAILED: (?:(?:max_attempts|failed): )?")
 """The beginning of a workflow's stored error: the step's handler, and a reason that adds nothing to the error."""
@@ -76,8 +76,10 @@ def retry_remedies(store: Store, task: TaskInfo) -> list[Remedy]:
     run_command = f"taskmq task run {task.id}"
     if not (children := unhandled_failed_children(store, task)):
         return [Remedy("to retry the task now", run_command)]
-    child_ids = " ".join(child.id for child in children[:MAX_RETRIED])
+    child_ids = " ".join(child.id for child in children[:MAX_RETRIED_CHILDREN])
     text = f"each attempt fails until you retry the task's {counted(len(children), 'failed child', 'failed children')}"
+    if len(children) > MAX_RETRIED_CHILDREN:
+        text += f"; to retry the first {MAX_RETRIED_CHILDREN}"
     return [Remedy(text, f"taskmq task retry {child_ids}"), Remedy("then, to end its backoff", run_command)]
 
 
