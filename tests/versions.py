@@ -207,6 +207,7 @@ VERSIONS = (
     Version("rabbitmq-4.2", "rabbitmq-server=4.2", _AMQP),
     Version("python-3.13", "python=3.13", _PYTHON, install=_python),
     Version("python-3.14", "python=3.14", _PYTHON, install=_python),
+    Version("python-3.15", "python=3.15", _PYTHON, install=_python),
     Version("oldest", _TOOLS, _LIBRARIES, install=_oldest),
     Version("celery-5.3", "celery==5.3.6", ("tests/celery",), install=_celery),
     Version("celery-5.4", "celery==5.4.*", ("tests/celery",), install=_celery),

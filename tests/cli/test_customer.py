@@ -136,7 +136,7 @@ def test_import_that_waits_for_its_steps_or_children_is_named_as_the_cause(app):
 
 @without_server
 def test_order_whose_first_task_waits_for_its_steps_is_named_as_the_cause(app):
-    push = app.task(name="push", queue="mail")(lambda: None)
+    push = app.task(name="push", queue="mail", ordered_by="acme/mail")(lambda: None)
     with_steps = app.task(name="with_steps", partition="acme", ordered_by="acme/1")(lambda: [push.step()])
     app.enqueue_many([with_steps.message(), with_steps.message()])
     with app.worker(queues=["default"]) as worker:
