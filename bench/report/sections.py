@@ -135,7 +135,7 @@ SECTIONS = (
     Section(
         "The server",
         "Tasks go over HTTP and WebSocket. The bare app is a Starlette app that runs one INSERT per request.",
-        ["server sqlite 2", "server postgresql 2"],
+        [f"server {store} submits batches worker 2" for store in ("sqlite", "postgresql")],
     ),
 )
 

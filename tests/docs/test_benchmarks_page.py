@@ -23,6 +23,7 @@ from bench.report.page import (
     with_section,
 )
 from bench.report.sections import QUEUES, SECTIONS, Section
+from bench.server.__main__ import PARTS as SERVER_PARTS
 from bench.support.stores import NAMES
 from tests.docs.pages import PAGES
 
@@ -39,7 +40,7 @@ COMPARISON = [
 def test_command_names_existing_script_and_stores(command: str) -> None:
     script, *stores, size = command.split()
     assert find_spec(f"bench.{script}")
-    assert set(stores) <= {*NAMES, *VARIANTS, *PARTS}
+    assert set(stores) <= {*NAMES, *VARIANTS, *PARTS, *SERVER_PARTS}
     assert int(size)
 
 
