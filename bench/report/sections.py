@@ -204,6 +204,6 @@ each user as a customer. The slots give loads of 30, 50 and 75%. This command co
 
 ### Celery's integration tests
 
-Of 337 of Celery 5.7.0's integration tests, 298 pass, three of them only when repeated with one child. Five are \
-skipped or expected to fail, and 34 fail: 16 expect the worker in the test's process, 10 use protocol 1, 7 use \
-rejected remote commands, and one expects a duplicate message to run twice."""
+Of 339 of Celery 5.7.0's integration tests, 299 pass on a worker in its own process. Five are skipped or expected to \
+fail, and 35 fail: 16 expect the worker in the test's process, 10 use protocol 1, 8 use rejected remote commands, \
+and one expects a duplicate message to run twice."""

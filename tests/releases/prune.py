@@ -125,8 +125,8 @@ def _uses_private_name(statement: ast.stmt, removed: set[str]) -> bool:
 
 
 def _may_be_taskmq(owner: ast.expr) -> bool:
-    """Return whether an attribute's owner may be an object of taskmq. ``os._exit`` is public."""
-    return ast.unparse(owner) not in ("self", "os")
+    """Return whether an attribute's owner may be an object of taskmq. ``other_service`` is an app of Celery."""
+    return ast.unparse(owner) not in ("self", "os", "other_service")
 
 
 def _defined_names(node: ast.stmt) -> set[str]:

@@ -56,6 +56,8 @@ def a_higher_priority_starts_first(history: History) -> Iterator[str]:
         if any(worker.prefetch not in (0, "auto") for worker in history.workers.values()):
             continue  # such a worker holds the urgent task until one of its slots is free
         was_overtaken = ready_at + PROMPT_START_DELAY < other.started_at < urgent.started_at - PROMPT_START_DELAY
+        if urgent.context.priority == other.context.priority and _may_be_parked_before_turns(history, other):
+            continue
         if was_overtaken and not history.had_incident(ready_at - history.lease, urgent.started_at):
             yield f"{other} has started before {urgent}"
 
@@ -98,6 +100,16 @@ def _is_unrestricted(attempt: Attempt) -> bool:
     has_restriction = spec.limit or attempt.context.partition or spec.has("NewHandler", "FarFuture", "Batch")
     was_handed_back = attempt.context.epoch > 1
     return spec.is_direct and not has_restriction and not was_handed_back and not spec.has("KeyUntilStarted")
+
+
+def _may_be_parked_before_turns(history: History, attempt: Attempt) -> bool:
+    """Return whether a partition arrived while a task with a limit waited. Its turn at the key then counts first."""
+    return bool(attempt.spec.limit) and any(
+        other.context.partition
+        and other.context.queue == attempt.context.queue
+        and attempt.spec.submitted_at < other.spec.acknowledged_at < attempt.started_at
+        for other in history.attempts
+    )
 
 
 def _outranks(urgent: Attempt, other: Attempt, ready_at: float) -> bool:
