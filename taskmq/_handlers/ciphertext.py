@@ -97,7 +97,7 @@ class Key:
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._bytes = b64decode(text, b"-_")
+        self._bytes = b64decode(text.replace("-", "+").replace("_", "/"))  # a key may have either alphabet
         self.id = self.keyed_hash(b"id", b"")[:16]
 
     def keyed_hash(self, purpose: bytes, data: bytes) -> str:

@@ -125,6 +125,7 @@ def test_context_variables_are_isolated_per_task(pool: str) -> None:
     assert seen == [None, None, None]
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_forked_child_does_not_report_outcome(tmp_path: Path) -> None:
     app = App(f"sqlite:///{tmp_path}/q.db")
 
