@@ -32,7 +32,7 @@ def main() -> int:
     folder = parser.parse_args().out.resolve()
     folder.mkdir(parents=True, exist_ok=True)
     print(f"One customer enqueues {FLOOD_SIZE} orders. Three small customers then enqueue one order each.")
-    print(f"{WORKER_COUNT} workers with {SLOT_COUNT} slots in all run this twice on SQLite, in about 15 seconds.\n")
+    print(f"{WORKER_COUNT} workers with {SLOT_COUNT} slots in all run this twice on SQLite, in about 10 seconds.\n")
     runs = [run_workload(folder, with_customers=with_customers) for with_customers in (False, True)]
     print(*compare(runs), "", sep="\n")
     faults = [f"FAULT: {run.title}: {fault}" for run in runs for fault in run.find_faults()]

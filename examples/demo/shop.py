@@ -7,7 +7,7 @@ from taskmq import App, Retry
 
 app = App(defaults="1.3")
 
-LARGE_CUSTOMER, FLOOD_SIZE = "giant", 240
+LARGE_CUSTOMER, FLOOD_SIZE = "giant", 150
 SMALL_CUSTOMERS = ("acme", "bolt", "cask")
 STEPS = ("pack", "label", "send")
 

@@ -50,7 +50,7 @@ def test_demo_and_suggested_commands_run(tmp_path: Path) -> None:
         (4, {"ended_at": 100}, "acme did not run in sequence"),
         (4, {"step": "send"}, "acme did not run in sequence"),
         (4, {"started_at": 100}, "while acme waited"),
-        (-1, {"owner": "other"}, "239 of the flood's"),
+        (-1, {"owner": "other"}, "149 of the flood's"),
     ],
 )
 def test_broken_promise_is_reported(position, changes, fault):
