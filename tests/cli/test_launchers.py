@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 import time
+from itertools import count
 
 import pytest
 
 from taskmq import App, TaskState
+from taskmq.worker.lifecycle.os_signals import SignalWaiter
 from tests.celery.project import Project
 from tests.sizes import every_nth_case
 from tests.support.launchers import launch
@@ -60,3 +63,22 @@ def test_copy_of_a_signal_does_not_interrupt_the_exit(tmp_path):
     code += "app.on('worker_start')(lambda worker: os.kill(os.getpid(), signal.SIGTERM))\n"
     project = Project(tmp_path, {"shop": code}, TASKMQ_URL="memory://")
     assert project.run("-m", "taskmq", "worker", "shop:app").returncode == 0
+
+
+@pytest.mark.parametrize("line_number", range(8))
+def test_copy_that_interrupts_the_handler_of_the_first_signal_is_ignored(line_number):
+    calls, line_numbers = [], count()
+    waiter = SignalWaiter(lambda: calls.append("first"), lambda: calls.append("repeated"))
+
+    def deliver_copy(frame, event, argument):
+        if event == "line" and next(line_numbers) == line_number:
+            waiter._handle(signal.SIGTERM, None)
+        return deliver_copy
+
+    previous_trace = sys.gettrace()
+    sys.settrace(deliver_copy)
+    try:
+        waiter._handle(signal.SIGTERM, None)
+    finally:
+        sys.settrace(previous_trace)
+    assert set(calls) == {"first"}

@@ -191,10 +191,11 @@ class SignalWaiter:
             signal.raise_signal(number)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
-        if self._is_copy():
+        is_first = self._copies_until is None  # read this only once, because a copy can interrupt this handler
+        if not is_first and self._is_copy():
             return
         self.signal_name = signal.Signals(number).name
-        if self._copies_until is None:
+        if is_first:
             self._copies_until = monotonic() + COPY_WINDOW
             self._first()
         else:
