@@ -1,11 +1,11 @@
 """Measure the longest wait of a small customer's tasks, and of urgent tasks, during a large customer's flood.
 
-python -m bench.floods [STORE…] [ROUTE…] [steps] [TASKS] [--relative-to TASKS]
+python -m bench.floods [STORE…] [ROUTE…] [steps] [documents] [TASKS] [--relative-to TASKS]
 
 The routes are bulk, large-arguments, transaction, fan-out, due, expiry, retry, cancel, nested-cancel, purge and erase.
 A ratio is relative to the wait with an existing backlog, or with ``--relative-to``, to the same route with that many
-tasks. The part "steps" runs only if it is named. It compares cancelling ordered steps, and documents with steps, with
-enqueueing them.
+tasks. The parts "steps" and "documents" run only if they are named. They compare cancelling a task's ordered steps,
+and an import's documents with their steps, with enqueueing them.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def measure_steps(store: str, size: int) -> None:
         report_time(f"cancelling {size:,} steps, relative to enqueueing", store, seconds(handle.cancel), enqueue_time)
 
 
-def measure_import(store: str, size: int) -> None:
+def measure_documents(store: str, size: int) -> None:
     """Report the time to cancel an import of documents with steps, relative to the time to store its tasks."""
     shop, began = Shop(new_url(store), os.devnull, size), time.perf_counter()
     with shop.app:
@@ -64,22 +64,25 @@ def measure_import(store: str, size: int) -> None:
         report_time(f"{label}, relative to enqueueing only the documents", store, cancel_time, start_time)
 
 
+CANCELLATIONS = {"steps": measure_steps, "documents": measure_documents}
+
+
 def main() -> None:
     """Measure the named stores and parts, or all stores and routes."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("words", nargs="*", metavar="WORD")
     parser.add_argument("--relative-to", type=int, metavar="TASKS")
     arguments = parser.parse_args()
-    parts = [word for word in arguments.words if word in (*ROUTES, "steps")] or list(ROUTES)
+    parts = [word for word in arguments.words if word in (*ROUTES, *CANCELLATIONS)] or list(ROUTES)
     stores, size = read_words([word for word in arguments.words if word not in parts], 20_000, STORES)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the processes of a run are stopped too
     for store in stores:
         if store == "mariadb":
             server_of(store).execute(f"SET GLOBAL innodb_buffer_pool_size={BUFFER_POOL_BYTES}")
         measure_routes(store, [part for part in parts if part in ROUTES], size, arguments.relative_to)
-        if "steps" in parts:
-            measure_steps(store, min(size, MAX_STEPS))
-            measure_import(store, min(size, MAX_STEPS))
+        for part, measure in CANCELLATIONS.items():
+            if part in parts:
+                measure(store, min(size, MAX_STEPS))
 
 
 if __name__ == "__main__":

@@ -92,6 +92,11 @@ SECTIONS = (
         "hold SQLite's only write lock until they commit. Each figure is one run.",
         _each_store("floods", 20000, 20000),
     ),
+    Section(
+        "Cancelling a large job",
+        "The duration of `cancel()`, while no worker runs. Each figure is one run.",
+        [*_each_store("floods steps", 20000, 20000), *_each_store("floods documents", 2000, 2000)],
+    ),
     COMPARISON,
     REALISTIC,
     Section(

@@ -12,6 +12,7 @@ import pytest
 from bench.comparison.realistic import VARIANTS
 from bench.fleet.__main__ import PARTS, overload_remark
 from bench.fleet.runs import Fleet, _figures
+from bench.floods.__main__ import CANCELLATIONS
 from bench.report import sections
 from bench.report.page import (
     PAGE,
@@ -40,7 +41,7 @@ COMPARISON = [
 def test_command_names_existing_script_and_stores(command: str) -> None:
     script, *stores, size = command.split()
     assert find_spec(f"bench.{script}")
-    assert set(stores) <= {*NAMES, *VARIANTS, *PARTS, *SERVER_PARTS}
+    assert set(stores) <= {*NAMES, *VARIANTS, *PARTS, *SERVER_PARTS, *CANCELLATIONS}
     assert int(size)
 
 
