@@ -105,9 +105,10 @@ class Workload:
         self.queues = ["q", "r", "s"] if name == "three queues" else ["q"]
         self.deliveries = []
 
-    def enqueue(self, count):
+    def enqueue(self, count, **options):
         numbers, self._count = range(self._count, self._count + count), self._count + count
-        self.store.publish(Publish(messages=[self._task.using(**self._options(n)).message() for n in numbers]))
+        tasks = [self._task.using(**self._options(n), **options) for n in numbers]
+        self.store.publish(Publish(messages=[task.message() for task in tasks]))
 
     def exchange(self, count, outcome=lambda position: Ack(), runs=False):
         """Settle the previous claim and claim again."""
@@ -151,6 +152,18 @@ def test_claim_that_parks_appended_tasks_stays_within_its_budget(proxy, name, ex
             workload.enqueue(LARGE)
             counts.append(proxy.count(lambda: workload.exchange(LARGE)))
     assert max(counts[3:]) <= expected
+
+
+@pytest.mark.parametrize("proxy", ["postgresql", "mariadb"], indirect=True)
+@pytest.mark.parametrize("name", ["parallel partitions", "customers and orders", "orders at full limits"])
+def test_claim_behind_a_flood_takes_no_round_trip_for_each_task(proxy, name):
+    with closing(Workload(proxy, name)) as workload:
+        workload.enqueue(600)
+        workload.enqueue(3000, delay=1)
+        workload.clock.advance(1)
+        counts = [proxy.count(lambda: workload.exchange(100)) for _ in range(4)]
+        assert workload.deliveries
+    assert max(counts) <= 50
 
 
 @pytest.mark.parametrize(("proxy", "expected"), [("postgresql", 4), ("mariadb", 7)], indirect=["proxy"])

@@ -15,7 +15,7 @@ MAX_KEYS_PER_READ = 4096
 class ReadyLists:
     """The first keys of the partitions that a claim considers. Valid until a ready list changes.
 
-    ``pages`` receives every list of keys that is read.
+    ``pages`` receives every list of keys that is read or was prefetched, so that their tasks are checked together.
     """
 
     def __init__(self, session: Session, pages: list[list[Key]]) -> None:
@@ -28,6 +28,7 @@ class ReadyLists:
         """Include a partition in the reads that other partitions cause."""
         prefix = self._session.cached_prefix(partition.flow_id) or ReadyPrefix([], False)
         self._prefixes[partition.ordered][partition.flow_id] = prefix
+        self._pages.append(prefix.keys)
 
     def read(self, partition: PartitionRow, offset: int, limit: int) -> list[Key]:
         """Return up to ``limit`` keys from ``offset`` on. The result is empty only at the end of the list."""
