@@ -62,9 +62,9 @@ FLEET = Section(
     "trip takes 1 ms, and a handler waits 50 to 500 ms. Each of 1,000 customers has orders of three tasks and a "
     "limit. The workers on a backlog have four slots each. With ordered groups, each customer has one endless order "
     "and no limit. The ratio in a row that names a library is taskmq's figure divided by that library's. In an "
-    "*overload*, the workers start less than 90% of the offered tasks, as on MariaDB, whose highest rate is below "
-    "250. The rate then falls further, because [each arrival takes the queue's "
-    "lock](../operation/capacity.md#overload), and the producers take CPU time from the workers.",
+    "*overload*, the workers start less than 90% of the offered tasks. The rate then falls further, because [each "
+    "arrival takes the queue's lock](../operation/capacity.md#overload), and the producers take CPU time from the "
+    "workers.",
     [
         "fleet postgresql mariadb redis customers 5000",
         "fleet postgresql backlog overload idle 5000",
@@ -151,7 +151,8 @@ work](#a-realistic-workload).
 * [Ordered groups](#many-customers) are faster than with graphile-worker and Procrastinate, and slower than with \
 GroupMQ.
 * Some libraries are better at single tasks. pgqueuer starts a task sooner and needs less CPU time. Single enqueues \
-are faster with pgqueuer, huey and GroupMQ, and as fast with taskmq-py if both flush to disk.
+are faster with pgqueuer and GroupMQ. On SQLite, they are faster with huey, and as fast with taskmq-py if both flush \
+to disk.
 
 To estimate what your own store sustains, see [Capacity planning](../operation/capacity.md)."""
 """The conclusions below the first table. A test compares them with the tables."""
