@@ -32,6 +32,7 @@ REGRESSION_SEEDS = {
     490834313: "a handler's thread ends just before the shutdown raises an exception in it",
     938653481: "outages delay the creation of a schedule until its time has passed",
     938654674: "an outage delays the last events of a task until its worker's grace period has ended",
+    435585826: "a task waits in its order behind a task whose customer is at its maximum",
 }
 
 
