@@ -53,6 +53,19 @@ class TaskPlacement(LoadedQueue):
         partition.end_idle_block()
         return partition
 
+    def own_partition(self, task: TaskRow) -> PartitionRow:
+        """Return the partition for a task's loaded code, which is the order of a lent task.
+
+        Versions up to 1.4 can leave a lent task out of its order's ``running_count``. The order's row is then deleted
+        before its last task ends, and is restored here. Or the count falls below 0, and ``_lend_heads`` resets it.
+        """
+        assert task.code is not None
+        if task.code not in self.by_code:
+            order = self.partition_for(task.code, task.seq)
+            order.has_customers, order.running_count, order.dirty = 1, 1, True
+            order.lent_seq = None if task.customer is None else task.seq
+        return self.by_code[task.code]
+
     def sync_unpartitioned(self) -> bool:
         """Add the unpartitioned tasks to the serving order if some were enqueued without the lock (publish.py)."""
         if self.session.shared and not self.unpartitioned.live and (head := self.first_unpartitioned()):
@@ -176,7 +189,7 @@ class TaskPlacement(LoadedQueue):
         """After a change to a partition, add it to or remove it from the serving order, or delete it if empty."""
         if partition is self.unpartitioned and not self.partitioned:
             return
-        if partition.has_customers:
+        if partition.has_customers or (partition.ordered and partition.running_count < 0):
             self._changed_orders[partition.flow_id] = None
         if self.plan is not NO_SETTINGS and partition is not self.unpartitioned:
             partition.dirty |= partition_settings.apply_declaration(partition, NO_SETTINGS, self.plan)
