@@ -10,7 +10,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Settle, Settlement
 from tests.sizes import every_nth_case
 from tests.stores import STORES
-from tests.transport.sql.helpers import acknowledge, claim, publish_all
+from tests.transport.sql.helpers import acknowledge, claim, publish_all, work_off
 
 TASK = App("memory://").ref("h", queue="q")
 
@@ -87,6 +87,19 @@ def test_overlap_ends_with_the_task_that_is_not_counted(store, customer):
     assert stored_partitions(store) == []
 
 
+@pytest.mark.parametrize("customer", ["a", None])
+def test_uncounted_task_is_retried_after_the_last_counted_one_in_the_same_batch(store, customer):
+    uncounted_id = enqueue(store, customer)
+    (uncounted,) = claim(store)
+    delete_order(store)
+    enqueue(store, "b")
+    (counted,) = claim(store)
+    items = [Settlement(counted, Ack()), Settlement(uncounted, Retry(delay=0, error="failed"))]
+    assert store.settle(Settle(items=items)) == [True, True]
+    assert run_singly(store) == [uncounted_id]
+    assert stored_partitions(store) == []
+
+
 def test_lent_task_is_cancelled_after_its_order_was_deleted(store):
     first_id = enqueue(store, "a")
     delete_order(store)
@@ -97,14 +110,18 @@ def test_lent_task_is_cancelled_after_its_order_was_deleted(store):
 
 
 @pytest.mark.parametrize("customer", ["a", None])
-def test_resuming_restarts_an_order_with_a_negative_count(store, customer):
+@pytest.mark.parametrize("change", ["resume", "cancel"])
+def test_change_restarts_an_order_with_a_negative_count(store, customer, change):
     enqueue(store, customer)
     deliveries = claim(store)
-    waiting_id = enqueue(store, customer)
+    waiting_ids = [enqueue(store, customer), enqueue(store, customer)]
     execute(store, "UPDATE taskmq_flows SET paused=1 WHERE code='!1'")
     acknowledge(store, deliveries)
     execute(store, "UPDATE taskmq_flows SET paused=0, n_run=-1, h1=NULL, h2=NULL, hseq=NULL WHERE code='!1'")
     assert not claim(store)
-    store.pause_partition("q", "!1", False)
-    assert run_singly(store) == [waiting_id]
+    if change == "resume":
+        store.pause_partition("q", "!1", False)
+    else:
+        store.cancel([waiting_ids.pop()])
+    assert list(work_off(store)) == waiting_ids
     assert stored_partitions(store) == []

@@ -97,7 +97,7 @@ def _set_tasks_aside(
     delayed_tasks: dict[int, list[TaskRow]] = {}
     for task in map(tasks_by_seq.__getitem__, seqs):
         until = set_aside.delay_end(delays, labels_by_id[task.handler_id], now)
-        if (order := queue_state.own_partition(task)).ordered:
+        if (order := queue_state.get_or_restore_partition(task)).ordered:
             queue_state.block(order, until, IDLE_BLOCK)
             queue_state.update_eligibility(order)
         else:

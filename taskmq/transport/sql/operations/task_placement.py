@@ -53,7 +53,7 @@ class TaskPlacement(LoadedQueue):
         partition.end_idle_block()
         return partition
 
-    def own_partition(self, task: TaskRow) -> PartitionRow:
+    def get_or_restore_partition(self, task: TaskRow) -> PartitionRow:
         """Return the partition for a task's loaded code, which is the order of a lent task.
 
         Versions up to 1.4 can leave a lent task out of its order's ``running_count``. The order's row is then deleted
