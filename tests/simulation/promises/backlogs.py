@@ -42,15 +42,13 @@ def a_queue_s_age_and_demand_are_those_of_its_tasks(history: History) -> Iterato
             maximum = len(queued) - len(in_orders) + len({task.partition for task in in_orders} - busy_orders)
             if (queue.startable or 0) > maximum:
                 yield f"at {item.time:.1f}, {maximum} tasks of {queue.name} could start at most, not {queue.startable}"
-            of_stopped_customers = [task for task in in_orders if (queue.name, task.customer) in stopped]
+            stopped_tasks = [task for task in in_orders if (queue.name, task.customer) in stopped]
             behind_running = [
                 task
                 for task in in_orders
                 if task.partition in busy_orders
                 and (queue.name, task.partition) not in stopped
-                and not any(
-                    other.partition == task.partition and other.seq <= task.seq for other in of_stopped_customers
-                )
+                and not any(other.partition == task.partition and other.seq <= task.seq for other in stopped_tasks)
                 and not task.parked
             ]
             # The age is that of the first task of each priority, and a delayed task can precede an older one.

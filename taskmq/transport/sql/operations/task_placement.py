@@ -54,10 +54,10 @@ class TaskPlacement(LoadedQueue):
         return partition
 
     def get_or_restore_partition(self, task: TaskRow) -> PartitionRow:
-        """Return the partition for a task's loaded code, which is the order of a lent task.
+        """Return a task's partition, or its order if the task is lent. The task's code must have been loaded.
 
-        Versions up to 1.4 can leave a lent task out of its order's ``running_count``. The order's row is then deleted
-        before its last task ends, and is restored here. Or the count falls below 0, and ``_lend_heads`` resets it.
+        Version 1.4 can *miscount* an order, by leaving a lent task out of its ``running_count``. If the order's row
+        has therefore been deleted too early, this method restores it. ``_lend_heads`` resets a negative count.
         """
         assert task.code is not None
         if task.code not in self.by_code:
