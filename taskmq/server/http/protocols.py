@@ -61,7 +61,7 @@ class HttpProtocol(HttpToolsProtocol):
         if self.scheme == "https" and self.transport.is_closing() and self._stall is None:
             self._stall = self.loop.call_later(TLS_SHUTDOWN_SECONDS, self.transport.abort)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Parse data. Reject a head that is too large, and start the timeout for an incomplete one."""
         if self._head >= 0:
             self._head += len(data)
