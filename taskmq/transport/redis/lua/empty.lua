@@ -29,7 +29,7 @@ for i = 1, #ids do
     zrem(ready_lists[i], member)
     zadd(done, id, until_us)
     count(queue, 'r' .. priority_in(member), -1)
-    count(queue, 'h' .. idle.digits(spec_in(member)), -1)
+    count(queue, 'h' .. to_text(spec_in(member)), -1)
     n = n + 1
   elseif load_task(id) then
     drop(queue, load_task(id), queue.plain)
