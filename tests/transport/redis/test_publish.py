@@ -9,10 +9,11 @@ from unittest import mock
 
 import pytest
 
+from taskmq._utils.durations import Moment
 from taskmq._utils.ids import new_id
 from taskmq.errors import IdempotencyConflict, QueueFull
-from taskmq.message import Message
-from taskmq.queue import QueueConfig
+from taskmq.message import Message, Origin
+from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.transport.base import Publish, Reserve
 from taskmq.transport.common.group_commit import GroupCall
 from taskmq.transport.redis import records
@@ -61,8 +62,15 @@ def test_rejected_publish_affects_only_its_caller(store: RedisTransport) -> None
 
 @pytest.mark.parametrize(
     "fields",
-    [{}, {"queue": "Länge", "version": "2", "tags": ("a", "ü")}, {"priority": 9, "max_attempts": 1, "retention": 5}],
-    ids=["bare", "texts", "numbers"],
+    [
+        {},
+        {"queue": "Länge", "version": "2", "tags": ("a", "ü")},
+        {"priority": 9, "max_attempts": 1, "retention": 5},
+        {"partition": Partition("Kündin", 2, 3, rate="5/s"), "priority": 3},
+        {"partition": Partition("!ö"), "customer": Partition("ü", 2), "limit": Limit("ä", 2), "tags": ("a",)},
+        {"limit": Limit("k", rate="5/s")},
+    ],
+    ids=["bare", "texts", "numbers", "partition", "customer", "limit"],
 )
 def test_a_packed_publish_is_what_the_driver_would_send(fields: dict[str, Any]) -> None:
     published = Message(**{"id": new_id(), "queue": "q", "handler": "h", "body": '{"args":["ä"]}'.encode(), **fields})
@@ -80,5 +88,13 @@ def test_a_publish_without_lua_reads_once(store: RedisTransport, count: int) -> 
     assert exchange.call_count == 2
 
 
-def test_only_fast_path_messages_are_prepacked() -> None:
-    assert records.pack_enqueue(message(key="k"), PUBLISH.function, "p:", 0) is None
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"key": "k"},
+        {"origin": Origin(0, 0, 0)},
+        *({name: Moment(0, relative=False)} for name in ("run_after", "expires", "deadline")),
+    ],
+)
+def test_only_fast_path_messages_are_prepacked(fields: dict[str, Any]) -> None:
+    assert records.pack_enqueue(message(limit=Limit("k", 1), **fields), PUBLISH.function, "p:", 0) is None
