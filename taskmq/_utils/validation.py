@@ -26,6 +26,8 @@ Key = str | int | UUID
 
 def as_text(value: Any) -> Any:
     """Return an integer or UUID as a string, and any other value unchanged."""
+    if type(value) is str:
+        return value
     if isinstance(value, int) and not isinstance(value, bool) and value.bit_length() <= 8 * MAX_KEY_BYTES:
         return int.__repr__(value)
     return str(value) if isinstance(value, UUID) else value
@@ -115,6 +117,8 @@ def check_text(subject: str, value: Any, max_bytes: int) -> str:
     """Return a string of 1 to ``max_bytes`` bytes without control characters, or raise InvalidArgument."""
     if not isinstance(value, str):
         raise InvalidArgument(f"{subject} {short(value)} is not a string")
+    if value.isascii() and value.isprintable() and 0 < len(value) <= max_bytes:
+        return value
     try:
         size = len(value.encode())
     except UnicodeEncodeError:
