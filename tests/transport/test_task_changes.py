@@ -161,6 +161,26 @@ def test_repeated_call_is_a_duplicate_after_its_task_was_started_early(app, has_
     assert job.using(delay="2h").enqueue(7).id != handle.id
 
 
+@pytest.mark.parametrize("options", [{}, {"ordered_by": "1001"}])
+def test_inherited_customer_counts_like_a_named_one_for_an_external_id(app, options):
+    with App("memory://", defaults="1.3") as shop:
+        shop._store = app.store
+        mail = shop.ref("mail", queue="mail", external_id="invoice-1001", delay="1h", **options)
+
+        @shop.task(name="bill", partition=lambda customer: customer)
+        def bill(customer: str) -> str:
+            return mail.enqueue(1001).id
+
+        named = mail.using(partition="cole").enqueue(1001)
+        with shop.worker(queues=["default"]):
+            acme, bolt, acme_again, cole = (bill.enqueue(name).result(30) for name in ("acme", "bolt", "acme", "cole"))
+        assert (acme_again, cole) == (acme, named.id)
+        assert len({acme, bolt, cole}) == 3
+        shop.handle(bolt).run_now()
+        assert mail.using(partition="bolt").enqueue(1001).id == bolt
+        assert not mail.using(partition="bolt", delay="1m").enqueue(1001).duplicate
+
+
 def test_call_is_compared_with_a_task_that_has_no_digest_of_its_options(app):
     """Versions up to 1.4 store such tasks."""
     job = app.ref("job", external_id="payout-7", delay="1h", partition="acme")

@@ -149,7 +149,7 @@ def _has_same_options(task: TaskInfo, message: Message, digest: str | None) -> b
     if task.handler != message.handler:
         return False
     if task._options_digest is not None and digest is not None:
-        return task._options_digest == digest
+        return _has_same_digest(task, message, digest)
     # Versions up to 1.4 store no digest, so the task's current fields must serve.
     if [task.key, task.partition, task.customer] != [message.key, *_partition_codes(message)]:
         return False
@@ -159,3 +159,14 @@ def _has_same_options(task: TaskInfo, message: Message, digest: str | None) -> b
     # A retry or a suspension replaces the task's due time with a later one.
     has_original_time = not task.replays and task.epoch == int(task.state in (TaskState.RUNNING, TaskState.SUCCEEDED))
     return due_at == task.available_at if has_original_time else due_at <= task.available_at
+
+
+def _has_same_digest(task: TaskInfo, message: Message, digest: str) -> bool:
+    """Compare the digests of two calls, and also their customers, because a digest omits an inherited customer."""
+    stored_codes, codes = [task.partition, task.customer], _partition_codes(message)
+    if task._options_digest == digest:
+        return all(None in pair or pair[0] == pair[1] for pair in zip(stored_codes, codes, strict=True))
+    # One call may have named the customer that the other has inherited.
+    is_ordered = message.partition is not None and message.partition.ordered
+    without_customer = replace(message, customer=None, partition=message.partition if is_ordered else None)
+    return stored_codes == codes and task._options_digest in (options_digest(message), options_digest(without_customer))
