@@ -62,3 +62,8 @@ def test_batch_above_the_limit_is_sent_in_parts_and_stays_atomic():
         handles = app.enqueue_many(messages)
         records = app.store.get([handle.id for handle in handles])
         assert [record.args[0] for record in sorted(records, key=lambda record: record.seq)] == list(range(90))
+
+
+def test_parts_of_a_batch_are_measured_in_bytes(app):
+    handles = app.enqueue_many(app.ref("job", partition="acme").message("漢" * 4000) for _ in range(40))
+    assert [task.args for task in app.store.get([handle.id for handle in handles])] == [["漢" * 4000]] * 40

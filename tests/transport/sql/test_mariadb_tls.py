@@ -1,4 +1,4 @@
-"""A CA in the URL of a MariaDB server means that the server is verified, whichever driver speaks to it."""
+"""A MariaDB URL has the same meaning for both drivers: its TLS options, its port and its timeouts."""
 
 from __future__ import annotations
 
@@ -6,17 +6,23 @@ import socket
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pymysql
 import pytest
 
-from taskmq.errors import ConfigError
+from taskmq import App
+from taskmq.django import database
+from taskmq.errors import ConfigError, TransportUnavailable
+from taskmq.transport.connections.passwords import DriverArguments
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.mysql.connection import connect
 from taskmq.transport.sql.mysql.settings import Settings
+from tests.support.cutting_relay import CuttingRelay
 from tests.support.mariadb_server import MariadbServer, mariadb_server
 from tests.support.mysqldb import need_mysqldb
 from tests.support.servers import openssl
+from tests.torture.proxy import Proxy
 
 KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
 
@@ -75,6 +81,62 @@ def test_tls_can_be_required_without_a_ca(server, scheme):
     url = f"{scheme}{server.replace('HOST', '127.0.0.1').partition('?')[0]}?ssl-mode=REQUIRED"
     with closing(open_store(url)) as store:
         assert store._engine.read(lambda queries: queries.query("SHOW SESSION STATUS LIKE 'Ssl_cipher'"))[0][1]
+
+
+def cipher_of(url):
+    with closing(open_store(url)) as store:
+        return store._engine.read(lambda queries: queries.query("SHOW SESSION STATUS LIKE 'Ssl_cipher'"))[0][1]
+
+
+def test_ca_is_checked_without_the_host_name(server, scheme):
+    with pytest.raises(ConfigError, match="no connection with TLS"):
+        open_store(f"{scheme}{server.replace('HOST', '127.0.0.1')}wrong.pem&ssl_verify_identity=off")
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_url_without_options_uses_its_port_and_tls_if_the_server_offers_it(server, scheme, host):
+    assert cipher_of(f"{scheme}{server.replace('HOST', host).partition('?')[0]}")
+
+
+def test_url_without_options_reaches_a_server_without_tls(scheme):
+    plain_server = mariadb_server()
+    with closing(Proxy(plain_server.socket)) as proxy:
+        assert not cipher_of(f"{scheme}://root@127.0.0.1:{proxy.port}/{plain_server.place('without tls')}")
+
+
+def test_url_from_djangos_settings_keeps_the_socket_and_the_tls_mode_of_the_library(server, monkeypatch):
+    need_mysqldb()
+    parts = urlsplit(f"mysql{server}")
+    login = {"user": "secure", "database": parts.path[1:], "port": parts.port}
+    monkeypatch.setattr(database, "_current_login", lambda *_: DriverArguments(password="right"))
+    assert not cipher_of(database._mysql("tls", login | {"host": "127.0.0.1"}))
+    plain_server = mariadb_server()
+    url = database._mysql("tls", login | {"host": "localhost", "database": plain_server.place("without tls")})
+    assert Settings(url).parameters["host"] == "localhost"
+
+
+def test_enqueue_is_stored_once_if_its_tls_connection_ends_before_any_response(server, scheme):
+    """The cuts hit each response up to that of COMMIT, and then the handshake of the new connection."""
+    parts, cuts = urlsplit(f"mysql{server}"), []
+    with closing(CuttingRelay(parts.port, lambda _: bool(cuts) and cuts.pop(0))) as relay:
+        url = f"{scheme}://secure:right@127.0.0.1:{relay.port}{parts.path}?ssl_mode=required"
+        with App(url, namespace=scheme[-7:]) as app:
+            charge = app.ref("charge", partition="acme", ordered_by="account-7")
+            charge.enqueue(-1)
+            for number in range(5):
+                cuts[:] = [*[False] * number, True, *[False] * (number + 1), True]
+                charge.enqueue(number)
+            cuts.clear()
+            assert sorted(task.args[0] for task in app.tasks()) == list(range(-1, 5))
+            assert relay.cut_count >= 4
+
+
+def test_long_statement_gets_more_time_than_the_read_timeout(server, scheme):
+    url = f"{scheme}{server.replace('HOST', '127.0.0.1').partition('?')[0]}?read_timeout=1"
+    with closing(open_store(url)) as store:
+        assert store._engine.write(lambda session: session.query("SELECT SLEEP(1.5)"), long=True) == [(0,)]
+        with pytest.raises(TransportUnavailable, match="connection to the server was lost"):
+            store._engine.read(lambda queries: queries.query("SELECT SLEEP(5)"))
 
 
 def test_server_without_tls_is_rejected_if_tls_is_required(scheme):

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import io
 import math
+import re
 import socket
 import sys
 from collections.abc import Mapping, Sequence
 from functools import cache
 from importlib import import_module
+from pathlib import Path
 from ssl import SSLSocket
-from tempfile import NamedTemporaryFile
 from time import monotonic
 from typing import Any, Protocol
 
@@ -82,6 +83,8 @@ class MysqlConnection(Protocol):
 
 
 NO_TLS, NO_TLS_TEXT = 2026, "TLS is required, but the server does not support it"
+_NO_RESPONSE = 2013
+_OPTION_FILE = str(Path(__file__).with_name("mysqlclient.cnf"))
 _PART_BYTES = 64 * 1024
 _SEND_OPTIONS = {"TCP_NOTSENT_LOWAT": 2 * _PART_BYTES}
 """Keeps the read timeout from starting while megabytes of the request still wait in the kernel's buffer."""
@@ -102,7 +105,10 @@ class Driver(Protocol):
         """Open an autocommit connection with multi-statement support. ``read_timeout`` is in seconds."""
 
     def allow(self, connection: Any, read_timeout: float) -> None:
-        """Change the read timeout, if the driver allows it."""
+        """Change the read timeout."""
+
+    def needs_single_statements(self, connection: Any) -> bool:
+        """Return whether the current read timeout would cover only the first statement of a packet."""
 
     def watch(self, connection: Any, detector: FailoverDetector) -> None:
         """Consult ``detector`` while a response is overdue, if the driver allows it."""
@@ -251,6 +257,10 @@ class PyMysql:
             reader.limit, read_timeout = read_timeout, min(read_timeout, PROBE_INTERVAL)
         connection._read_timeout = read_timeout
 
+    def needs_single_statements(self, connection: Any) -> bool:
+        """Return False, because the timeout applies to each read."""
+        return False
+
     def watch(self, connection: Any, detector: FailoverDetector) -> None:
         """Install the probing reader, for TCP only. A Unix socket is closed when its server exits."""
         if not connection.unix_socket:
@@ -297,28 +307,40 @@ class MysqlClient:
                     return query % {name: literal(value).decode(encoding) for name, value in args.items()}
                 return query % tuple(literal(value).decode(encoding) for value in args or ())
 
+        class TimedConnection(Connection):  # type: ignore[misc]
+            """A connection whose first result can have a longer timeout than the one that the library has fixed."""
+
+            fixed_timeout = math.inf
+            longer_timeout: float | None = None
+
+            def query(self, query: bytes | bytearray) -> None:
+                if self.longer_timeout is None:
+                    super().query(query)
+                    return
+                self.send_query(bytes(query))
+                if not system.poller(self.fileno()).poll(self.longer_timeout * 1000):
+                    self.close()
+                    raise MySQLdb.OperationalError(_NO_RESPONSE, "the server has not responded in time")
+                self.read_query_result()
+
         self.error: type[Exception] = MySQLdb.Error
         self.connection: type[Any] = Connection
+        self._connection: type[Any] = TimedConnection
         self._cursor = PlainCursor
         self._flag = CLIENT.MULTI_STATEMENTS | CLIENT.MULTI_RESULTS
         self._modern = MySQLdb.version_info[0] >= 2
         """Whether the driver supports ``ssl_mode``. Older versions need an option file."""
-        self._options: Any = None
+        self._library_version = tuple(map(int, re.findall(r"\d+", MySQLdb.get_client_info())[:2]))
+        """MariaDB's client library has the versions 3.x, and MySQL's has those of its server."""
 
     def connect(self, parameters: Mapping[str, Any], tls: Tls, read_timeout: float | None) -> MysqlConnection:
-        arguments = {name: value for name, value in parameters.items() if value is not None}
-        ssl = {name: path for name, path in (("ca", tls.ca), ("cert", tls.cert), ("key", tls.key)) if path is not None}
-        if ssl:
-            arguments["ssl"] = ssl
-        if tls.ca is not None:
-            arguments |= self._verification_arguments(tls.identity)
-        elif tls.required:
-            arguments |= {"ssl_mode": "REQUIRED"} if self._modern else {"ssl": ssl or {"cipher": "DEFAULT"}}
+        arguments = {name: value for name, value in parameters.items() if value is not None} | self._tls_arguments(tls)
+        if tls.ca is not None and tls.identity and not self._modern:
+            arguments |= {"read_default_file": _OPTION_FILE, "read_default_group": "verify"}
         if read_timeout is not None:
             arguments |= dict.fromkeys(("read_timeout", "write_timeout"), math.ceil(read_timeout))
-        created: MysqlConnection = self.connection(
-            **arguments, charset="utf8mb4", autocommit=True, client_flag=self._flag
-        )
+        created = self._connection(**arguments, charset="utf8mb4", autocommit=True, client_flag=self._flag)
+        created.fixed_timeout = arguments.get("read_timeout", math.inf)
         if tls.required:  # MariaDB's client library continues without TLS if the server has none
             with self.cursor(created) as cursor:
                 cursor.execute("SHOW SESSION STATUS LIKE 'Ssl_cipher'")
@@ -326,26 +348,33 @@ class MysqlClient:
             if not is_encrypted:
                 created.close()
                 raise self.error(NO_TLS, NO_TLS_TEXT)
-        return created
+        return created  # type: ignore[no-any-return]
 
-    def _verification_arguments(self, identity: bool) -> dict[str, Any]:
-        """Return the arguments that make the driver verify the certificate, which a CA alone does not."""
-        if self._modern:
-            return {"ssl_mode": "VERIFY_IDENTITY" if identity else "VERIFY_CA"}
-        if not identity:
-            return {}
-        if self._options is None:
-            self._options = NamedTemporaryFile("w", prefix="taskmq-", suffix=".cnf")  # noqa: SIM115  # kept open
-            self._options.write("[taskmq]\nssl-verify-server-cert=1\n")
-            self._options.flush()
-        return {"read_default_file": self._options.name, "read_default_group": "taskmq"}
+    def _tls_arguments(self, tls: Tls) -> dict[str, Any]:
+        """Return the arguments that give the URL's TLS options the meaning that they have in PyMySQL."""
+        ssl = {name: path for name, path in (("ca", tls.ca), ("cert", tls.cert), ("key", tls.key)) if path is not None}
+        # MariaDB's library uses TLS only if it has a TLS setting. MySQL's prefers TLS by itself.
+        if not ssl and ((tls.required and not self._modern) or (tls.preferred and self._library_version < (5,))):
+            ssl = {"cipher": "DEFAULT"}
+        arguments: dict[str, Any] = {"ssl": ssl} if ssl else {}
+        if not (tls.required and self._modern):
+            return arguments
+        # With VERIFY_CA, MariaDB's library checks the host too. Before 3.4, it checks a given CA in every mode.
+        if tls.ca is None or (not tls.identity and self._library_version < (3, 4)):
+            return arguments | {"ssl_mode": "REQUIRED"}
+        return arguments | {"ssl_mode": "VERIFY_IDENTITY" if tls.identity else "VERIFY_CA"}
 
     def cursor(self, connection: Any) -> MysqlCursor:
         created: MysqlCursor = connection.cursor(self._cursor)
         return created
 
     def allow(self, connection: Any, read_timeout: float) -> None:
-        """Do nothing, because the timeout is fixed when the connection is opened."""
+        """Lengthen the timeout of a packet's first result. The library's own timeout cannot be changed."""
+        connection.longer_timeout = read_timeout if read_timeout > connection.fixed_timeout else None
+
+    def needs_single_statements(self, connection: Any) -> bool:
+        """Return whether the timeout is longer than the library's, which applies to all later results."""
+        return connection.longer_timeout is not None
 
     def watch(self, connection: Any, detector: FailoverDetector) -> None:
         """Do nothing, because the driver waits inside its C library."""

@@ -5,6 +5,7 @@ The numbers are the error codes of the servers and, from 2000 to 2999, of the cl
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
@@ -14,6 +15,7 @@ from taskmq.transport.connections.reconnect import (
     MissingPrivilege,
     RecoverableConfigError,
     ServerUnreachable,
+    too_many_connections,
 )
 from taskmq.transport.sql.networked.user_connection import repeated_message
 
@@ -21,10 +23,17 @@ CONFLICTS = frozenset({1213, 1205, 1020})
 """Deadlock, lock timeout and changed record. The transaction is rolled back and can be retried."""
 _OF_CONNECTIONS = ("OperationalError", "InterfaceError")
 """DB-API class names, because each driver defines its own classes."""
-_CONNECTION_LOST = frozenset({0, 1053, 1079, 1152, 1158, 1159, 1160, 1161, 1317, 1927, 2006, 2013, 2014, 2055, 4031})
-"""The server shut down or ended the session, or the network failed. 0 is a driver error without a number."""
+_TLS_FAILED = 2026
+_CONNECTION_LOST = frozenset(
+    {0, 1053, 1079, 1152, 1158, 1159, 1160, 1161, 1317, 1927, 2006, 2013, 2014, _TLS_FAILED, 2055, 4031}
+)
+"""The server shut down or ended the session, or the network or TLS failed. 0 is an error without a number."""
 _UNREACHABLE = frozenset({2002, 2003, 2005, 1040, 1203})
 """The socket or host cannot be reached, or there are too many connections."""
+_CONNECTION_LIMITS = ("too many connections", "max_user_connections")
+"""Errors 1040, 1203 and 1226. A client library that expects TLS reports them under its own number."""
+_HANDSHAKE_INTERRUPTED = re.compile(r"(?i)\beof\b|reset by peer|broken pipe|timed out|temporarily unavailable|success")
+"""The causes of a failed TLS handshake that say nothing about the certificate."""
 LOCKED = frozenset({1205, 3572})
 """The errors of MariaDB and of MySQL for a locked row that a statement with NOWAIT has met."""
 READ_ONLY = frozenset({1290, 1792, 1836})
@@ -128,11 +137,14 @@ def connection_error(error: Exception, server_name: str) -> TaskMQError:
         return RecoverableConfigError(f"{server_name}: {detail}; grant the user its rights on the database")
     if code == 1049:  # no such database
         return RecoverableConfigError(f"{server_name}: {detail}; create it: CREATE DATABASE, then taskmq migrate up")
-    if code == 2026 or "CERTIFICATE_VERIFY_FAILED" in detail:
+    if any(text in detail.lower() for text in _CONNECTION_LIMITS):
+        return too_many_connections(server_name, detail)
+    if (code == _TLS_FAILED and not _HANDSHAKE_INTERRUPTED.search(detail)) or "CERTIFICATE_VERIFY_FAILED" in detail:
         return RecoverableConfigError(
             f"{server_name}: no connection with TLS: {detail}; "
             "ssl_ca=FILE names the CA of the server's certificate, and "
-            "ssl_verify_identity=off accepts a certificate for another host"
+            "ssl_verify_identity=off accepts a certificate for another host, "
+            "except in mysqlclient with MariaDB's client library 3.4 or newer"
         )
     return ServerUnreachable(f"{server_name}: no connection: {detail}")
 

@@ -11,7 +11,7 @@ from taskmq.errors import ConfigError
 from taskmq.transport.connections.passwords import PASSWORD_OPTIONS, password_source
 from taskmq.transport.connections.server_probe import MYSQL, ServerProbe
 from taskmq.transport.sql.mysql import tls
-from taskmq.transport.sql.mysql.drivers import driver_of
+from taskmq.transport.sql.mysql.drivers import MysqlClient, driver_of
 from taskmq.transport.sql.networked.timeouts import CONNECT_TIMEOUT, OPTIONS, READ_TIMEOUT
 
 POOL, POOL_TIMEOUT = 4, 30.0
@@ -39,7 +39,7 @@ class Settings:
         self.driver = driver_of(parts.scheme)
         query = parse_qsl(parts.query, keep_blank_values=True)
         options = dict(tls.translate_option(name, value) for name, value in query if name not in _IGNORED)
-        unknown = sorted(options.keys() - set(_OPTION_NAMES))
+        unknown = sorted(options.keys() - {*_OPTION_NAMES, tls.LIBRARY_DEFAULTS})
         if unknown:
             raise ConfigError(f"{redacted_url!r}: unknown option {unknown[0]!r}; known: {', '.join(_OPTION_NAMES)}")
         check_files(repr(redacted_url), options, tls.FILES)
@@ -60,6 +60,7 @@ class Settings:
         if not 1 <= self.pool <= 1000 or not 0 < self.pool_timeout < 1e6 or not 0 < self.read_timeout < 1e6 or wait < 1:
             raise ConfigError(f"{redacted_url!r}: {OPTIONS}")
         self.tls = tls.parse_tls(repr(redacted_url), options)
+        uses_library_defaults = options.pop(tls.LIBRARY_DEFAULTS, None) is not None
         self.parameters: dict[str, Any] = {
             "host": parts.hostname or "localhost",
             "port": port or 3306,
@@ -69,7 +70,10 @@ class Settings:
             "connect_timeout": wait,
             **{name: value for name, value in options.items() if name not in (*PASSWORD_OPTIONS, *tls.OPTIONS)},
         }
-        location = options.get("unix_socket") or f"{self.parameters['host']}:{self.parameters['port']}"
+        is_local = self.parameters["host"] == "localhost" and "unix_socket" not in options
+        if is_local and port not in (None, 3306) and isinstance(self.driver, MysqlClient) and not uses_library_defaults:
+            self.parameters["host"] = "LOCALHOST"  # for "localhost", the library would use its default socket
+        location = options.get("unix_socket") or f"{parts.hostname or 'localhost'}:{self.parameters['port']}"
         self.server_name = f"database {self.database} on {location}"
         address = (self.parameters["host"], self.parameters["port"])
         self.probe = ServerProbe(self.server_name, MYSQL, [] if "unix_socket" in options else [address])

@@ -10,6 +10,8 @@ from taskmq.errors import ConfigError
 
 FILES = ("ssl_ca", "ssl_cert", "ssl_key")
 OPTIONS = (*FILES, "ssl_mode", "ssl_verify_cert", "ssl_verify_identity")
+LIBRARY_DEFAULTS = "library_defaults"
+"""A private option: mysqlclient chooses the socket and TLS by its own rules, as it does for Django's connections."""
 
 _MODES = ("disabled", "preferred", "required", "verify_ca", "verify_identity")
 """MySQL's modes, from the least to the most strict."""
@@ -21,7 +23,8 @@ _SWITCHES = dict.fromkeys(("on", "true", "1"), True) | dict.fromkeys(("off", "fa
 class Tls(NamedTuple):
     """TLS settings. If ``ca`` is given, the server's certificate must be signed by it.
 
-    With ``identity``, the certificate must also match the host name. ``required`` forbids a connection without TLS.
+    With ``identity``, the certificate must also match the host name. ``required`` forbids a connection without TLS,
+    and ``preferred`` uses TLS if the server offers it.
     """
 
     ca: str | None
@@ -29,6 +32,7 @@ class Tls(NamedTuple):
     key: str | None
     identity: bool
     required: bool = False
+    preferred: bool = False
 
 
 def translate_option(name: str, value: str) -> tuple[str, str]:
@@ -61,7 +65,9 @@ def parse_tls(redacted_url: str, options: Mapping[str, str]) -> Tls:
     if checks_name is None:
         checks_name = mode not in ("required", "verify_ca")
     identity = (checks_name or mode == "verify_identity") and "unix_socket" not in options
-    return Tls(ca, options.get("ssl_cert"), options.get("ssl_key"), identity, mode == "required" or ca is not None)
+    is_required = mode == "required" or ca is not None
+    is_preferred = mode == "preferred" and not {"unix_socket", LIBRARY_DEFAULTS} & options.keys()
+    return Tls(ca, options.get("ssl_cert"), options.get("ssl_key"), identity, is_required, is_preferred)
 
 
 def _switch(redacted_url: str, options: Mapping[str, str], name: str) -> bool | None:
