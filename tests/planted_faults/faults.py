@@ -50,6 +50,19 @@ FAULTS = {
         "if False and _has_undecided_step(",
         seeds("a_failure_in_a_fan_out_holds_its_order", "calm"),
     ),
+    # ── shortages ──
+    "shortage: a refused connection is not replaced by one of the process": PlantedFault(
+        "transport/connections/shortage.py",
+        "if not self._has_connected:",
+        "if True:",
+        tests("torture/test_torture.py", "postgresql-few-connections"),
+    ),
+    "shortage: a full Redis rejects the steps and children of running tasks": PlantedFault(
+        "transport/common/accepted_work.py",
+        "is_accepted_work.set(True)",
+        "is_accepted_work.set(False)",
+        tests("torture/test_torture.py", "redis-full-memory"),
+    ),
     # ── the worker ──
     "worker: a last attempt starts without its mark": PlantedFault(
         "worker/core/jobs.py",

@@ -6,6 +6,7 @@ import os
 import signal
 import time
 from pathlib import Path
+from typing import Any
 
 from taskmq import App, QueueConfig, current
 
@@ -39,6 +40,19 @@ def convert(label: str, seconds: float) -> None:
 @app.task(name="repeat")
 def repeat(text: str, count: int) -> str:
     return text * count
+
+
+@app.task(name="publish", queue="pages")
+def publish(label: str) -> None:
+    record("published", label)
+
+
+@app.task(name="ingest")
+def ingest(number: int) -> Any:
+    """Wait for a child, and then return a step."""
+    task = current()
+    task.result(task.spawn("child", publish.message(f"child-{number}")))
+    return publish.step(f"step-{number}")
 
 
 @app.batch(name="repeat_all", size=100, wait=1)

@@ -11,11 +11,15 @@ import sqlite3
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
-from taskmq import App, TaskState
+from taskmq import App, Handle, StoreFull, TaskState
+from taskmq.transport.base import Maintain
 from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from tests.support.guarded import GuardedProcess
@@ -203,10 +207,63 @@ def missing_code(deployment: Deployment) -> Verdict:
     return verdict
 
 
+def _have_finished(handles: Sequence[Handle[Any]]) -> bool:
+    time.sleep(STATE_POLL_INTERVAL)
+    return all(handle.state().terminal for handle in handles)
+
+
+def few_connections(deployment: Deployment) -> Verdict:
+    """Let the server allow a worker one connection, from its start and again after it has lost that connection."""
+    app, place, verdict = deployment.app, deployment.place, Verdict()
+    assert place.limit_connections is not None
+    hold = app.ref("hold", partition="acme")
+    handles = [hold.using(ordered_by=order).enqueue(f"{order}{number}") for order in "ab" for number in range(2)]
+    with place.limit_connections() as (limited_url, cut_connections):
+        deployment.start_worker("--concurrency", "4", TASKMQ_URL=limited_url)
+        wait_for(lambda: len(deployment.events("start")) >= 2, "the tasks never started", RECOVERY_TIMEOUT)
+        for _ in range(2):
+            end = time.monotonic() + 1.3 * deployment.lease
+            while time.monotonic() < end:
+                app.store.maintain(Maintain())  # takes expired leases, as any other worker would
+                time.sleep(STATE_POLL_INTERVAL)
+            cut_connections()
+        (deployment.folder / "release").touch()
+        if not _happens(partial(_have_finished, handles)):
+            verdict.lost.append("the worker with one connection does not finish its tasks")
+    labels = [label for label, _ in deployment.events("start")]
+    verdict.repeated += [f"the task {label} has started again" for label, count in Counter(labels).items() if count > 1]
+    if sorted(labels, key=lambda label: label[0]) != sorted(labels):
+        verdict.disordered.append(f"the tasks started as {labels}")
+    return verdict
+
+
+def full_memory(deployment: Deployment) -> Verdict:
+    """Fill Redis with tasks that have a child and a step. Producers must be rejected, and the backlog must drain."""
+    app, place, verdict = deployment.app, deployment.place, Verdict()
+    assert place.fill_memory is not None
+    ingest, count = app.ref("ingest", partition="acme"), 20
+    handles = app.enqueue_many(ingest.using(ordered_by=str(number % 4)).message(number) for number in range(count))
+    place.fill_memory()
+    for enqueue in (partial(ingest.enqueue, -1), partial(app.start, ingest.step(-1))):
+        with suppress(StoreFull):
+            enqueue()
+            raise DidNotHappen("the full server has accepted new work")
+    deployment.start_worker("--concurrency", "4")
+    _happens(partial(_have_finished, handles))
+    run_counts = Counter(label for (label,) in deployment.events("published"))
+    labels = [f"{kind}-{number}" for number in range(count) for kind in ("child", "step")]
+    verdict.lost += [f"{label} has not run" for label in labels if not run_counts[label]]
+    verdict.lost += [f"{handle.id} is {handle.state()}" for handle in handles if handle.state() != TaskState.SUCCEEDED]
+    verdict.repeated += [f"{label} has run {runs} times" for label, runs in run_counts.items() if runs > 1]
+    return verdict
+
+
 INCIDENTS: dict[str, Callable[[Deployment], Verdict]] = {
     "data-loss": data_loss,
     "long-outage": long_outage,
     "crashing-task": crashing_task,
     "rejected-outcome": rejected_outcome,
     "missing-code": missing_code,
+    "few-connections": few_connections,
+    "full-memory": full_memory,
 }

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -28,7 +28,7 @@ from tests.support.rabbitmq_server import Alarm, RabbitServer
 from tests.support.redis_cluster import Node, RedisCluster
 from tests.support.servers import RedisServer, free_port
 from tests.support.sql_servers import PostgresServer, postgres_server
-from tests.torture import followers
+from tests.torture import followers, shortages
 from tests.torture.proxy import Proxy
 
 LEASE = 5.0
@@ -67,6 +67,7 @@ class Place:
     ``restart``  kills the server and starts it again   ``proxies``  the proxies in front of it
     ``promote``  lets another server take over          ``stall``    stops the server (True), or resumes it
     ``alarm``    raises (True) or clears a resource alarm
+    ``limit_connections``, ``fill_memory``  cause a shortage (shortages.py)
     ``worker``   the module that runs its tasks    ``version``  of the handlers that it names
     ``credentials``  the file with a server's token     ``nodes``    the nodes of a RabbitMQ cluster
     """
@@ -76,6 +77,8 @@ class Place:
     promote: Callable[[], None] | None = None
     stall: Callable[[bool], None] | None = None
     alarm: Callable[[Alarm, bool], None] | None = None
+    limit_connections: Callable[[], AbstractContextManager[shortages.Limited]] | None = None
+    fill_memory: Callable[[], None] | None = None
     worker: str = "worker"
     version: str = ""
     credentials: str | None = None
@@ -102,6 +105,7 @@ def postgresql(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
         server = PostgresServer() if "failover" in faults else postgres_server()
         schema = server.place(str(folder))
         place = Place(server.url(schema), Restart(partial(server.halt, crash=True), server.start))
+        place.limit_connections = partial(shortages.one_postgresql_connection, server, schema)
         if _behind_proxy(faults):
             proxy = stack.enter_context(closing(Proxy(f"{server.folder}/.s.PGSQL.5432")))
             search = f"options=-csearch_path%3D{schema}"
@@ -135,6 +139,7 @@ def mariadb(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
             server = mariadb_server()
         database = server.place(str(folder))
         place = Place(server.url(database), Restart(partial(server.halt, crash=True), server.start))
+        place.limit_connections = partial(shortages.one_mariadb_connection, server, database)
         if _behind_proxy(faults):
             proxy = stack.enter_context(closing(Proxy(server.socket)))
             place.lead_through(proxy, f"mariadb://root@127.0.0.1:{proxy.port}/{database}")
@@ -152,6 +157,8 @@ def redis(folder: Path, faults: Sequence[str], **options: str) -> Iterator[Place
         server = RedisServer(*KEEPING, "--port", str(port))
         stack.callback(server.stop)
         place = Place(server.url(**options), Restart(server.kill, server.start))
+        place.limit_connections = partial(shortages.one_redis_connection, server.socket, place.url)
+        place.fill_memory = partial(shortages.fill_memory, [port])
         if _behind_proxy(faults):
             proxy = stack.enter_context(closing(Proxy(server.socket)))
             query = "".join(f"&{name}={value}" for name, value in options.items())
@@ -170,6 +177,7 @@ def redis_cluster(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
         stack.callback(cluster.stop)
         victim = cluster.node_of(key_slot(b"orders"))
         place = Place(cluster.url(min_replicas=replicas), Restart(victim.kill, victim.start))
+        place.fill_memory = partial(shortages.fill_memory, [node.port for node in cluster.nodes])
         if _behind_proxy(faults) and not replicas:
             place.proxies = [stack.enter_context(closing(_announced(node))) for node in cluster.nodes]
             hosts = ",".join(f"127.0.0.1:{proxy.port}" for proxy in place.proxies)
@@ -304,6 +312,8 @@ ONLY = {
     "long-outage": (*_DIRECT_STORES, "server"),
     "crashing-task": (*_DIRECT_STORES, "server", "rabbitmq"),
     "rejected-outcome": ("postgresql", "mariadb", "redis"),
+    "few-connections": ("postgresql", "mariadb", "redis"),
+    "full-memory": ("redis", "redis-cluster"),
     "missing-code": (*_DIRECT_STORES, "server", "rabbitmq"),
 }
 """Faults that some stores alone are made to suffer."""

@@ -30,6 +30,7 @@ from dataclasses import replace
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
 from taskmq.transport.base import Wait
 from taskmq.transport.redis.client.runner import Runner
+from taskmq.transport.redis.full_memory import write_even_if_full
 from taskmq.transport.redis.keys import WAKE
 
 POLL_INTERVAL = 1.0
@@ -104,7 +105,7 @@ class Wakeup:
         if key == self._private_list or self._private_list in token:
             return
         if self._store_wait(replace(params, queues=[key.removeprefix(self._start).decode()], without=(), timeout=0)):
-            self._runner.command("RPUSH", key, token + self._private_list)
+            write_even_if_full(self._runner, [("RPUSH", key, token + self._private_list)])
 
     def wake(self) -> None:
         """Make every blocked wait return."""
@@ -115,8 +116,9 @@ class Wakeup:
             waiting = self._waiting
         if waiting:
             try:
-                self._runner.commands(
-                    [("RPUSH", self._private_list, *["1"] * waiting), ("PEXPIRE", self._private_list, 2000)]
+                write_even_if_full(
+                    self._runner,
+                    [("RPUSH", self._private_list, *["1"] * waiting), ("PEXPIRE", self._private_list, 2000)],
                 )
             except (OutcomeUnknown, TransportUnavailable):
                 pass  # the waiting connections are lost too, which ends their waits

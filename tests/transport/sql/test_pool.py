@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import threading
+import time
 from typing import Any
 
 import pytest
 
 from taskmq.errors import TransportUnavailable
+from taskmq.transport.connections.reconnect import ServerUnreachable, too_many_connections
 from taskmq.transport.sql.networked.pool import Pool
 
 
@@ -87,3 +89,59 @@ def test_spare_connections_are_closed(monkeypatch):
     with shared.connection():
         pass
     assert len(shared._idle) == 1
+
+
+def limited_pool(limit):
+    """Return a pool whose server allows ``limit`` connections, and the list of its attempts to connect."""
+    attempts = []
+
+    def connect():
+        attempts.append(time.monotonic())
+        if len(attempts) > limit:
+            raise too_many_connections("the database", "too many clients")
+        return Connection()
+
+    return Pool(connect, lambda _: True, lambda *_: True, 4, 30.0), attempts
+
+
+@pytest.mark.simulated
+def test_renewals_get_the_only_connection_although_another_thread_keeps_asking_for_it():
+    shared, attempts = limited_pool(1)
+    renewers, end = shared.separate(1), time.monotonic() + 5
+
+    def claim():
+        while time.monotonic() < end:
+            with shared.connection():
+                time.sleep(0.1)
+
+    thread = threading.Thread(target=claim)
+    thread.start()
+    for _ in range(10):
+        time.sleep(0.25)
+        began = time.monotonic()
+        with renewers.connection():
+            assert time.monotonic() - began <= 0.11
+    thread.join()
+    assert len(attempts) <= 6
+
+
+@pytest.mark.simulated
+def test_wait_for_a_connection_in_a_shortage_ends_with_an_error_that_names_it():
+    shared, _ = limited_pool(1)
+    with shared.connection(), pytest.raises(TransportUnavailable, match="no free connection"), shared.connection():
+        pass
+
+
+@pytest.mark.simulated
+def test_outage_is_reported_without_a_wait_for_other_connections():
+    errors = [ServerUnreachable("no connection"), None]
+
+    def connect():
+        if error := errors.pop():
+            raise error
+        return Connection()
+
+    shared, began = Pool(connect, bool, lambda *_: True, 4, 30.0), time.monotonic()
+    with shared.connection(), pytest.raises(ServerUnreachable, match="no connection"), shared.separate(1).connection():
+        pass
+    assert time.monotonic() - began < 0.01

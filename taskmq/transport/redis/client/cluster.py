@@ -508,6 +508,8 @@ def _slot_of_command(command: Command) -> int | None:
         return None
     if name == "BLPOP":
         keys = command[1:-1]  # the last argument is the timeout
+    elif name == "EVAL":
+        keys = command[3:4]
     elif name in _MULTI_KEY_COMMANDS:
         keys = command[1:]
     else:

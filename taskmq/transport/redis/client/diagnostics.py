@@ -11,6 +11,7 @@ from taskmq.transport.redis.client.connection import Server, drops_tasks
 from taskmq.transport.redis.client.sentinels import Sentinels
 
 NEARLY_FULL = 0.9
+_FREE_MEMORY = "raise maxmemory, or let workers catch up; finished tasks free their memory after their retention"
 MAX_CLOCK_SKEW = 1.0
 """Maximum clock skew between a cluster's nodes, in seconds."""
 
@@ -46,7 +47,7 @@ def checkup(server: Server) -> Iterator[Finding]:
             check="memory",
             level="warning",
             text=f"the server uses {used / maximum:.0%} of its memory (maxmemory); when full, it rejects new tasks",
-            fix="raise maxmemory, or let workers catch up",
+            fix=_FREE_MEMORY if server.settings.lua else "raise maxmemory; with lua=off, workers stop too",
         )
     if info.get("role") == "slave":
         yield Finding(

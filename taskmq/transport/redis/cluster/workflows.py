@@ -27,6 +27,7 @@ from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, 
 from taskmq.transport.redis.client.cluster import Bundle, slot_of
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import script
+from taskmq.transport.redis.full_memory import write_even_if_full
 from taskmq.transport.redis.keys import WORKFLOWS, workflow_key_group
 from taskmq.transport.redis.transport import RedisTransport
 
@@ -153,7 +154,9 @@ class ClusterWorkflows(RedisTransport):
                 workflow = kind[1:] or workflow_of(task_id)
                 number = 0 if kind[1:] else number_of(task_id)
                 if number == 0 and not kind[1:]:  # a root has finished, but some steps may not have
-                    self._runner.command("ZADD", self._keys_in(WORKFLOWS).looks, "XX", self.now(), workflow)
+                    write_even_if_full(
+                        self._runner, [("ZADD", self._keys_in(WORKFLOWS).looks, "XX", self.now(), workflow)]
+                    )
                     continue
                 order = (int(life), "" if kind == "r" else kind)  # a replay precedes the step's next outcome
                 events.setdefault(workflow, []).append((*order, f"{number}:{life}:{kind[0]}"))

@@ -21,6 +21,7 @@ from copy import copy
 from typing import Any, Generic, Protocol, TypeVar
 
 from taskmq.errors import TransportUnavailable
+from taskmq.transport.connections.shortage import Shortage
 
 
 class Closable(Protocol):
@@ -75,6 +76,9 @@ class Pool(Generic[C]):
         self._size = size
         self._timeout = timeout
         self._idle: _Idle[C] = _Idle()
+        self._all_idle = [self._idle]
+        """The idle connections of this pool and of those that ``separate`` has made."""
+        self.shortage: Shortage[C] = Shortage()
         self._parent: Pool[C] | None = None
         self._closed = False
         self._reset_state()
@@ -89,7 +93,7 @@ class Pool(Generic[C]):
         """Lend a connection to one caller. Raise TransportUnavailable if none becomes free in time."""
         self._take_turns()
         try:
-            connection = self._take_idle() or self._connect()
+            connection = self._take_idle() or self.shortage.connect_or_wait(self._connect, self._take_any_idle)
             idle = self._idle
             cleared = idle.cleared
             idle.in_use.add(id(connection))
@@ -120,6 +124,8 @@ class Pool(Generic[C]):
         """Add a connection to the idle ones, and close those that have not been needed lately."""
         idle, now = self._idle, time.monotonic()
         idle.append((connection, now))
+        if self.shortage.waiters:
+            self.shortage.hand_over(self._take_any_idle)
         if idle.awaited:
             idle.awaited = False
             idle.returned.set()
@@ -145,7 +151,7 @@ class Pool(Generic[C]):
 
     def _take_idle(self) -> C | None:
         """Return the most recently used idle connection. If that one is dead, discard the older ones too."""
-        if not self._idle and self._idle.in_use:
+        if not self._idle and self._idle.in_use and not self.shortage.waiters:
             self._wait_briefly()
         try:
             connection, since = self._idle.pop()
@@ -156,6 +162,13 @@ class Pool(Generic[C]):
         with suppress(Exception):
             connection.close()
         self.clear()
+        return None
+
+    def _take_any_idle(self) -> C | None:
+        """Return an idle connection of any related pool, because the server refuses a new one."""
+        for idle in self._all_idle:
+            with suppress(IndexError):
+                return idle.pop()[0]
         return None
 
     def _take_turn(self) -> None:
@@ -187,6 +200,14 @@ class Pool(Generic[C]):
     def share(self) -> Pool[C]:
         """Return a pool that shares the idle connections but has its own limit of ``size`` callers."""
         other = copy(self)
+        other._reset_state()
+        return other
+
+    def separate(self, size: int) -> Pool[C]:
+        """Return a pool with its own connections. The two pools use each other's only in a shortage."""
+        other = copy(self)
+        other._size, other._idle = size, _Idle()
+        self._all_idle.append(other._idle)
         other._reset_state()
         return other
 

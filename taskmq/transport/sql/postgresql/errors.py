@@ -16,6 +16,7 @@ from taskmq.transport.connections.reconnect import (
     MissingPrivilege,
     RecoverableConfigError,
     ServerUnreachable,
+    too_many_connections,
 )
 from taskmq.transport.sql.networked.user_connection import repeated_message
 
@@ -145,6 +146,10 @@ def translate(error: psycopg.Error) -> TaskMQError:
     return TransportError(f"PostgreSQL: {detail}")
 
 
+_CONNECTION_LIMITS = ("too many clients", "too many connections", "connection slots", "no more connections allowed")
+"""The refusals of the server, of a role or database, of the reserved connections, and of PgBouncer."""
+
+
 def connection_error(error: psycopg.Error, server_name: str) -> TaskMQError:
     """Return the taskmq error for a failed connection attempt. ``server_name`` describes the server without secrets."""
     detail = _server_message(error)
@@ -170,6 +175,8 @@ def connection_error(error: psycopg.Error, server_name: str) -> TaskMQError:
         return ConfigError(f"{server_name}: {detail}; a pooler is in between: add ?prepared=off to the URL")
     if "invalid connection option" in low or "bad value" in low or ("invalid" in low and "value" in low):
         return ConfigError(f"{server_name}: {detail}")
+    if any(text in low for text in _CONNECTION_LIMITS):
+        return too_many_connections(server_name, detail)
     return ServerUnreachable(f"{server_name}: no connection: {detail}")
 
 

@@ -1,0 +1,23 @@
+"""Mark the writes by which a running task continues: its steps and its children.
+
+A full Redis rejects new work, but stores these, because the accepted backlog could otherwise never drain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+is_accepted_work: ContextVar[bool] = ContextVar("taskmq.is_accepted_work", default=False)
+
+
+def as_accepted_work(write: Callable[..., T], *args: Any) -> T:
+    """Call a function that stores the steps or children of a running task."""
+    token = is_accepted_work.set(True)
+    try:
+        return write(*args)
+    finally:
+        is_accepted_work.reset(token)
