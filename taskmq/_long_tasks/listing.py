@@ -80,13 +80,16 @@ def last_progress(values: Mapping[str, str]) -> Progress | None:
     return None if text is None else msgspec.json.decode(parse_entry(text).value, type=Progress)
 
 
-def warning_of(store: object, task: TaskInfo) -> str | None:
-    """Return the warning that the task's latest run has stored, if there is one."""
-    text = stored_values(store, [task.id], WARNING)[0].get(WARNING) if task.epoch else None
-    with suppress(msgspec.DecodeError):
-        epoch, warning = msgspec.json.decode(parse_entry(text or "{}").value, type=tuple[int, str])
-        return warning if epoch == task.epoch else None
-    return None
+def stored_warnings(store: object, tasks: Sequence[TaskInfo]) -> list[tuple[TaskInfo, str]]:
+    """Return the tasks whose latest run has stored a warning, each with the warning's text."""
+    started_tasks = [task for task in tasks if task.epoch]
+    all_values = stored_values(store, [task.id for task in started_tasks], WARNING) if started_tasks else []
+    warnings = []
+    for task, values in zip(started_tasks, all_values, strict=True):
+        with suppress(msgspec.DecodeError):
+            epoch, text = msgspec.json.decode(parse_entry(values.get(WARNING, "{}")).value, type=tuple[int, str])
+            warnings += [(task, text)] if epoch == task.epoch else []
+    return warnings
 
 
 def activities(store: object, tasks: Sequence[TaskInfo]) -> dict[str, str]:

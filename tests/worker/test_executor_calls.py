@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
+import math
+import multiprocessing
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -90,6 +93,64 @@ def test_order_waits_for_a_thread_that_the_handler_has_given_up():
             await asyncio.wait_for(asyncio.to_thread(function, *args), 0.5)
 
     assert saved_addresses(give_up, ordered_by="user-7") == ["old", "new"]
+
+
+@POOLS
+@pytest.mark.parametrize(("timeout", "wait_end"), [(5, 5), (None, 61)])
+@pytest.mark.parametrize("raises", [False, True])
+def test_handler_that_ends_by_itself_waits_for_its_threads_until_its_timeout(pool, timeout, wait_end, raises, caplog):
+    with App("memory://") as app:
+
+        @app.task(name="collect", ordered_by="device-7", retry=ONCE, timeout=timeout)
+        async def collect(seconds: float):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(asyncio.to_thread(time.sleep, seconds), 1)
+            if raises:
+                raise ConnectionError("the device is offline")
+
+        first, second = collect.enqueue(70), collect.enqueue(0)
+        with app.worker(pool=pool):
+            time.sleep(wait_end - 0.5)
+            assert (first.state(), second.state()) == (TaskState.RUNNING, TaskState.QUEUED)
+            assert ("raised ConnectionError: the device is offline" in caplog.text) == raises
+            assert "calls in other threads" in app.why(first.id)
+            assert any(first.id in finding.text and "other threads" in finding.text for finding in app.doctor())
+            time.sleep(1)
+            assert first.state() == second.state() == (TaskState.FAILED if raises else TaskState.SUCCEEDED)
+            assert first.info().error == ("ConnectionError: the device is offline" if raises else None)
+            assert not any(finding.check == "waits" for finding in app.doctor())
+            time.sleep(70)
+
+
+@pytest.mark.parametrize("route", ["to_thread", "step"])
+def test_stopped_handler_waits_for_its_thread_beyond_a_minute_and_why_says_so(route):
+    with App("memory://") as app:
+
+        @app.task(name="save", ordered_by="user-7", retry=ONCE, timeout=1)
+        async def save():
+            await ROUTES[route](time.sleep, 100)
+
+        handle = save.enqueue()
+        with app.worker():
+            time.sleep(99)
+            assert handle.state() is TaskState.RUNNING
+            assert "calls in other threads" in app.why(handle.id)
+            time.sleep(2)
+            assert handle.state() is TaskState.FAILED
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("name", [name for name in concurrent.futures.__all__ if name.endswith("PoolExecutor")])
+def test_coroutine_can_use_each_executor_of_the_standard_library(name):
+    options = {"mp_context": multiprocessing.get_context("spawn")} if name == "ProcessPoolExecutor" else {}
+    with App("memory://") as app, getattr(concurrent.futures, name)(1, **options) as executor:
+
+        @app.task(name="compute", retry=ONCE)
+        async def compute() -> int:
+            return await asyncio.get_running_loop().run_in_executor(executor, math.factorial, 5)
+
+        with app.worker():
+            assert compute.enqueue().result(60) == 120
 
 
 def test_success_does_not_wait_for_a_call_that_it_has_left_in_the_background():

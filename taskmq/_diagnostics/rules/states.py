@@ -10,7 +10,7 @@ from taskmq._diagnostics.failing import error_class
 from taskmq._diagnostics.reasons import Reason, Remedy, ask_why, format_time
 from taskmq._diagnostics.rules.workers import has_misfit, misfit_reason
 from taskmq._endings.members import unhandled_failed_children
-from taskmq._long_tasks.listing import warning_of
+from taskmq._long_tasks.listing import stored_warnings
 from taskmq._long_tasks.state_names import is_deferred
 from taskmq._utils.text import counted
 from taskmq._workflows.blockers import describe_deadlock, find_deadlock
@@ -130,6 +130,5 @@ def checkpoint_details(checkpoints: Sequence[Checkpoint]) -> list[str]:
 
 
 def warning_details(store: Store, task: TaskInfo) -> list[str]:
-    """Return the stored warning of a long task, if it has one."""
-    text = warning_of(store, task)
-    return [] if text is None else [f"warning: {text}"]
+    """Return the stored warning of a task, if it has one."""
+    return [f"warning: {text}" for _, text in stored_warnings(store, [task])]

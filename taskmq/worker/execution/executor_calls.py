@@ -1,22 +1,22 @@
 """Track the calls that a coroutine handler runs in executors, because they outlast its cancellation.
 
 ``asyncio.to_thread`` and Django's ``sync_to_async`` both use the loop's ``run_in_executor``, which the worker's loop
-therefore overrides. A task that has an order or a limit on concurrency keeps them until its calls have returned.
+therefore overrides. A task that has an order or a limit on concurrency keeps them until its calls have returned
+(``thread_waits.py``).
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
+import math
+import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any
 
 from taskmq._handlers.running import current_context
-from taskmq.message import Delivery
+from taskmq._utils.clock import monotonic
 from taskmq.worker.execution.abandoned_threads import stop_threads_inside
-
-log = logging.getLogger("taskmq.worker")
 
 
 class ExecutorCalls:
@@ -27,7 +27,7 @@ class ExecutorCalls:
 
     def submit(self, executor: Executor, function: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         """Start a call from the event loop, and return its awaitable."""
-        if isinstance(executor, ThreadPoolExecutor):  # a pool of processes could not pickle the wrapper
+        if _shares_interpreter(executor):  # the wrapper cannot be sent to another process or interpreter
             call = executor.submit(self._call_in_thread, function, *args)
         else:
             call = executor.submit(function, *args)
@@ -49,6 +49,13 @@ class ExecutorCalls:
     def stop_threads(self) -> None:
         """Raise Abandoned in the threads that are running these calls."""
         stop_threads_inside(ExecutorCalls._call_in_thread.__code__, self)
+
+
+def _shares_interpreter(executor: Executor) -> bool:
+    """Return whether an executor calls its functions in threads of this interpreter."""
+    module = sys.modules.get("concurrent.futures.interpreter")  # its pool derives from ThreadPoolExecutor
+    interpreter_pool = getattr(module, "InterpreterPoolExecutor", ())
+    return isinstance(executor, ThreadPoolExecutor) and not isinstance(executor, interpreter_pool)
 
 
 def track_executor_calls(loop: asyncio.AbstractEventLoop) -> None:
@@ -74,10 +81,8 @@ def track_executor_calls(loop: asyncio.AbstractEventLoop) -> None:
     vars(loop).update(run_in_executor=run_in_executor, set_default_executor=set_default_executor)
 
 
-async def wait_for_calls(delivery: Delivery, calls: Sequence[Future[Any]]) -> None:
-    """Wait until the calls have returned, and discard their results."""
-    log.warning(
-        "task %s (%s) keeps its order and limits until its calls in other threads return; a thread cannot be stopped",
-        *(delivery.id, delivery.handler),
-    )
-    await asyncio.gather(*map(asyncio.wrap_future, calls), return_exceptions=True)
+async def wait_for_calls(calls: Sequence[Future[Any]], ends_at: float) -> bool:
+    """Wait for the calls until a monotonic time, and discard their results. Return whether all have returned."""
+    all_calls = asyncio.gather(*map(asyncio.wrap_future, calls), return_exceptions=True)
+    done, _ = await asyncio.wait([all_calls], timeout=None if ends_at == math.inf else ends_at - monotonic())
+    return bool(done)

@@ -27,6 +27,13 @@ def hang():
 async def database():
     yield note
 
+@app.task(name="collect", timeout=2, ordered_by="device-7", retry=once)
+async def collect():
+    try:
+        await asyncio.wait_for(asyncio.to_thread(hang), 0.01)
+    except TimeoutError:
+        return 7
+
 @app.task(name="save", timeout=1, ordered_by="user-7", retry=once)
 async def save():
     await asyncio.to_thread(hang)
@@ -72,6 +79,11 @@ def test_child_is_killed_if_a_thread_outlasts_the_timeout_of_an_ordered_task(dep
     handle = app.ref("save", ordered_by="user-7").enqueue()
     until(lambda: handle.state() is TaskState.FAILED, timeout=60)
     assert "the process that ran it was killed" in handle.info().error
+
+
+def test_result_is_kept_if_a_thread_that_the_handler_has_given_up_outlasts_the_timeout(deployment):
+    _, app = deployment
+    assert app.ref("collect", ordered_by="device-7").enqueue().result(60) == 7
 
 
 @pytest.mark.parametrize("cause", ["timeout", "cancellation"])
