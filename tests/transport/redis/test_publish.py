@@ -8,6 +8,7 @@ from typing import Any
 from unittest import mock
 
 import pytest
+from msgspec.structs import replace
 
 from taskmq._utils.durations import Moment
 from taskmq._utils.ids import new_id
@@ -97,4 +98,4 @@ def test_a_publish_without_lua_reads_once(store: RedisTransport, count: int) -> 
     ],
 )
 def test_only_fast_path_messages_are_prepacked(fields: dict[str, Any]) -> None:
-    assert records.pack_enqueue(message(limit=Limit("k", 1), **fields), PUBLISH.function, "p:", 0) is None
+    assert records.pack_enqueue(replace(message(), **fields), PUBLISH.function, "p:", 0) is None
