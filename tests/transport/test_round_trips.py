@@ -72,7 +72,7 @@ def budget(store, operation, workload):
             return 4  # a settlement parks the next task of its order
         return {"enqueue": 1, "batch": 2, "exchange": 3 if limits else 2}[operation]
     if store == "mariadb":
-        if operation == "enqueue" and "key" not in OPTIONS[workload](0) and OPTIONS[workload](0):
+        if operation == "enqueue" and "key" not in OPTIONS[workload](0):
             return 1
         return {"enqueue": 3, "batch": 4, "exchange": 11 if workload in WITH_PARKED_TASKS else 6}[operation]
     return 1
