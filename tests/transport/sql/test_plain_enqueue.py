@@ -102,3 +102,11 @@ def test_batch_with_new_handler_is_stored_once(store: Store) -> None:
     batch = [message(key="k"), replace(message(), handler="new"), message()]
     assert not any(receipt.duplicate for receipt in store.publish(Publish(messages=batch)))
     assert store.stats(["q"])[0].ready == len(work_off(store)) == 4
+
+
+def test_partition_codes_survive_array_literals(store: Store) -> None:
+    codes = [*TEXTS, "null", "\\n", "\u2028"]
+    for _ in range(2):  # insert the partitions, and then update them
+        publish_all(store, *(message(partition=Partition(code, rate="9/s")) for code in codes))
+    assert {partition.code for partition in store.partitions("q")} == set(codes)
+    assert len(work_off(store)) == 2 * len(codes)
