@@ -65,6 +65,24 @@ def read_metrics(app, slots=0):
     }
 
 
+@pytest.mark.parametrize("order", ["strict", "aging"])
+@pytest.mark.parametrize("ordered_by", [None, "orders"])
+def test_customer_whose_only_task_waits_for_a_limit_has_an_oldest_task(app, clock, order, ordered_by):
+    app.queue("default").configure(order=order)
+    enqueue(app, 1, limit=Limit("slots", 1))
+    clock.advance(1)
+    enqueue(app, 1, limit=Limit("slots", 1), partition="acme", ordered_by=ordered_by)
+    enqueued_at = app.store.now()
+    clock.advance(1)
+    enqueue(app, 1, limit=Limit("slots", 1), partition="bolt")
+    assert len(claim(app, 1)) == 1
+    assert claim(app, 3) == []
+    clock.advance(5)
+    times = {task.partition: task.available_at for task in app.tasks() if task.parked}
+    assert app.partition("default", "acme").info().waiting_since == enqueued_at
+    assert app.partition("default", "bolt").info().waiting_since == times["bolt"]
+
+
 def test_tasks_behind_a_running_head_have_an_age_and_no_demand(app, clock):
     for order in "xyz":
         enqueue(app, 5, partition="acme", ordered_by=order)
