@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from taskmq._endings.owners import is_inner_step
+from taskmq._endings.owner_chains import is_inner_step
 from taskmq._utils.ids import number_of, workflow_of
 from taskmq._utils.paging import pages_of
 from taskmq._workflows.blockers import awaits_turn

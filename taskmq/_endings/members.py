@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import chain
+from itertools import chain, compress
 from typing import TypeGuard
 
-import msgspec
-
-from taskmq._long_tasks.child_outcomes import child_ids_in
+from taskmq._endings.owners import STOPPED
+from taskmq._long_tasks.child_outcomes import child_ids_in, parse_failed_children
 from taskmq._long_tasks.entries import FAILED_CHILDREN, parse_entry
 from taskmq._utils.ids import step_id
 from taskmq._utils.paging import pages_of
@@ -35,13 +34,19 @@ def step_ids_of(workflow: str, count: int) -> list[str]:
     return [step_id(workflow, number) for number in range(1, count + 1)]
 
 
+def parents_among(store: object, task_ids: Sequence[str]) -> set[str]:
+    """Return the ids of those of these tasks that have spawned a child."""
+    pages = pages_of(task_ids, PAGE)
+    return {task_id for page in pages for task_id in compress(page, stored_values(store, page, HAS_CHILDREN))}
+
+
 def child_ids_by_parent(store: object, task_ids: Sequence[str]) -> dict[str, list[str]]:
     """Return the ids of the children of each of these tasks that has spawned any."""
+    parent_ids = parents_among(store, task_ids)
     return {
         task_id: sorted(child_ids_in(stored_values(store, [task_id])[0]))  # Redis returns the values in random order
-        for page in pages_of(task_ids, PAGE)
-        for task_id, has_children in zip(page, stored_values(store, page, HAS_CHILDREN), strict=True)
-        if has_children
+        for task_id in task_ids
+        if task_id in parent_ids
     }
 
 
@@ -66,10 +71,18 @@ def unhandled_failed_children(store: Inspect, task: TaskInfo) -> list[TaskInfo]:
     return _listed_children(store, _failed_child_lists(store, [task.id]), [task])
 
 
+def unretriable_children(store: Inspect, tasks: Sequence[TaskInfo]) -> dict[str, TaskInfo]:
+    """Return a cancelled or expired child for each of these tasks whose last attempt that child has ended."""
+    lists = _failed_child_lists(store, [task.id for task in tasks]) if tasks else {}
+    parent_ids = {child_id: task.id for task in tasks for child_id in _current_ids(lists, task)}
+    children = (child for page in pages_of(list(parent_ids), PAGE) for child in store.get(page) if child is not None)
+    return {parent_ids[child.id]: child for child in children if child.state in STOPPED}
+
+
 def _failed_child_lists(store: Inspect, task_ids: Sequence[str]) -> dict[str, tuple[int, list[str]]]:
     """Return the epoch and the children's ids for each task that a child's failure has interrupted."""
     return {
-        task_id: msgspec.json.decode(parse_entry(text).value, type=tuple[int, list[str]])
+        task_id: parse_failed_children(parse_entry(text).value)
         for task_id, values in zip(task_ids, stored_values(store, task_ids, FAILED_CHILDREN), strict=True)
         for text in values.values()
     }
@@ -78,9 +91,13 @@ def _failed_child_lists(store: Inspect, task_ids: Sequence[str]) -> dict[str, tu
 def _listed_children(
     store: Inspect, lists: Mapping[str, tuple[int, list[str]]], parents: Iterable[TaskInfo]
 ) -> list[TaskInfo]:
-    current_lists = (lists[task.id][1] for task in parents if task.id in lists and lists[task.id][0] == task.epoch)
-    child_ids = list(chain.from_iterable(current_lists))
+    child_ids = list(chain.from_iterable(_current_ids(lists, task) for task in parents))
     return list(filter(_has_failed, store.get(child_ids) if child_ids else ()))
+
+
+def _current_ids(lists: Mapping[str, tuple[int, list[str]]], parent: TaskInfo) -> list[str]:
+    epoch, child_ids = lists.get(parent.id, (0, []))
+    return child_ids if epoch == parent.epoch else []
 
 
 def _has_failed(task: TaskInfo | None) -> TypeGuard[TaskInfo]:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from taskmq._diagnostics.failing import error_class
 from taskmq._diagnostics.reasons import Reason, Remedy, ask_why, format_time
 from taskmq._diagnostics.rules.workers import has_misfit, misfit_reason
-from taskmq._endings.members import unhandled_failed_children
+from taskmq._endings.members import unhandled_failed_children, unretriable_children
 from taskmq._long_tasks.listing import stored_warnings
 from taskmq._long_tasks.state_names import is_deferred
 from taskmq._utils.text import counted
@@ -74,6 +74,9 @@ def retry_reason(store: Store, task: TaskInfo) -> Reason:
 def retry_remedies(store: Store, task: TaskInfo) -> list[Remedy]:
     """Return the commands that let a retrying task continue now. Its own retry runs no failed child again."""
     run_command = f"taskmq task run {task.id}"
+    if child := unretriable_children(store, [task]).get(task.id):
+        text = f"each attempt fails, because the task's child {child.id} is {child.state} and cannot be retried"
+        return [Remedy(f"{text}; to end the task", f"taskmq task cancel {task.id}")]
     if not (children := unhandled_failed_children(store, task)):
         return [Remedy("to retry the task now", run_command)]
     child_ids = " ".join(child.id for child in children[:MAX_RETRIED_CHILDREN])

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from taskmq._diagnostics.reasons import Reason, Remedy, ask_why
+from taskmq._long_tasks.listing import list_checkpoints
 from taskmq._long_tasks.state_names import describe_state
 from taskmq._utils.ids import number_of, workflow_of
 from taskmq._utils.text import counted
 from taskmq._workflows.blockers import Blocker, WorkflowView, describe_deadlock, find_deadlock
 from taskmq._workflows.runtime import ROOT, count_unfinished, interrupted_start, workflows_in
+from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect
 
 IN_DEADLOCK = "it is in a deadlock"
 MAX_NESTING = 20
-"""Levels of returned steps that one explanation follows."""
+"""Levels of steps and children that one explanation follows."""
 
 
 def steps_reason(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) -> Reason:
@@ -42,17 +46,26 @@ def steps_reason(store: Inspect, task: TaskInfo, view: WorkflowView | None = Non
     return _reason(cause)
 
 
-def find_active_step(store: Inspect, task: TaskInfo) -> TaskInfo | None:
-    """Return an unfinished step of a task's workflow, following the steps that steps have returned."""
-    step = task
+def find_active_member(store: Inspect, task: TaskInfo) -> TaskInfo | None:
+    """Return an unfinished step or child for which a task waits, following the members that wait for others in turn."""
+    member = task
     for _ in range(MAX_NESTING):
-        if step.state is not TaskState.WAITING or step.returned is None:
+        if (next_member := _awaited_member(store, member)) is None:
             break
-        active_step = next(WorkflowView(store, step.returned.workflow).active_steps(), None)
-        if active_step is None:
-            break
-        step = active_step
-    return None if step is task else step
+        member = next_member
+    return None if member is task else member
+
+
+def _awaited_member(store: Inspect, task: TaskInfo) -> TaskInfo | None:
+    if task.state is TaskState.WAITING and task.returned is not None:
+        return next(WorkflowView(store, task.returned.workflow).active_steps(), None)
+    if task.state is not TaskState.RETRYING or not task.epoch:
+        return None
+    waits = [checkpoint for checkpoint in list_checkpoints(store, task) if checkpoint.waiting]
+    with suppress(ConfigError):  # a server's token may not read the child
+        for child in store.get([wait.value for wait in waits[:1] if wait.kind == "child"]) if waits else ():
+            return None if child is None or child.state.terminal else child
+    return None
 
 
 def _reason(cause: str, *remedies: Remedy) -> Reason:

@@ -1,0 +1,20 @@
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from taskmq import App
+from taskmq.testing.clock import FakeClock
+from taskmq.worker.execution.loop import LoopThread
+from tests.actions.shop import Shop
+from tests.stores import STORES
+
+
+@pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
+def shop(request, tmp_path_factory):
+    clock, loop = FakeClock(), LoopThread()
+    with closing(App("memory://", defaults="1.3", lease="1h")) as app:
+        app._store = STORES[request.param](clock, tmp_path_factory.mktemp("families"))
+        yield Shop(app, clock, loop)
+    loop.stop(10)
