@@ -28,6 +28,10 @@ def seeds(promise: str, conditions: str, features: str = "", store: str = "memor
     return "tests.simulation", "--exit-first", "--store", store, "--seeds", "0-99", *focus
 
 
+def jobs(promise: str, store: str = "memory") -> tuple[str, ...]:
+    return (*seeds(promise, "calm", store=store), "--jobs")
+
+
 def operation(promise: str, name: str) -> tuple[str, ...]:
     return "tests.simulation", "--exit-first", "--promise", promise, "--operation", name
 
@@ -198,6 +202,18 @@ FAULTS = {
         "        store.cancel(page)\n        cancelled_tasks +=",
         "        cancelled_tasks +=",
         seeds("an_ending_reaches_the_parent_children_and_steps_in_time", "calm", "Child,Cancellation"),
+    ),
+    "endings: an order does not wait for the children of a member that succeeds late": PlantedFault(
+        "_endings/orders.py",
+        "for task in tasks if task.state is TaskState.CANCELLED}",
+        "for task in tasks if False}",
+        jobs("runs_of_a_job_do_not_overlap"),
+    ),
+    "endings: a retried child does not wait for its parent's turn": PlantedFault(
+        "_endings/owners.py",
+        "return owner.state is TaskState.FAILED or (",
+        "return False and (",
+        jobs("runs_of_a_job_do_not_overlap"),
     ),
     "endings: the call of dead is lost in a crash": PlantedFault(
         "transport/memory/core.py",

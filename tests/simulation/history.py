@@ -177,7 +177,9 @@ class History:
     @property
     def start_count(self) -> int:
         """The number of calls of the handlers whose starts the promises check."""
-        return len(self.attempts) + len(self.observed("generated run")) + len(self.observed("booking"))
+        return len(self.attempts) + sum(
+            len(self.observed(kind)) for kind in ("generated run", "booking", "member began")
+        )
 
     def observe(self, kind: str, subject: str, value: Any = None) -> None:
         self.observations.append(Observation(self.now, self._world.current.process.name, kind, subject, value))

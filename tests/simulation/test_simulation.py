@@ -11,15 +11,16 @@ import pytest
 
 from tests.pairs.features import FEATURES as PAIR_FEATURES
 from tests.simulation.features import FEATURES
+from tests.simulation.jobs import AWAITED, RETRIES, STEP, STOPS, Job
 from tests.simulation.operations import OPERATIONS
-from tests.simulation.scenario import scenario_of
+from tests.simulation.scenario import JOB_COUNT, scenario_of
 from tests.sizes import extended, size
 from tests.support.servers import redis_server
 from tests.support.sql_servers import postgres_server
 from tests.support.work import require_starts
 
 SERVERS = {"redis": redis_server, "postgresql": postgres_server}
-MIN_STARTS_PER_RUN = {"--programs": 5, "--operation": 1}
+MIN_STARTS_PER_RUN = {"--programs": 5, "--jobs": 40, "--operation": 1}
 REGRESSION_SEEDS = {
     159939179: "with prefetch=0, a batch takes the slot for which an urgent task was claimed",
     68028332: "an interrupted Celery task finishes while the store does not respond",
@@ -68,6 +69,7 @@ def test_promises_hold(seeds: str) -> None:
     [
         ("sqlite", "853582000"),  # a worker's audit hook runs inside a transaction of the store
         ("redis", "276290237"),  # the only task of a queue without workers has expired, and awaits its hook
+        ("redis", "2842440"),  # a customer's only task waits for a limit in an aging queue
         ("sqlite", "97954718"),  # a task that kills its worker is claimed behind one that waits to run alone
         *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(10, 60), 10)),
     ],
@@ -94,6 +96,25 @@ def test_generated_handlers_follow_the_replay_rule(store: str, seeds: str) -> No
 @extended
 def test_orders_hold_in_floods(store: str, seed: str) -> None:
     simulate(store, "--floods", "--seeds", size(seed, "0-5"))
+
+
+@pytest.mark.parametrize(
+    ("store", "seeds"),
+    [
+        *(("memory", seeds) for seeds in _groups(size(10, 100), 10)),
+        *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(3, 30), 3)),
+    ],
+)
+@extended
+def test_one_rule_holds_for_steps_and_children(store: str, seeds: str) -> None:
+    simulate(store, "--jobs", "--seeds", seeds)
+
+
+def test_first_seeds_stop_and_retry_mixed_jobs_by_every_route() -> None:
+    jobs = [Job.of_seed(seed, number) for seed in range(10) for number in range(JOB_COUNT)]
+    assert all(len(job.links) >= 3 and {STEP, AWAITED} <= set(job.links) for job in jobs)
+    assert {job.route for job in jobs} == {*STOPS, *RETRIES}
+    assert {job.level for job in jobs} >= {0, 1, 2, 3}
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
