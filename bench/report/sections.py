@@ -97,6 +97,12 @@ SECTIONS = (
         "The duration of `cancel()`, while no worker runs. Each figure is one run.",
         [*_each_store("floods steps", 20000, 20000), *_each_store("floods documents", 2000, 2000)],
     ),
+    Section(
+        "Nested jobs",
+        "In the first rows, each page creates the next, and the CPU time includes the store's. The job of four levels "
+        "alternates between steps and children, and one worker with eight slots runs it.",
+        _each_store("features.nested_jobs", 2000, 2000),
+    ),
     COMPARISON,
     REALISTIC,
     Section(
