@@ -26,9 +26,9 @@ def measure(store: str, tasks: int) -> None:
     """Print the rows of one store."""
     name = NAMES[store]
     for link in ("returned steps", "awaited children"):
-        early, late = map(Median, zip(*(page_costs(store, link) for _ in range(ROUNDS)), strict=True))
+        early_cost, late_cost = map(Median, zip(*(page_costs(store, link) for _ in range(ROUNDS)), strict=True))
         title = f"CPU time of page {LATE_PAGE} with {link}, relative to page {EARLY_PAGE}"
-        report(title, name, late, duration, late.over(early))
+        report(title, name, late_cost, duration, late_cost.over(early_cost))
     departments = max(1, tasks // (EMPLOYEES * TASKS_PER_EMPLOYEE))
     count = 1 + departments * (1 + EMPLOYEES * TASKS_PER_EMPLOYEE)
     wall, client, server = map(Median, zip(*(payroll_costs(store, departments) for _ in range(ROUNDS)), strict=True))

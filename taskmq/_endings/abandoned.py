@@ -33,7 +33,7 @@ def is_abandoned(store: Inspect, root: TaskInfo) -> bool:
 
 
 def abandoned_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
-    """Return the ids of the failed tasks whose retry would be in vain.
+    """Return the ids of the failed tasks whose retry could not complete their workflow.
 
     These are the roots of abandoned workflows, and the steps in them whose success a cancelled step needs. A refund
     after ``failed(…)`` can still be retried.

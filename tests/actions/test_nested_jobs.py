@@ -135,12 +135,12 @@ def test_new_worker_does_not_read_a_whole_chain_of_finished_parents(shop, monkey
 
 
 def test_store_reads_the_states_of_a_very_long_chain_in_one_call(shop):
-    finished, asked, running, queued = (shop.part.enqueue(name).id for name in "abcd")
+    finished, stopping, running, queued = (shop.part.enqueue(name).id for name in "abcd")
     shop.settle(shop.claim("parts", 3)[0], Ack())
-    shop.store.cancel([asked])
+    shop.store.cancel([stopping])
     task_ids = [
         finished,
-        asked,
+        stopping,
         running,
         queued,
         *(new_id() for _ in range(40_000)),
