@@ -17,7 +17,7 @@
 
 local partition_state = {}
 
-local key_of_spec = fast_queue.key_of_spec
+local key_of_spec, parse_settings = fast_queue.key_of_spec, memoized(as_text.partition_settings)
 local MAX_REUSED_TABLES = 64
 local reused_tables, used_count = {}, 0
 
@@ -107,57 +107,66 @@ local function clear_details(partition)
   partition.rate_usage = false
 end
 
--- Return a table with all fields of a partition that do not come from its state string.
-local function new_partition(code, key, head, state_text)
-  used_count = used_count + 1
-  local partition = reused_tables[used_count] or {}
-  if used_count <= MAX_REUSED_TABLES then reused_tables[used_count] = partition end
-  partition.code = code
-  partition.key = key
-  partition.ordered = byte(code) == 33 -- '!'
-  partition.head = head
-  partition.stored = state_text
-  partition.exists = state_text or head
-  partition.has_token = false
-  partition.is_changed = false
-  partition.is_block_changed = false
-  partition.stored_details = false
-  clear_details(partition)
-  return partition
-end
-
--- Return the partition with this state string, or nil if it needs the general path. `key` is its ready list. The last
--- two arguments are read if they are nil.
-local function load(queue, code, key, state_text, details_text, head)
-  local is_live, tag, settings_text, blocked_until, blocked_seq, running, run = nil, nil, ',1,,0,', '', nil, '0', ''
-  if state_text then
-    is_live, tag, settings_text, blocked_until, blocked_seq, running, run = match(state_text, pattern.SIMPLE_PARTITION)
-    if not is_live then return nil end
-  end
-  if head == nil and run == '' then head = read_head(key) end
-  local partition, settings = new_partition(code, key, head, state_text), as_text.partition_settings(settings_text)
-  local is_blocked = blocked_until ~= ''
+-- Fill a partition from its state string. Returns whether it is in the serving order, or nil if it needs the general
+-- path. `details_text` is read if it is nil and needed.
+local function parse_state(queue, partition, state_text, details_text)
+  local is_live, tag, settings_text, blocked_until, blocked_seq, running, run =
+    match(state_text, pattern.SIMPLE_PARTITION)
+  if not is_live then return nil end
+  local settings = parse_settings(settings_text)
+  partition.tag = tag + 0
   partition.weight = settings.weight
   partition.max_running = settings.max_running
   partition.aside = settings.aside
-  partition.declared = settings.is_overridden and partition_settings.read_declared(queue, code)
+  partition.declared = settings.is_overridden and partition_settings.read_declared(queue, partition.code)
   partition.running = to_number(running)
   partition.run = run
-  partition.blocked_until = is_blocked and blocked_until + 0
-  partition.blocked_seq = is_blocked and blocked_seq
-  partition.stored_block = is_blocked and blocked_seq .. code
-  if state_text then
-    is_live, partition.tag = is_live == '1', tag + 0
-    local has_details = partition.declared or (byte(tag) == 48 and tag ~= '0') -- '0'
-    if has_details then details.load(queue, partition, details_text) end
-    if queue.state.limited and (partition.granted or partition.aside > 0) then return nil end
-    if settings.has_customers or not (partition.ordered or follows_plan(partition, queue.plan)) then return nil end
-    if is_live and not head then return nil end
-  else -- it is in the serving order if it has a ready task, and does not exist otherwise
-    is_live, partition.tag = head, not head and 0
-    local plan = head and not partition.ordered and queue.plan or NONE
-    partition.max_running, partition.rate = plan.max_running or false, plan.rate or false
+  if blocked_until ~= '' then
+    partition.blocked_until, partition.blocked_seq = blocked_until + 0, blocked_seq
+    partition.stored_block = blocked_seq .. partition.code
   end
+  local has_details = partition.declared or (byte(tag) == 48 and tag ~= '0') -- '0'
+  if has_details then details.load(queue, partition, details_text) end
+  if queue.state.limited and (partition.granted or partition.aside > 0) then return nil end
+  if settings.has_customers or not (partition.ordered or follows_plan(partition, queue.plan)) then return nil end
+  return is_live == '1'
+end
+
+-- Return the partition with this state string, or nil if it needs the general path. `key` is its ready list. The last
+-- two arguments are read if they are nil. Every field of a reused table is reset here or in fast_turns.lua.
+local function load(queue, code, key, state_text, details_text, head)
+  used_count = used_count + 1
+  local partition = reused_tables[used_count]
+  if not partition then
+    partition = {}
+    if used_count <= MAX_REUSED_TABLES then reused_tables[used_count] = partition end
+  end
+  partition.code = code
+  partition.key = key
+  partition.ordered = byte(code) == 33 -- '!'
+  partition.stored = state_text
+  partition.has_token = false
+  partition.is_changed = false
+  partition.is_block_changed = false
+  partition.blocked_until = false
+  partition.blocked_seq = false
+  partition.stored_block = false
+  partition.stored_details = false
+  clear_details(partition)
+  local is_live
+  if state_text then
+    is_live = parse_state(queue, partition, state_text, details_text)
+    if head == nil and is_live ~= nil and partition.run == '' then head = read_head(key) end
+    if is_live == nil or (is_live and not head) then return nil end
+  else -- it is in the serving order if it has a ready task, and does not exist otherwise
+    if head == nil then head = read_head(key) end
+    local plan = head and not partition.ordered and queue.plan or NONE
+    is_live, partition.tag, partition.max_running, partition.rate =
+      head, not head and 0, plan.max_running or false, plan.rate or false
+    partition.weight, partition.aside, partition.declared, partition.running, partition.run = 1, 0, false, 0, ''
+  end
+  partition.head = head
+  partition.exists = state_text or head
   partition.tag_priority = is_live and sub(head, 1, 1)
   partition.turn_set = is_live and turn_set_of(queue, head)
   partition.turn_score = is_live and partition.tag and priority_score(head) + partition.tag

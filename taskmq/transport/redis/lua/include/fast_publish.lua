@@ -68,7 +68,7 @@ local function add_to_partition(queue, ARGV, position, member, score_text, state
   local partition = code ~= '' and not queue.loans[code] and partition_state.get(queue, code, state_texts[code])
   if not partition then return nil end
   if not partition.ordered then queue.wakes = queue.wakes + 1 end
-  local settings = fast_partitions.settings_in(line_2, texts)
+  local settings = (line_2 ~= '' or needs_texts) and fast_partitions.settings_in(line_2, texts) or NONE
   return fast_partitions.enter(queue, partition, member, score_text, line_2, texts, settings) and text
 end
 

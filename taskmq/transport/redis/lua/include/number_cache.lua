@@ -1,10 +1,11 @@
 -- Cached conversions of recurring numbers, such as counts and epochs. Converting between a number and a string costs
 -- five times as much as a table lookup.
 --
--- @export incremented_text to_five_digits to_number to_text
+-- @export incremented_text memoized to_five_digits to_number to_text
 
 local MAX_ENTRIES = 2000
 
+-- Return a function that caches the results of `compute` across calls. They must not be modified.
 local function memoized(compute)
   local results, size = {}, 0
   return function(argument)
