@@ -345,6 +345,72 @@ FAULTS = {
         tests("conformance/test_mariadb.py", "started or mark"),
     ),
     # ── Redis ──
+    "redis fast path: a reused partition keeps its block": PlantedFault(
+        "transport/redis/lua/include/fast_partition_state.lua",
+        "  partition.stored_block = false\n",
+        "",
+        tests("transport/redis/test_path_equivalence.py", "general_path and Customers"),
+    ),
+    "redis fast path: a reused partition keeps its places": PlantedFault(
+        "transport/redis/lua/include/fast_partition_state.lua",
+        "  partition.places = false\n",
+        "",
+        tests("transport/redis/test_path_equivalence.py", "general_path and Customers"),
+    ),
+    "redis fast path: a reused queue keeps its partitions": PlantedFault(
+        "transport/redis/lua/include/fast_partition_state.lua",
+        "queue.partitions = {a = nil, b = nil}",
+        "queue.partitions = queue.partitions or {}",
+        tests("transport/redis/test_path_equivalence.py", "general_path and Customers"),
+    ),
+    "redis fast path: reused clocks miss a change by the general path": PlantedFault(
+        "transport/redis/lua/include/clocks.lua",
+        "if clocks.changed or not text or text ~= clocks.text then",
+        "if clocks.changed or not text or not clocks.text then",
+        tests("transport/redis/test_path_equivalence.py", "version_1_5 and Customers"),
+    ),
+    "redis fast path: reused clocks keep the changes of a failed call": PlantedFault(
+        "transport/redis/lua/include/clocks.lua",
+        "if clocks.changed or not text or",
+        "if not text or",
+        tests("transport/redis/test_path_equivalence.py", "failed_script"),
+    ),
+    "redis fast path: a customer exceeds its plan": PlantedFault(
+        "transport/redis/lua/include/fast_turns.lua",
+        "if head and taken < view.room then",
+        "if head then",
+        tests("transport/redis/test_path_equivalence.py", "general_path and Customers"),
+    ),
+    "redis fast path: a lent task stays behind an older head": PlantedFault(
+        "transport/redis/lua/include/fast_partitions.lua",
+        " or lent_score and lent_score < strict_score(head)",
+        "",
+        tests("transport/redis/test_path_equivalence.py", "version_1_5 and Customers"),
+    ),
+    "redis fast path: a lent task is still listed behind its order": PlantedFault(
+        "transport/redis/lua/include/fast_customers.lua",
+        "    remove(queue, 'ZREM', keys.behind .. texts.customer, member)\n",
+        "",
+        tests("transport/redis/test_path_equivalence.py", "general_path and Customers"),
+    ),
+    "redis fast path: a claim exceeds a limit": PlantedFault(
+        "transport/redis/lua/include/fast_limits.lua",
+        "key.stored + key.requested <=",
+        "key.stored + 1 <=",
+        tests("transport/redis/test_path_equivalence.py", "general_path and Customers"),
+    ),
+    "redis fast path: a time share ignores the duration": PlantedFault(
+        "transport/redis/lua/include/fast_settle.lua",
+        "durations and durations[i] or ago",
+        "ago",
+        tests("transport/redis/test_path_equivalence.py", "version_1_5 and Customers"),
+    ),
+    "redis fast path: a failed script is not cleaned up": PlantedFault(
+        "transport/redis/lua/include/base.lua",
+        "if not is_clean then reset() end -- the previous call failed",
+        "if not pending_writes then reset() end",
+        tests("transport/redis/test_path_equivalence.py", "failed_script"),
+    ),
     "redis: a renewal does not extend the lease": PlantedFault(
         "transport/redis/lua/extend.lua",
         "set_lease(queue, task, now + lease)",
