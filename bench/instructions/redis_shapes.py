@@ -1,12 +1,15 @@
 """Count the instructions that tasks of several shapes cost a Redis server, for fixed sequences of calls.
 
-With ``groups``, each task has its own order. With ``customers``, each has a customer, a limit and an order of three
-tasks. ``deep`` claims from customers with long backlogs, and ``handlers`` spreads a customer's tasks over 20 handlers.
-Lua's garbage collector varies the counts by a few percent, and on a busy machine the server's periodic work adds a few.
+* ``plain`` has no partitions, ``groups`` an order for each task, and ``parallel`` only customers.
+* ``plan`` has customers with orders of three tasks, in a queue with ``partition_max_running``. ``time`` adds
+  ``share="time"``, and ``limit`` has a ``Limit`` for each customer instead of the plan.
+* ``deep`` claims from customers with long backlogs, and ``handlers`` spreads a customer's tasks over 20 handlers.
 
-    python -m bench.instructions.redis_shapes [SHAPE …]
+Lua's garbage collector varies the counts by about 2%, and on a busy machine the server's periodic work adds a few.
 
-The command fails if a count exceeds its budget.
+    python -m bench.instructions.redis_shapes [--evalsha] [SHAPE …]
+
+The command fails if a count exceeds its budget. ``--evalsha`` forbids functions, as in Redis 6.2, and has no budgets.
 """
 
 from __future__ import annotations
@@ -18,22 +21,41 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
 
+import redis
+
 from bench.support.callgrind import callgrind
-from taskmq import App, Limit
+from taskmq import App, Limit, QueueConfig
 from taskmq.message import Message
+from taskmq.options import PublishOptions
 from taskmq.outcome import Ack
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Wait
 
-TASKS, RUNNING = 192, 150
-"""The number of tasks in a phase, and of those that keep running meanwhile, as in a fleet."""
+TASKS, RUNNING, CUSTOMERS = 576, 150, 64
+"""The number of tasks in a phase, of those that keep running meanwhile as in a fleet, and of the other customers."""
+BACKLOG, BATCH = 192, 16
 HOUR = 3_600_000_000
+SINGLE_CALLS, BATCHES = "single calls, no backlog", f"batches of {BATCH}"
 BUDGETS = {
-    ("customers", "without a backlog"): 2650,
-    ("customers", "backlog, 16 per call"): 1230,
+    ("plain", SINGLE_CALLS): 550,
+    ("plain", BATCHES): 167,
+    ("groups", SINGLE_CALLS): 1000,
+    ("groups", BATCHES): 387,
+    ("parallel", SINGLE_CALLS): 600,
+    ("parallel", BATCHES): 389,
+    ("plan", SINGLE_CALLS): 950,
+    ("plan", BATCHES): 460,
+    ("time", SINGLE_CALLS): 1270,
+    ("time", BATCHES): 710,
+    ("limit", SINGLE_CALLS): 1100,
+    ("limit", BATCHES): 560,
     ("deep", "64 per call"): 600,
-    ("handlers", "without a backlog"): 3450,
+    ("handlers", SINGLE_CALLS): 3450,
 }
 """Thousands of instructions per task on Redis 7.0, by shape and phase."""
+QUEUE_CONFIGS = {
+    "plan": QueueConfig(partition_max_running=5),
+    "time": QueueConfig(partition_max_running=5, share="time"),
+}
 
 Phases = Iterator[tuple[str, int, Callable[[], object]]]
 """The name of each phase, its number of tasks or calls, and the function to measure. Other code is not measured."""
@@ -54,10 +76,10 @@ def drain(app: App, room: int, task_count: int) -> None:
     assert task_count == 0
 
 
-def enqueue(app: App, messages: Iterator[Message], count: int) -> None:
-    """Enqueue the next messages, one in each call."""
-    for message in itertools.islice(messages, count):
-        app.store.publish(Publish(messages=[message]))
+def enqueue(app: App, messages: Iterator[Message], count: int, batch_size: int = 1) -> None:
+    """Enqueue the next messages."""
+    for _ in range(count // batch_size):
+        app.store.publish(Publish(messages=list(itertools.islice(messages, batch_size))))
 
 
 def run_without_backlog(app: App, messages: Iterator[Message], order_size: int, task_count: int) -> None:
@@ -67,30 +89,40 @@ def run_without_backlog(app: App, messages: Iterator[Message], order_size: int, 
         drain(app, 8, order_size)
 
 
+def run_with_backlog(app: App, messages: Iterator[Message], batch_size: int, task_count: int) -> None:
+    """Enqueue and finish one backlog after another, with this many tasks in each call."""
+    for _ in range(task_count // BACKLOG):
+        enqueue(app, messages, BACKLOG, batch_size)
+        drain(app, batch_size, BACKLOG)
+
+
 def generate_messages(app: App, shape: str, order_size: int) -> Iterator[Message]:
-    """Yield the messages of a shape endlessly."""
+    """Yield the messages of a shape endlessly. The first ``RUNNING`` orders have their own customers."""
+    task = app.ref("ship")
     for number in itertools.count():
-        task, customer, order = app.ref("ship"), str(number % 1000), f"order-{number}"
-        if shape == "groups":
-            task = task.using(ordered_by=order)
-        elif shape == "customers":
-            task = task.using(partition=customer, ordered_by=order, limit=Limit(f"customer:{customer}", 2))
-        yield from (task.message(order, step) for step in range(order_size))
+        customer, order = str(number if number < RUNNING else RUNNING + number % CUSTOMERS), f"order-{number}"
+        options: PublishOptions = {}
+        if shape not in ("plain", "groups"):
+            options["partition"] = customer
+        if shape not in ("plain", "parallel"):
+            options["ordered_by"] = order
+        if shape == "limit":
+            options["limit"] = Limit(f"customer:{customer}", 2)
+        yield from (task.using(**options).message(order, step) for step in range(order_size))
 
 
 def fleet_phases(shape: str, order_size: int, app: App) -> Phases:
-    """Yield the phases for a shape of ``bench.fleet``."""
+    """Yield the phases of a fleet. Each task is counted from its enqueue to its settle."""
+    app.store.configure_queues({"default": QUEUE_CONFIGS.get(shape, QueueConfig())})
     messages = generate_messages(app, shape, order_size)
-    enqueue(app, messages, RUNNING * order_size)
-    app.store.reserve(build_claim(RUNNING))
-    yield "enqueue", TASKS, partial(enqueue, app, messages, TASKS)
-    drain(app, 64, TASKS)  # Redis encodes the set of finished tasks differently while it is small
-    for room in (1, 16):
-        enqueue(app, messages, TASKS)
-        yield f"backlog, {room} per call", TASKS, partial(drain, app, room, TASKS)
-    yield "without a backlog", TASKS, partial(run_without_backlog, app, messages, order_size, TASKS)
-    yield "an empty claim", TASKS, lambda: [app.store.reserve(build_claim(8)) for _ in range(TASKS)]
-    yield "a poll", TASKS, lambda: [app.store.wait(Wait(queues=["default"], timeout=0)) for _ in range(TASKS)]
+    enqueue(app, messages, RUNNING * order_size, 50)
+    app.store.reserve(build_claim(RUNNING * order_size))
+    run_with_backlog(app, messages, BATCH, BACKLOG)  # Redis encodes the set of finished tasks differently while small
+    yield SINGLE_CALLS, TASKS, partial(run_without_backlog, app, messages, order_size, TASKS)
+    yield "single calls, backlog", BACKLOG, partial(run_with_backlog, app, messages, 1, BACKLOG)
+    yield BATCHES, 2 * TASKS, partial(run_with_backlog, app, messages, BATCH, 2 * TASKS)
+    yield "an empty claim", BACKLOG, lambda: [app.store.reserve(build_claim(8)) for _ in range(BACKLOG)]
+    yield "a poll", BACKLOG, lambda: [app.store.wait(Wait(queues=["default"], timeout=0)) for _ in range(BACKLOG)]
 
 
 def deep_phases(app: App) -> Phases:
@@ -106,31 +138,33 @@ def handler_phases(app: App) -> Phases:
     tasks = [app.ref(f"handler{number}", partition="7", limit=Limit("customer:7", 2)) for number in range(20)]
     messages = (task.message() for task in itertools.cycle(tasks))
     run_without_backlog(app, messages, 20, 20)
-    yield "without a backlog", 40, partial(run_without_backlog, app, messages, 1, 40)
+    yield SINGLE_CALLS, 40, partial(run_without_backlog, app, messages, 1, 40)
 
 
 SHAPES: dict[str, Callable[[App], Phases]] = {
-    "plain": partial(fleet_phases, "plain", 1),
-    "groups": partial(fleet_phases, "groups", 1),
-    "customers": partial(fleet_phases, "customers", 3),
+    **{shape: partial(fleet_phases, shape, 1) for shape in ("plain", "groups")},
+    **{shape: partial(fleet_phases, shape, 3) for shape in ("parallel", "plan", "time", "limit")},
     "deep": deep_phases,
     "handlers": handler_phases,
 }
 
 
-def measure(shape: str) -> bool:
+def measure(shape: str, *, forbids_functions: bool) -> bool:
     """Print the counts of a shape on a new server, and return whether they are within their budgets."""
     is_within_budgets = True
     with callgrind() as counter, ExitStack() as stack:
         server = counter.redis()
         stack.callback(server.stop)
+        if forbids_functions:
+            with redis.Redis(unix_socket_path=server.socket) as client:
+                client.execute_command("ACL", "SETUSER", "default", "-function", "-fcall")
         app = stack.enter_context(App(server.url(socket_timeout="120"), defaults="1.3"))
         meter = counter.meter(server.pid)
         for phase, count, run_phase in SHAPES[shape](app):
             meter()
             run_phase()
-            thousands, budget = meter() / count / 1000, BUDGETS.get((shape, phase))
-            print(f"{shape:<10} {phase:<22} {thousands:6.0f} k" + (f"  budget {budget}" if budget else ""), flush=True)
+            thousands, budget = meter() / count / 1000, None if forbids_functions else BUDGETS.get((shape, phase))
+            print(f"{shape:<10} {phase:<24} {thousands:6.0f} k" + (f"  budget {budget}" if budget else ""), flush=True)
             is_within_budgets &= budget is None or thousands <= budget
     return is_within_budgets
 
@@ -139,10 +173,12 @@ def main() -> None:
     """Measure the named shapes, or all."""
     parser = argparse.ArgumentParser(description="What tasks of several shapes cost a Redis server.")
     parser.add_argument("shapes", nargs="*", metavar="SHAPE", help=f"of {', '.join(SHAPES)}; all if none is named")
-    shapes = parser.parse_args().shapes or list(SHAPES)
+    parser.add_argument("--evalsha", action="store_true", help="forbid functions, as in Redis 6.2")
+    arguments = parser.parse_args()
+    shapes = arguments.shapes or list(SHAPES)
     if unknown := set(shapes) - set(SHAPES):
         parser.error(f"unknown shape {', '.join(sorted(unknown))}: there are {', '.join(SHAPES)}")
-    if costly_shapes := [shape for shape in shapes if not measure(shape)]:
+    if costly_shapes := [shape for shape in shapes if not measure(shape, forbids_functions=arguments.evalsha)]:
         sys.exit(f"over budget: {', '.join(costly_shapes)}")
 
 
