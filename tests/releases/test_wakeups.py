@@ -9,7 +9,8 @@ import pytest
 from taskmq import App
 from taskmq.outcome import Ack
 from taskmq.transport.base import Reserve, Settle, Settlement
-from tests.releases.upgrade import RELEASES, TIMEOUT, Upgrade, extract
+from tests.releases.commits import LAST_RELEASE
+from tests.releases.upgrade import TIMEOUT, Upgrade, extract
 from tests.sizes import extended
 from tests.support.waiting import until
 from tests.transport.redis.helpers import idle_worker_count, own_server
@@ -23,7 +24,7 @@ IDLE_POLL = ("--idle-poll", "10m")
 def release_folder(tmp_path: Path) -> Path:
     (folder := tmp_path / "release").mkdir()
     try:
-        extract(RELEASES[-1], folder, "taskmq")
+        extract(LAST_RELEASE, folder, "taskmq")
     except LookupError as error:
         pytest.skip(str(error))
     return folder

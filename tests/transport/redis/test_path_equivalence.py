@@ -28,7 +28,6 @@ from tests.transport.partition_programs import CustomerProgram, Program
 from tests.transport.redis.helpers import admin, own_server
 from tests.transport.redis.paths import changed_library, load, open_with, released_library
 
-VERSION_1_5 = "d00460b1"
 PREFIXES = ("tested:", "reference:")
 STEPS = 60
 SEEDS = range(int(os.environ.get("TASKMQ_EXAMPLES", size(10, 100))))
@@ -131,7 +130,7 @@ def test_fast_path_stores_what_the_general_path_stores(server: RedisServer, kind
 @pytest.mark.parametrize("kind", [SameKeys, SameKeysWithCustomers])
 def test_fast_path_stores_what_version_1_5_stores(server: RedisServer, kind: type[SameKeys]) -> None:
     """A third of the tested store's calls use the old library too, as in a fleet with both versions."""
-    fast, released = load(server, changed_library("fast")), load(server, released_library(VERSION_1_5))
+    fast, released = load(server, changed_library("fast")), load(server, released_library("1.5"))
     random, seeds = Random(0), range(1000, 1000 + len(SEEDS))
 
     def old_library(call: ScriptCall) -> Library:

@@ -78,7 +78,7 @@ def run_release(tmp_path_factory):
     """Return a function that runs a program with version 1.4.0."""
     folder = tmp_path_factory.mktemp("release")
     try:
-        extract("790fb1b7", folder, "taskmq")
+        extract("1.4", folder, "taskmq")
     except LookupError as error:
         pytest.skip(str(error))
     environment = os.environ | {"PYTHONPATH": str(folder)}
