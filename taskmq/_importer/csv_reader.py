@@ -7,6 +7,9 @@ separators both produce a valid table, the user must choose.
 Spaces around header names, empty trailing columns and blank lines are ignored. Cells keep their spaces, unless the
 header shows that the file puts a space after each separator.
 
+Databases write tab-separated files in which a quotation mark is ordinary text. Such a file is read that way if CSV's
+quoting fails. If CSV's quoting would join its lines instead, the user must choose.
+
 A spreadsheet's totals row looks like data, so the user must also say whether to skip it.
 """
 
@@ -17,7 +20,8 @@ import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice
-from typing import Any, Literal, NamedTuple
+from tempfile import TemporaryFile
+from typing import IO, Any, Literal, NamedTuple
 
 from taskmq._utils.text import counted
 
@@ -34,7 +38,10 @@ _TOTAL = re.compile(
     re.IGNORECASE,
 )
 Totals = Literal["skip", "publish"]
+Quoting = Literal["csv", "none"]
 Fits = Callable[[list[str]], bool]
+Record = tuple[int, list[str]]
+"""The number of a record's first line, and its cells."""
 
 
 class Row(NamedTuple):
@@ -75,6 +82,7 @@ def read_table(
     header_line: int | None = None,
     totals: Totals | None = None,
     selected: Collection[str] | None = None,
+    quoting: Quoting | None = None,
 ) -> Table:
     """Find and read the header, or raise RowError. ``fits`` tests whether column names match the handler.
 
@@ -87,14 +95,67 @@ def read_table(
         separator, first = separator or message[1], 2
     layout = _layout(sample, header_line or first, fits if header_line is None else None, separator)
     below = chain(sample[layout.line - 1 :], lines)
-    reader = csv.reader(below, strict=True, delimiter=layout.separator, skipinitialspace=layout.padded)
-    records = _records(reader, layout.line - 1)
+    records = _read_records(below, layout, quoting)
     header = _names(next(records, (0, []))[1])
     if not header:
         raise RowError(layout.line, "no header: the first line must name the columns")
     header = _with_unique_names(header, selected, layout.line)
     rows = _rows(records, header)
     return Table(header, rows if totals == "publish" else _without_totals(rows, totals), layout)
+
+
+def _read_records(lines: Iterator[str], layout: Layout, quoting: Quoting | None) -> Iterator[Record]:
+    """Yield the header and the rows. Without ``quoting``, all lines of a tab-separated file decide how it is read."""
+    if quoting is not None or layout.separator != "\t":
+        yield from _parse(lines, layout, quoting or "csv")
+        return
+    tab_counts: set[int] = set()
+    for line in lines:  # the lines before the first quotation mark have only one meaning
+        if '"' in line:
+            with TemporaryFile("w+", encoding="utf-8", errors="surrogatepass", newline="") as rest:
+                rest.writelines(chain([line], lines))  # the input may be a pipe
+                quoting = _detect_quoting(rest, layout, tab_counts)
+                rest.seek(0)
+                yield from _parse(rest, layout, quoting)
+            return
+        tab_counts |= _count_tabs([line])
+        yield from _parse([line], layout, "none")
+        layout = layout._replace(line=layout.line + 1)
+
+
+def _count_tabs(lines: Iterable[str]) -> set[int]:
+    return {line.count("\t") for line in lines if line.strip("\r\n")}
+
+
+def _detect_quoting(file: IO[str], layout: Layout, earlier_tab_counts: set[int]) -> Quoting:
+    """Return how to read a tab-separated file. Raise RowError if both ways give a table, but with other rows."""
+    file.seek(0)
+    tab_count, *other_counts = earlier_tab_counts | _count_tabs(file)
+    if other_counts or not tab_count:
+        return "csv"
+    file.seek(0)
+    joined_line = None
+    try:
+        for line, cells in _parse(file, layout, "csv"):
+            if any("\n" in cell or "\r" in cell for cell in cells):
+                joined_line = joined_line or line
+            elif len(cells) <= tab_count:
+                return "none"
+    except RowError:
+        return "none"
+    if joined_line is not None:
+        raise RowError(
+            joined_line,
+            "a quotation mark here is closed on a later line; pass --quoting none if each line is a row, "
+            "or --quoting csv if these lines are one row",
+        )
+    return "csv"
+
+
+def _parse(lines: Iterable[str], layout: Layout, quoting: Quoting) -> Iterator[Record]:
+    mode: Any = csv.QUOTE_MINIMAL if quoting == "csv" else csv.QUOTE_NONE
+    reader = csv.reader(lines, strict=True, delimiter=layout.separator, skipinitialspace=layout.padded, quoting=mode)
+    return _records(reader, layout.line - 1)
 
 
 def _with_unique_names(header: list[str], selected: Collection[str] | None, line: int) -> list[str]:
@@ -174,7 +235,7 @@ def _names(cells: Iterable[str]) -> list[str]:
     return names
 
 
-def _rows(records: Iterator[tuple[int, list[str]]], header: list[str]) -> Iterator[Row]:
+def _rows(records: Iterator[Record], header: list[str]) -> Iterator[Row]:
     width = len(header)
     for line, cells in records:
         if len(cells) != width or not cells[0]:
@@ -218,7 +279,7 @@ def _describe_cell_count(cells: list[str], header: list[str]) -> str:
     return f"{message}; it begins with {first[:_MAX_QUOTED]!r}: if it is not a data row, delete it"
 
 
-def _records(reader: Any, above: int) -> Iterator[tuple[int, list[str]]]:
+def _records(reader: Any, above: int) -> Iterator[Record]:
     """Yield each non-blank record with its first line number. A quoted cell may span several lines."""
     while True:
         line = above + reader.line_num + 1

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import IO, Literal, NamedTuple
 
-from taskmq._importer.csv_reader import Fits, Row, RowError, Table, Totals, read_table
+from taskmq._importer.csv_reader import Fits, Quoting, Row, RowError, Table, Totals, read_table
 from taskmq._importer.json_reader import read_objects
 
 __all__ = ["Format", "Reading", "Row", "RowError", "read_rows"]
@@ -32,6 +32,7 @@ class Reading(NamedTuple):
     separator: str | None = None
     header_line: int | None = None
     totals: Totals | None = None
+    quoting: Quoting | None = None
 
 
 def read_rows(
@@ -44,7 +45,7 @@ def read_rows(
     lines = _decode_lines(source, reading)
     if reading.form != "csv":
         return None, read_objects(lines)
-    table = read_table(lines, fits, reading.separator, reading.header_line, reading.totals, selected)
+    table = read_table(lines, fits, reading.separator, reading.header_line, reading.totals, selected, reading.quoting)
     return table, table.rows
 
 

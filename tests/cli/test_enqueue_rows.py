@@ -445,3 +445,11 @@ def test_column_that_is_not_selected_needs_no_name(taskmq, shop):
     assert "'x' twice" in taskmq(*command, "--column-arg", "x=to").err
     assert taskmq(*command, "--column-arg", "to", "--column-arg", "n").code == 0
     assert kwargs() == [{"to": "a", "n": 1}, {"to": "b", "n": 2}]
+
+
+def test_ambiguous_tsv_enqueues_nothing_until_its_quoting_is_chosen(taskmq: Taskmq, shop: Path) -> None:
+    command = ("enqueue", "shop.send", "--app", "shop", "--from", write("p.tsv", 'n\tto\n0\tx\n1\t"a\n2\tb"\n'))
+    ran = taskmq(*command)
+    assert (ran.code != 0, "--quoting none" in ran.err, kwargs()) == (True, True, [])
+    assert taskmq(*command, "--quoting", "none").code == 0
+    assert [row["to"] for row in kwargs()] == ["x", '"a', 'b"']

@@ -153,3 +153,35 @@ def test_another_source_or_handler_has_other_keys(source: str, handler: str) -> 
 
 def test_the_order_of_columns_does_not_change_a_key() -> None:
     assert keys(b"a,b\n1,2\n") == keys(b"b,a\n2,1\n")
+
+
+def texts_of(lines, quoting=None):
+    data = "".join(f"{line}\n" for line in ["label\ttext", "ham\tfirst", *lines]).encode()
+    return [(row.line, row.values["text"]) for row in read_rows(io.BytesIO(data), Reading("csv", quoting=quoting))[1]][
+        1:
+    ]
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        (['ham\t"Yes"', 'ham\t"Soon" is not a date'], [(3, '"Yes"'), (4, '"Soon" is not a date')]),
+        (['ham\t"Never closed', "", "ham\tCall me"], [(3, '"Never closed'), (5, "Call me")]),
+        (['"ham\t27"'], [(3, '27"')]),
+        (
+            ['ham\t"Yes"', 'ham\t"a ""b"""', 'ham\tThe screen is 27"'],
+            [(3, "Yes"), (4, 'a "b"'), (5, 'The screen is 27"')],
+        ),
+        (['ham\t"two', 'lines"', 'ham\t"a\tb"'], [(3, "two\nlines"), (5, "a\tb")]),
+    ],
+)
+def test_quotation_marks_of_a_tsv_are_text_only_if_csv_quoting_fails(lines, expected):
+    assert texts_of(lines) == expected
+
+
+def test_tsv_whose_lines_quoting_would_join_needs_an_option():
+    lines = ['ham\t"Keep going', 'ham\tThe screen is 27"']
+    with pytest.raises(RowError, match=r"line 3: .* --quoting none .* --quoting csv"):
+        texts_of(lines)
+    assert texts_of(lines, "none") == [(3, '"Keep going'), (4, 'The screen is 27"')]
+    assert texts_of(lines, "csv") == [(3, "Keep going\nham\tThe screen is 27")]

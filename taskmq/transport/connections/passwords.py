@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from taskmq._utils.byte_order_marks import decode_text
 from taskmq._utils.paths import absolute_path
 from taskmq._utils.urls import mask_secrets
 from taskmq.errors import ConfigError
@@ -54,7 +55,7 @@ def password_source(
 
 def _read_file(path: Path) -> str:
     with path.open("rb") as file:
-        return file.read(MAX_PASSWORD_BYTES).decode().rstrip("\r\n")
+        return decode_text(file.read(MAX_PASSWORD_BYTES)).rstrip("\r\n")
 
 
 def _current(user_argument: str, source: str, fetch: Callable[[], object]) -> dict[str, str]:
