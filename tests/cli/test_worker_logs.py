@@ -113,3 +113,16 @@ def test_worker_survives_nohup_and_flushes_output(project: Path) -> None:
         process.send_signal(signal.SIGHUP)
         app.ref("shop.pack").enqueue(2)
         assert process.stdout.readline() == "packed 2\n"
+
+
+def test_handler_of_one_logger_takes_only_its_own_records_out_of_the_workers_log(project: Path) -> None:
+    setup = """
+library = logging.getLogger("library")
+library.addHandler(logging.FileHandler("library.log"))
+logging.getLogger("shop").addFilter(lambda record: library.info("quiet") or library.warning("loud") or True)
+"""
+    with working(project, "--log-format", "json", setup=setup) as (app, _):
+        app.ref("shop.pack").enqueue(7).result(timeout=60)
+    messages = [json.loads(line)["message"] for line in Path("worker.log").read_text().splitlines()]
+    assert ("packed 7" in messages, "loud" in messages) == (True, False)
+    assert Path("library.log").read_text() == "loud\n"

@@ -7,6 +7,7 @@ import textwrap
 
 import pytest
 
+from taskmq import App, Retry
 from taskmq.logs import JsonFormatter, sanitize_own_records
 from taskmq.worker.core.failure import MAX_TRACEBACK, trace
 
@@ -65,3 +66,20 @@ def test_huge_message_is_cut_before_it_is_masked_for_the_log(caplog):
     error = ValueError("word " * 400_000)
     logging.getLogger("taskmq.app").error("failed: %s", error, exc_info=error)
     assert len(JsonFormatter().format(caplog.records[0])) < MAX_TRACEBACK
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("quotes_link", [False, True])
+def test_logged_exception_is_replaced_only_if_its_own_text_has_a_password(quotes_link, caplog):
+    with App("memory://") as app:
+
+        @app.task(name="resize", retry=Retry(max_attempts=1))
+        def resize(link: str) -> None:
+            raise LookupError(link if quotes_link else "not an image")
+
+        resize.enqueue("https://files.example/download?key=uploads/sea.jpg")
+        with app.worker() as worker:
+            worker.drain()
+    ((_, error, frames),) = (record.exc_info for record in caplog.records if record.exc_info)
+    assert isinstance(error, LookupError) == (frames is not None) == (not quotes_link)
+    assert "sea.jpg" not in str(error)
