@@ -4,17 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from taskmq._diagnostics.reasons import format_time
 from taskmq._doctor.facts import Facts
+from taskmq._doctor.waiting_runs import WaitingRun
 from taskmq._scheduling.schedule_health import CONFLICT_FIX
 from taskmq._scheduling.schedule_options import differing_options
 from taskmq.transport.base import Finding
 
+_IS_BLOCKED = "is blocked"
+
+
+def reports_skipped_runs(finding: Finding) -> bool:
+    """Return whether a finding is about a schedule that skips its runs."""
+    return finding.check == "schedules" and f" {_IS_BLOCKED}: " in finding.text
+
 
 def schedule_health(facts: Facts) -> Iterator[Finding]:
     """Yield a warning for each schedule that does not run as its code says."""
+    yield from map(_describe_waiting_run, facts.waiting_runs)
     for info in facts.schedules:
         if info.block is not None and info.block.long:
-            yield _make_warning(f"schedule {info.name} is blocked: {info.block.text}", info.block.fix)
+            yield _make_warning(f"schedule {info.name} {_IS_BLOCKED}: {info.block.text}", info.block.fix)
         if info.conflict is not None:
             yield _make_warning(f"schedule {info.name}: {info.conflict}", CONFLICT_FIX)
         definition = info.version.definition
@@ -31,6 +41,18 @@ def schedule_health(facts: Facts) -> Iterator[Finding]:
                 f"run `taskmq schedule delete {info.name}`; schedules declared with @app.cron(…, args=…) or "
                 "@app.every(…, args=…) stop when their code is removed",
             )
+
+
+def _describe_waiting_run(run: WaitingRun) -> Finding:
+    customer = run.customer
+    cause = "is paused" if customer.paused else f"has reached its rate of {customer.rate}"
+    return _make_warning(
+        f"schedule {run.schedule.name} will skip its runs while its task {run.task_id} waits for customer "
+        f"{customer.code}, which {cause}",
+        f"{'resume the customer' if customer.paused else 'raise that rate'} before "
+        f"{format_time(run.schedule.next_at)}; to keep one customer from stopping the others, let the schedule's "
+        "handler enqueue a task for each customer instead of returning steps",
+    )
 
 
 def _make_warning(text: str, fix: str) -> Finding:

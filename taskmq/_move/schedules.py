@@ -30,6 +30,11 @@ def stop_schedules(source: Store, queues: Sequence[str]) -> None:
             scheduling(source).write_schedules(writes)
 
 
+def count_schedules(source: Store, queues: Sequence[str]) -> int:
+    """Return the number of schedules that a move of these queues would still transfer."""
+    return sum(not ((moved := stored.schedule.state.moved) and moved.complete) for stored in _read(source, queues))
+
+
 def transfer_schedules(source: Store, target: Store, queues: Sequence[str]) -> int:
     """Let the stopped schedules continue at the new store, and return how many it did not have before."""
     stopped = [

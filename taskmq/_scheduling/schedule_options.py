@@ -60,9 +60,9 @@ def with_inherited(definition: Definition, handlers: Mapping[str, Any]) -> Defin
 
 
 def follow_handlers(store: Store, handlers: Mapping[str, Any]) -> None:
-    """Give each schedule whose inherited options differ from its handler's a new version."""
+    """Give each schedule whose inherited options differ from its handler's a new version, unless it is over."""
     for row, schedule in read_all(store):
-        if _with_current_options(handlers, schedule, 0) is not None:
+        if not policy.has_had_its_only_tick(schedule) and _with_current_options(handlers, schedule, 0) is not None:
             try:
                 change(store, row.name, partial(_with_current_options, handlers))
             except InvalidArgument as error:  # one schedule must not stop the others

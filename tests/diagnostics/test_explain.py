@@ -12,6 +12,7 @@ from taskmq._diagnostics.explain import blocking_reason, reasons, why
 from taskmq._diagnostics.rules.queues import describe_queue
 from taskmq._utils.envelope import Envelope, Misfit, encode
 from taskmq.outcome import Ack, Dead, Defer, Leave, Retry
+from taskmq.testing import Sandbox
 from taskmq.transport.base import (
     Extend,
     LimitInfo,
@@ -359,3 +360,16 @@ def test_queue_status_explains_what_blocks_it(queue: QueueStats, expected_text: 
         WorkerInfo(id="w2", queues=["busy"], running=4, **common),  # type: ignore[arg-type]
     ]
     assert expected_text in describe_queue(queue, workers)
+
+
+@pytest.mark.parametrize("paused", ["customer", "queue", "limit"])
+def test_expired_task_names_the_pause_that_still_applies(paused):
+    with App("memory://", defaults="1.3") as app, Sandbox(app) as sandbox:
+        remind = app.task(name="remind", partition="acme", ordered_by="7", limit=Limit("sms", 5))(lambda: None)
+        control = {"customer": app.customer("acme"), "queue": app.queue("default"), "limit": app.limit("sms")}[paused]
+        control.pause()
+        handle = remind.using(expires="1m").enqueue()
+        sandbox.run("2m")
+        assert re.search(rf"ended EXPIRED .*never started; at present, its {paused} \w+ is paused", app.why(handle.id))
+        control.resume()
+        assert "paused" not in app.why(handle.id)

@@ -10,6 +10,7 @@ import pytest
 
 from taskmq import App, Defer, Limit, QueueConfig, QueueFull, Rate, current
 from taskmq.outcome import Defer as Deferred
+from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.sql.networked.session import NetworkedSession
@@ -140,3 +141,20 @@ def test_other_tasks_start_between_the_commits_of_a_large_enqueue(tmp_path):
         connection.commit()
         deliveries = app.store.reserve(Reserve(queues=["default"], limit=2, worker="w")).deliveries
         assert handle.id in [delivery.id for delivery in deliveries]
+
+
+@pytest.mark.parametrize(("min_delay", "sent_count"), [(0, 0), (60, 10)])
+def test_longer_deferral_keeps_a_short_429_from_using_up_the_plan(min_delay, sent_count):
+    app, sent = App("memory://", defaults="1.3", queues={"default": QueueConfig(partition_rate="100/d")}), []
+
+    @app.task(partition="acme", limit=Limit("sms", 5, rate="9/s"))
+    def send(number: int) -> None:
+        if is_busy:
+            raise Defer(max(1, min_delay), limit=True)
+        sent.append(number)
+
+    with Sandbox(app) as sandbox:
+        app.enqueue_many(send.message(number) for number in range(10))
+        for is_busy in (True, False):  # noqa: B007  # the handler reads it
+            sandbox.run("2m")
+    assert len(sent) == sent_count

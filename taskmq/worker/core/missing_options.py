@@ -16,6 +16,7 @@ from typing import Any
 
 from taskmq._handlers.partition_options import POSITION_OPTIONS
 from taskmq._utils import envelope
+from taskmq._utils.clock import SECOND, monotonic
 from taskmq._utils.handler_versions import is_from_http
 from taskmq._utils.ids import is_step
 from taskmq._utils.paging import pages_of
@@ -46,7 +47,10 @@ _handler = attrgetter("handler")
 
 
 class MissingOptions:
-    """Warns once for each handler and option. ``by_handler`` has the options that tasks have lacked."""
+    """Warns once for each handler and option. ``by_handler`` has the options that tasks have lacked, for ``doctor``.
+
+    It omits the tasks that are older than the worker: an earlier release of their handler may have enqueued them.
+    """
 
     def __init__(self, store: Store, handlers: Mapping[str, Task[..., Any]]) -> None:
         self._store = store
@@ -59,6 +63,8 @@ class MissingOptions:
         self._samples: defaultdict[object, deque[Delivery]] = defaultdict(partial(deque, maxlen=SAMPLE_SIZE))
         self._unfinished: list[Delivery] = []
         """The tasks to compare again, because only a finished task shows its retention."""
+        self._started_at = monotonic()
+        self._warned: set[tuple[str, str]] = set()
         self.by_handler: Mapping[str, Sequence[str]] = {}
 
     def sample(self, deliveries: Sequence[Delivery]) -> None:
@@ -83,7 +89,7 @@ class MissingOptions:
             if absent_options := options.intersection(_absent_options(handler, delivery, record)):
                 with suppress(InvalidArgument):  # the attempt reports a damaged body
                     for option in sorted(absent_options.difference(_exempt_options(handler, delivery))):
-                        self._warn(handler.name, option, delivery.id)
+                        self._warn(handler.name, option, delivery)
             if "retention" in options and record is not None and record.state is TaskState.RUNNING:
                 self._unfinished.append(delivery)
         return self.by_handler is not previous_options
@@ -102,13 +108,17 @@ class MissingOptions:
             return {task.id: task for page in pages for task in self._store.get(page) if task is not None}
         return {}
 
-    def _warn(self, handler: str, option: str, task_id: str) -> None:
-        self.by_handler = {**self.by_handler, handler: [*self.by_handler.get(handler, ()), option]}
-        log.warning(
-            "task %s runs without the %s that its handler %s declares; if its sender lacks the handler's code, "
-            "pass that option in the call",
-            *(task_id, option, handler),
-        )
+    def _warn(self, handler: str, option: str, delivery: Delivery) -> None:
+        task_age = (delivery._store_time() - delivery.created_at) / SECOND
+        if task_age <= monotonic() - self._started_at:
+            self.by_handler = {**self.by_handler, handler: [*self.by_handler.get(handler, ()), option]}
+        if (handler, option) not in self._warned:
+            self._warned.add((handler, option))
+            log.warning(
+                "task %s runs without the %s that its handler %s declares; unless an earlier release has enqueued it, "
+                "its sender lacks the handler's code and must pass that option in the call",
+                *(delivery.id, option, handler),
+            )
 
 
 def _absent_options(handler: Task[..., Any], delivery: Delivery, record: TaskInfo | None) -> Iterator[str]:

@@ -1,0 +1,77 @@
+"""A schedule whose run waits for one customer."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from taskmq import App, QueueConfig
+from taskmq.metrics import of_store
+from taskmq.testing import Sandbox
+
+
+def monthly_statements(*, returns_steps, late_count=3, queue=None, **schedule_options):
+    app, counts = App("memory://", defaults="1.3", queues={"default": queue or QueueConfig()}), Counter()
+
+    @app.task(name="statement", partition=lambda customer: customer)
+    def statement(customer: str) -> None:
+        counts[customer] += 1
+
+    @app.every("30d", **schedule_options)
+    def monthly():
+        customers = ["acme", *["late"] * late_count]
+        if returns_steps:
+            return [statement.step(customer) for customer in customers]
+        app.enqueue_many(statement.message(customer) for customer in customers)
+        return None
+
+    return app, counts
+
+
+def warnings_of(app):
+    return [finding.text for finding in app.doctor() if finding.check == "schedules"]
+
+
+def blocked_count(app):
+    (metric,) = (metric for metric in of_store([], [], app.doctor(), 0) if metric.name == "taskmq_schedules_blocked")
+    return metric.samples[0].value
+
+
+def run_first_tick(sandbox, counts):
+    while not counts:
+        sandbox.run("1d")
+
+
+def test_doctor_names_the_paused_customer_before_a_run_is_lost_and_the_metric_counts_skipped_runs():
+    app, counts = monthly_statements(returns_steps=True)
+    with Sandbox(app) as sandbox:
+        app.customer("late").pause()
+        run_first_tick(sandbox, counts)
+        (warning,) = warnings_of(app)
+        assert warning.endswith("waits for customer late, which is paused")
+        assert blocked_count(app) == 0
+        sandbox.run("30d")
+        assert (counts["acme"], blocked_count(app)) == (1, 1)
+        app.customer("late").resume()
+        sandbox.run("1m")
+        assert (warnings_of(app), blocked_count(app)) == ([], 0)
+
+
+@pytest.mark.parametrize(("late_count", "is_reported"), [(40, True), (3, False)])
+def test_customer_at_its_rate_is_reported_only_if_its_steps_outlast_the_next_tick(late_count, is_reported):
+    app, counts = monthly_statements(returns_steps=True, late_count=late_count, queue=QueueConfig(partition_rate="1/d"))
+    with Sandbox(app) as sandbox:
+        run_first_tick(sandbox, counts)
+        assert ["customer late, which has reached its rate" in text for text in warnings_of(app)] == [
+            True
+        ] * is_reported
+
+
+@pytest.mark.parametrize("options", [{"returns_steps": False}, {"returns_steps": True, "overlap": "allow"}])
+def test_paused_customer_stops_no_run_of_independent_tasks_or_with_overlap(options):
+    app, counts = monthly_statements(**options)
+    with Sandbox(app) as sandbox:
+        app.customer("late").pause()
+        sandbox.run("90d")
+        assert (counts, warnings_of(app)) == ({"acme": 3}, [])
