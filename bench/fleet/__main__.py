@@ -2,7 +2,7 @@
 
 python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rounds N]
 
-The parts are customers, highest, backlog, overload, idle, peers and queues. These run only if they are named: plain,
+The parts are customers, highest, backlog, overload, idle and peers. These run only if they are named: plain,
 highest-customers and share. MILLISECONDS is the measured time of each run. With ``--against``, that git revision runs
 too. The ratio in a row that names a revision or a library is the working tree's figure divided by that row's.
 A figure is marked as an overload if the workers fell behind the offered rate in at least half of its rounds.
@@ -19,20 +19,17 @@ import uuid
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
-from bench.fleet.bottlenecks import busiest_lock_time, busiest_master_time
 from bench.fleet.runs import Figures, Fleet, Program, run_fleet
 from bench.instructions.plain import checkout_of
 from bench.peers import HOME, PEERS
 from bench.support.common import Format, Median, duration, rate, report
 from bench.support.stores import STORES, new_url, read_words, redis_of, server_of
-from tests.support.redis_cluster import redis_cluster
 
 FOLDER = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")
-PARTS = ("customers", "highest", "backlog", "overload", "idle", "peers", "queues")
+PARTS = ("customers", "highest", "backlog", "overload", "idle", "peers")
 EXTRA_PARTS = ("plain", "highest-customers", "share")
 """The parts that run only if they are named."""
 ROUNDS = 3
@@ -47,16 +44,6 @@ RATE_STEP, MAX_RATE_STEPS = 1.5, 7
 AMPLE_FLEET = Fleet(workers=4, slots=192, producers=8, rate=600, warm_up_time=2.0)
 """The fleet with which that search begins. Its slots suffice for about 2,800 tasks a second."""
 OVERLOAD_TIME = 10.0
-DIVIDED_FLEET = Fleet(
-    shape="plans", workers=12, slots=16, producers=8, rate=120, backlog=1, round_trip=0, warm_up_time=3.0
-)
-LOCK_RATE = 30
-"""The rate of that fleet on PostgreSQL. At higher rates, the holder of a lock mostly waits for one of two cores."""
-QUEUE_COUNTS = (1, 3, 12)
-QUEUE_NAMES = tuple(f"sync{number}" for number in (*range(1, 12), 14))
-"""The first three and all twelve are spread evenly over three masters. With ``sync12``, one master would have five."""
-BOTTLENECKS = {"redis": "Redis Cluster: busiest master", "postgresql": "PostgreSQL: busiest lock"}
-"""The column of each store in the part "queues"."""
 
 Runs = Sequence[Figures]
 
@@ -217,28 +204,6 @@ class Benchmark:
             programs = [self.programs[0], *peers]
             self.compare_maxima("ordered groups", "groups", programs)
             self.compare("ordered groups", Fleet(shape="groups"), programs, ["enqueue_time"])
-
-    def run_divided(self, queue_count: int) -> Figures:
-        """Run a fleet whose customers are divided among queues, and measure the store's bottleneck."""
-        fleet = DIVIDED_FLEET._replace(queues=QUEUE_NAMES[:queue_count])
-        if self.store == "redis":
-            url = redis_cluster().url(f"{uuid.uuid4().hex}:")
-            meter = partial(busiest_master_time, redis_cluster())
-        else:
-            url, fleet = new_url(self.store), fleet._replace(rate=LOCK_RATE)
-            meter = partial(busiest_lock_time, url)
-        return run_fleet(self.programs[0], url, fleet, self.seconds, meter)
-
-    def measure_queues(self) -> None:
-        """Measure the time per task of the busiest master or lock, relative to that with one queue."""
-        if self.store not in BOTTLENECKS:
-            return
-        rounds = [[self.run_divided(count) for count in QUEUE_COUNTS] for _ in range(self.rounds)]
-        all_runs = list(zip(*rounds, strict=True))
-        busy_times = [Median([run.bottleneck_time_per_task for run in runs]) for runs in all_runs]
-        for count, runs, busy_time in zip(QUEUE_COUNTS, all_runs, busy_times, strict=True):
-            row, ratio = (f"{count} queues", busy_time.over(busy_times[0])) if count > 1 else ("1 queue", None)
-            report(row, BOTTLENECKS[self.store], busy_time, duration, ratio, overload_remark(runs))
 
 
 def main() -> None:

@@ -10,7 +10,7 @@ import subprocess
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
@@ -21,15 +21,11 @@ START_TIMEOUT = 120.0
 KEPT_UP_SHARE = 0.9
 """A run is an overload if the workers start less than this share of the offered tasks."""
 
-Meter = Callable[[float], float | None]
-"""Waits for the measured seconds, and may return the busy time of a bottleneck (bottlenecks.py)."""
-
 
 class Fleet(NamedTuple):
     """A workload. ``rate`` is the tasks that all producers offer each second, and ``limit`` is that of a customer.
 
     The first ``warm_up_time`` seconds are not measured. ``warm_up_rate`` replaces ``rate`` during that time.
-    The customers and the workers are divided among ``queues``. With a ``round_trip`` of 0, there is no proxy.
     """
 
     shape: str = "customers"
@@ -42,7 +38,6 @@ class Fleet(NamedTuple):
     limit: int = 2
     warm_up_time: float = 5.0
     warm_up_rate: int | None = None
-    queues: tuple[str, ...] = ("default",)
 
 
 class Program(NamedTuple):
@@ -61,16 +56,15 @@ class Figures(NamedTuple):
     enqueue_rate: float
     claim_rate: float
     round_trips_per_task: float
-    bottleneck_time_per_task: float
     is_overload: bool
 
 
-def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float, meter: Meter = time.sleep) -> Figures:
+def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float) -> Figures:
     """Run a fleet on an empty store. Raise RuntimeError if it fails, or violates an order or a limit."""
     with ExitStack() as stack:
         log = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskmq-fleet-"))) / "events"
         log.touch()
-        has_proxy = fleet.round_trip and not url.startswith("sqlite")
+        has_proxy = not url.startswith("sqlite")
         network = stack.enter_context(closing(Network(url))) if has_proxy else None
         settings = json.dumps({**fleet._asdict(), "url": network.url if network else url, "log": str(log)})
         environment = {**os.environ, **program.environment}
@@ -84,7 +78,7 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float, meter: M
                 log.with_suffix(".start").touch()
                 time.sleep(fleet.warm_up_time)
                 began, earlier_round_trips = time.time(), network.round_trips if network else 0
-                busy_time = meter(seconds) or 0.0
+                time.sleep(seconds)
                 round_trips = network.round_trips - earlier_round_trips if network else 0
                 if process.poll() is not None:
                     raise RuntimeError(f"a process of {program.name} has failed; see its output above")
@@ -94,7 +88,7 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float, meter: M
     if violations := count_violations(events, fleet):
         raise RuntimeError(f"{program.name} has run tasks wrongly: {dict(violations)}")
     measured_events = [event for event in events if 0 <= float(event[1]) - began < seconds]
-    return _figures(measured_events, fleet, seconds, round_trips, busy_time)
+    return _figures(measured_events, fleet, seconds, round_trips)
 
 
 def _wait_for_events(process: subprocess.Popen[bytes], log: Path, event: str, count: int) -> None:
@@ -105,9 +99,7 @@ def _wait_for_events(process: subprocess.Popen[bytes], log: Path, event: str, co
         time.sleep(0.1)
 
 
-def _figures(
-    events: Sequence[Sequence[str]], fleet: Fleet, seconds: float, round_trips: int, busy_time: float
-) -> Figures:
+def _figures(events: Sequence[Sequence[str]], fleet: Fleet, seconds: float, round_trips: int) -> Figures:
     counts = Counter(event[0] for event in events)
     return Figures(
         throughput=counts["start"] / seconds,
@@ -115,7 +107,6 @@ def _figures(
         enqueue_rate=counts["enqueue"] / seconds,
         claim_rate=counts["claim"] / seconds,
         round_trips_per_task=round_trips / max(1, counts["start"]),
-        bottleneck_time_per_task=busy_time / max(1, counts["start"]),
         is_overload=fleet.producers > 0 and counts["start"] / seconds < KEPT_UP_SHARE * fleet.rate,
     )
 
@@ -124,7 +115,7 @@ def count_violations(events: Sequence[Sequence[str]], fleet: Fleet) -> Counter[s
     """Count repeated starts, steps that start before their predecessor has ended, and exceeded limits."""
     violations, running_counts = Counter[str](), Counter[str]()
     last_events: dict[tuple[str, int], str] = {}
-    has_limit = fleet.shape in ("customers", "plans")
+    has_limit = fleet.shape == "customers"
     for kind, _, order, step in (event for event in events if event[0] in ("start", "end")):
         customer, number = order.partition("-")[0], int(step)
         running_counts[customer] += 1 if kind == "start" else -1

@@ -5,15 +5,12 @@ import logging
 import signal
 import sys
 import time
-import zlib
 
 from workload import SETTINGS, backlog, produce, record, run_processes, task_duration
 
-from taskmq import App, Limit, QueueConfig
+from taskmq import App, Limit
 
-QUEUES = SETTINGS["queues"]
-PLANS = dict.fromkeys(QUEUES, QueueConfig(partition_max_running=SETTINGS["limit"]))
-app = App(SETTINGS["url"], defaults="1.3", **({"queues": PLANS} if SETTINGS["shape"] == "plans" else {}))
+app = App(SETTINGS["url"], defaults="1.3")
 logging.getLogger("taskmq.worker").addFilter(lambda entry: not entry.getMessage().startswith("no handler has a queue"))
 
 
@@ -30,9 +27,6 @@ def task_for(order):
     if SETTINGS["shape"] == "groups":
         return ship.using(ordered_by=order)
     customer = order.partition("-")[0]
-    if SETTINGS["shape"] == "plans":  # the recipe in docs/operation/redis.md
-        queue = QUEUES[zlib.crc32(customer.encode()) % len(QUEUES)]
-        return ship.using(queue=queue, partition=customer, ordered_by=order)
     return ship.using(partition=customer, ordered_by=order, limit=Limit(f"customer:{customer}", SETTINGS["limit"]))
 
 
@@ -44,7 +38,7 @@ def run_worker(number):
         return reserve(claim)
 
     app.store.reserve = record_claim
-    with app.worker(queues=[QUEUES[number % len(QUEUES)]], concurrency=SETTINGS["slots"]):
+    with app.worker(queues=["default"], concurrency=SETTINGS["slots"]):
         record("ready")
         signal.pause()
 

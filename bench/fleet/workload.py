@@ -2,7 +2,6 @@
 
 A program is called with ``fill`` or ``run``, and with the fields of ``Fleet`` (runs.py), ``url`` and ``log`` as JSON.
 Each customer has orders of three steps. In the shape "groups", each customer has one endless order instead.
-In the shape "plans", which only taskmq has, the queue sets the limit of each customer instead of a limit key.
 """
 
 from __future__ import annotations

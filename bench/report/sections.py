@@ -73,12 +73,13 @@ FLEET = Section(
 )
 QUEUES = Section(
     "Customers in several queues",
-    "Eight producers enqueue ordered tasks singly, 120 a second on Redis and 30 on PostgreSQL. Their 1,000 customers "
-    "and twelve workers are [divided among the queues](../operation/redis.md#dividing-customers-among-queues). A "
-    "figure is the CPU time of the busiest of three masters, or the time for which the busiest queue was locked, "
-    "divided by the tasks of all queues. A ratio is relative to one queue. The queues' names spread them evenly over "
-    "the masters. The locks are sampled, and their time includes waits for a core. There is no network delay.",
-    ["fleet redis postgresql queues 6000"],
+    "Ordered tasks of 1,000 customers with a plan are enqueued singly, and [divided among the "
+    "queues](../operation/redis.md#dividing-customers-among-queues). A busy worker then runs each queue's backlog, and "
+    "claims about 64 tasks at a time. A figure is the CPU time of the busiest of three masters, including the "
+    "enqueues, or that of the worker and the server in the calls that lock the busiest queue. Both are divided by the "
+    "tasks of all queues. A ratio is relative to one queue. The queues' names spread them evenly over the masters. A "
+    "lock is also held during round trips and the flush of a commit, which these figures exclude.",
+    ["throughput.capacity redis postgresql 6000"],
 )
 SECTIONS = (
     HIGHEST,

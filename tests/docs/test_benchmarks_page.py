@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections import defaultdict
 from importlib.util import find_spec
@@ -119,7 +120,7 @@ def test_capacity_page_follows_from_the_published_costs(store: str) -> None:
 
 def test_estimate_for_many_queues_follows_from_the_published_times() -> None:
     master_time, lock_time = (cell.value for cell in published_cells(QUEUES) if cell.row == "12 queues")
-    masters, queues = (f"{float(f'{10_000 * time:.2g}'):.0f}" for time in (3 * master_time, 12 * lock_time))
+    masters, queues = (math.ceil(10_000 * time) for time in (3 * master_time, 12 * lock_time))
     assert f"{masters} masters of a Redis Cluster busy, or the locks of {queues} " in PAGES["capacity.md"].read_text()
 
 
@@ -129,7 +130,7 @@ def test_estimate_for_many_queues_follows_from_the_published_times() -> None:
 )
 def test_figure_is_an_overload_if_most_rounds_fell_behind(start_counts: list[int], producers: int, remark: str) -> None:
     fleet = Fleet(rate=100, producers=producers)
-    assert overload_remark([_figures([["start"]] * count, fleet, 1.0, 0, 0.0) for count in start_counts]) == remark
+    assert overload_remark([_figures([["start"]] * count, fleet, 1.0, 0) for count in start_counts]) == remark
 
 
 def test_chart_bars_are_proportional_to_rates() -> None:
