@@ -49,6 +49,11 @@ _POSTGRESQL = (
     *("tests/transport/sql/test_postgresql_keys.py", *_SERVED),
 )
 _MYSQL = ("tests/conformance/test_mariadb.py", "tests/transport/sql/test_mariadb_statistics.py", *_SERVED)
+_MYSQLCLIENT = (
+    "tests/conformance/test_mariadb_mysqlclient.py",
+    *(f"tests/transport/sql/test_{name}.py" for name in ("mariadb_tls", "outages", "unresponsive_server")),
+)
+"""pip compiles mysqlclient, which needs pkg-config and the client library's headers (Debian: libmariadb-dev)."""
 _AMQP = ("tests/conformance/test_amqp.py", "tests/conformance/test_amqp_state.py", "tests/transport/amqp")
 _PYTHON = (
     *(f"tests/{name}" for name in ("actions", "app", "long_tasks", "scheduling")),
@@ -124,8 +129,8 @@ def _oldest(tools: str, folder: Path) -> None:
     _environment(Path(sys.executable), folder, f"{HOME}[all]", *lowest_versions(), *tools.split())
 
 
-def _celery(packages: str, folder: Path) -> None:
-    """Create an environment with one version of Celery."""
+def _with_packages(packages: str, folder: Path) -> None:
+    """Create an environment with these versions of packages, such as Celery."""
     _environment(Path(sys.executable), folder, f"{HOME}[all]", *packages.split(), *_TOOLS.split())
 
 
@@ -209,11 +214,14 @@ VERSIONS = (
     Version("python-3.14", "python=3.14", _PYTHON, install=_python),
     Version("python-3.15", "python=3.15", _PYTHON, install=_python),
     Version("oldest", _TOOLS, _LIBRARIES, install=_oldest),
-    Version("celery-5.3", "celery==5.3.6", ("tests/celery",), install=_celery),
-    Version("celery-5.4", "celery==5.4.*", ("tests/celery",), install=_celery),
-    Version("celery-5.5", "celery==5.5.*", ("tests/celery",), install=_celery),
-    Version("celery-5.6", "celery==5.6.*", ("tests/celery",), install=_celery),
-    Version("celery-5.7", "celery==5.7.*", ("tests/celery",), install=_celery),
+    Version(
+        "mysqlclient-2", "mysqlclient>=2", _MYSQLCLIENT, "mysqldb or mysqlclient or django", install=_with_packages
+    ),
+    Version("celery-5.3", "celery==5.3.6", ("tests/celery",), install=_with_packages),
+    Version("celery-5.4", "celery==5.4.*", ("tests/celery",), install=_with_packages),
+    Version("celery-5.5", "celery==5.5.*", ("tests/celery",), install=_with_packages),
+    Version("celery-5.6", "celery==5.6.*", ("tests/celery",), install=_with_packages),
+    Version("celery-5.7", "celery==5.7.*", ("tests/celery",), install=_with_packages),
     Version("go", "go-nocgo", ("tests/examples/test_workers_in_other_languages.py",), "[go]", _go),
 )
 

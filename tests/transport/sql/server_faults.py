@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import atexit
+import shutil
+import tempfile
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -18,6 +21,8 @@ from taskmq.transport.sql.mysql.session import MysqlSession
 from taskmq.transport.sql.postgresql import diagnostics as postgresql_checkup
 from taskmq.transport.sql.postgresql.session import PgSession
 from tests.support.mariadb_server import MariadbServer, mariadb_server
+from tests.support.mysqldb import need_mysqldb
+from tests.support.servers import openssl
 from tests.support.sql_servers import PostgresServer, postgres_server
 from tests.support.waiting import until
 
@@ -224,6 +229,21 @@ class Mariadb:
         monkeypatch.setattr(mysql_checkup, "OLD_TRANSACTION", 0)
 
 
+class MariadbWithTls(Mariadb):
+    """A separate MariaDB server, which the store reaches through mysqlclient and TLS."""
+
+    def __init__(self) -> None:
+        need_mysqldb()
+        folder = Path(tempfile.mkdtemp(prefix="taskmq-tls-"))
+        atexit.register(shutil.rmtree, folder, ignore_errors=True)
+        key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", "key.pem")
+        openssl(folder, "req", "-x509", *key, "-out", "cert.pem", "-subj", "/CN=localhost")
+        super().__init__(MariadbServer(f"--ssl-cert={folder}/cert.pem", f"--ssl-key={folder}/key.pem"))
+
+    def url(self, location: str, **options: str) -> str:
+        return super().url(location, scheme="mariadb+mysqldb", ssl_mode="required", **options)
+
+
 class _PsycopgLike:
     """A PyMySQL connection with psycopg's interface."""
 
@@ -252,6 +272,8 @@ def shared_server(name: str) -> FaultableServer:
 @cache
 def private_server(name: str) -> FaultableServer:
     """Return a separate server that tests may stop and start."""
+    if name == "mysqlclient-tls":
+        return MariadbWithTls()
     return Mariadb(MariadbServer()) if name == "mariadb" else Postgres(PostgresServer())
 
 

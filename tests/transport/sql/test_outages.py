@@ -46,7 +46,7 @@ def side(request: pytest.FixtureRequest) -> FaultableServer:
     return shared_server(request.param)
 
 
-@pytest.fixture(params=BOTH)
+@pytest.fixture(params=[*BOTH, "mysqlclient-tls"])
 def apart(request: pytest.FixtureRequest) -> FaultableServer:
     """A server that the test may stop."""
     return private_server(request.param)
