@@ -69,3 +69,14 @@ STORES: dict[str, Factory] = {
     "redis-cluster": _redis_cluster,
     "redis-cluster-nolua": partial(_redis_cluster, lua="off"),
 }
+
+URLS: dict[str, Callable[[Path], str]] = {
+    "memory": lambda folder: "memory://",
+    "sqlite": lambda folder: f"sqlite:///{folder}/q.db?synchronous=off",
+    "postgresql": lambda folder: postgres_server().url(postgres_server().place(str(folder))),
+    "mariadb": lambda folder: mariadb_server().url(mariadb_server().place(str(folder))),
+    "redis": lambda folder: redis_server().url(f"{folder.name}:"),
+    "redis-nolua": lambda folder: redis_server().url(f"{folder.name}:", lua="off"),
+    "redis-cluster": lambda folder: redis_cluster().url(f"{folder.name}:"),
+}
+"""The URL of an empty store for each folder, for tests that need an app or other processes."""

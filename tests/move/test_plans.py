@@ -76,3 +76,33 @@ def test_settings_and_pauses_move_once_without_waiting_tasks(direction, target_h
         target.limit("bank").resume()
         move()
         assert read_settings(target) == ([QueueConfig()] * 2, [], [], [])
+
+
+@pytest.mark.parametrize("direction", [1, -1])
+def test_settings_for_later_queues_move_with_their_exceptions(direction, tmp_path):
+    urls = [f"sqlite:///{tmp_path}/tasks.db", redis_server().url(f"{tmp_path.name}:")][::direction]
+
+    def move():
+        result = CliRunner().invoke(cli, ["move", "--from", urls[0], "--to", urls[1]])
+        assert result.exit_code == 0, result.output
+
+    def read_settings(app):
+        return {info.queue: (info.paused, info.weight, info.max_running) for info in app.customer("acme").info()}
+
+    with App(urls[0]) as source, App(urls[1]) as target:
+        source.ref("job", partition="acme").enqueue()
+        source.customer("acme").pause()
+        source.customer("acme").configure(weight=3)
+        source.ref("job", queue="unclaimed", partition="acme").enqueue()
+        exception = source.customer("acme", queue="exports")
+        exception.resume()
+        exception.reset()
+        exception.configure(max_running=2)
+        move()
+        target.ref("job", queue="later", partition="acme").enqueue()
+        expected_settings = dict.fromkeys(("default", "unclaimed", "later"), (True, 3, None))
+        assert read_settings(target) == expected_settings | {"exports": (False, 1, 2)}
+        target.customer("acme").resume()
+        move()
+        assert not target.store.customer_record("acme").paused
+        assert not any(info.paused for info in target.customer("acme").info())

@@ -42,7 +42,7 @@ _RABBITMQ = {
     **_WITHOUT_WORKFLOWS,
     **dict.fromkeys((*LONG_TASK_CALLS, f.Child), "needs a store that keeps checkpoints"),
     **dict.fromkeys((f.ConcurrencyLimit, f.RateLimit), "cannot enforce limits"),
-    f.ParallelPartition: "supports only ordered partitions",
+    **dict.fromkeys((f.ParallelPartition, f.LaterQueue), "supports only ordered partitions"),
     f.Budget: "does not support Limit(budget=",
     f.PausedKey: "cannot enforce limits",
     f.QueueConcurrency: "does not support max_running",
@@ -80,7 +80,7 @@ STORES: dict[str, dict[type[Feature], str]] = {
     },
 }
 
-IGNORED = {("rabbitmq-state", f.TaskLog)}
+IGNORED = {("rabbitmq-state", f.TaskLog), ("server", f.LaterQueue)}
 """The features that a store accepts without keeping their promise, as released versions did."""
 
 
@@ -88,7 +88,7 @@ def expected_errors(store: str, features: Sequence[type[Feature]]) -> list[str]:
     """Return the errors of which one must reject this combination. The list is empty if the combination must work."""
     errors = [*map(STORES[store].get, features), *map(PAIRS.get, combinations(features, 2))]
     has_order = f.OrderedPartition in features or f.Hold in features
-    if (has_order or f.Debouncing in features) and f.ParallelPartition in features:
+    if (has_order or f.Debouncing in features) and {f.ParallelPartition, f.LaterQueue}.intersection(features):
         is_unsupported = store.startswith("rabbitmq")
         errors.append("a batch handler takes either partition or" if f.Batch in features else None)
         errors.append("does not support partition together with ordered_by" if is_unsupported else None)

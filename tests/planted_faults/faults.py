@@ -314,6 +314,12 @@ FAULTS = {
         "if True:",
         seeds("nothing_paused_is_claimed", "calm", "PausedQueue", store="sqlite"),
     ),
+    "a later queue inherits no pause": PlantedFault(
+        "transport/memory/customer_settings.py",
+        "partition.paused |= record.paused",
+        "partition.paused |= False",
+        seeds("a_later_queue_starts_no_paused_customer", "calm", "LaterQueue"),
+    ),
     "sqlite: a renewal does not report a cancel request": PlantedFault(
         "transport/sql/operations/leases.py",
         "bool(task.cancel_requested))",

@@ -143,6 +143,16 @@ def _paused_partition(spec: TaskSpec, random: Random) -> None:
 
 _OTHER_REJECTED_PAIRS.add(frozenset({"PausedPartition", "ParallelPartition"}))
 
+
+@feature("LaterQueue", "queue")
+def _later_queue(spec: TaskSpec, random: Random) -> None:
+    """The producer pauses the task's own customer, and the task then creates its own queue."""
+    spec.options.update(queue=f"later-{spec.name}", partition=f"unpaid-{spec.name}")
+    spec.follow_ups.append(lambda operator, spec: operator.resume_customer(spec.options["partition"]))
+
+
+_OTHER_REJECTED_PAIRS.update(frozenset({"LaterQueue", name}) for name in ("ParallelPartition", "Batch"))
+
 # ── how a task is submitted ──
 
 feature("Transaction")(lambda spec, random: None)

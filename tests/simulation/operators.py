@@ -44,6 +44,8 @@ class Producer:
 
     def submit(self, spec: TaskSpec) -> None:
         """Submit a task by its route, twice if it has a key or is debounced."""
+        if spec.has("LaterQueue"):
+            Operator(self._run, self._app).begin_pause("customer", spec.options["partition"])
         spec.submitted_at = self._history.now
         self._history.observe("submit", spec.name, f"{spec.seconds} s, {'+'.join(spec.features)}")
         if spec.has("Transaction"):
@@ -124,14 +126,23 @@ class Operator:
         if kind in self._run.busy_controls:
             return
         self._run.busy_controls.add(kind)
+        self._usually_resume(self.begin_pause(kind, name))
+        self._run.busy_controls.remove(kind)
+
+    def begin_pause(self, kind: str, name: str) -> Incident:
         persist("pause", self._control(kind, name).pause)
         pause = Incident(kind, name, self._history.now)
         self._history.pauses.append(pause)
         self._history.observe("pause", name, kind)
+        return pause
+
+    def resume_customer(self, name: str) -> None:
+        self._usually_resume(next(pause for pause in self._history.pauses if pause.target == name))
+
+    def _usually_resume(self, pause: Incident) -> None:
         if self._random.random() < 0.8:
             time.sleep(self._random.choice((0.5, 5)))
             self.resume(pause)
-        self._run.busy_controls.remove(kind)
 
     def resume(self, pause: Incident) -> None:
         pause.end = self._history.now

@@ -73,7 +73,9 @@ _KEYS = """
 INSERT INTO taskmq_keys(queue_id, idem_key, task_id, digest, expires_at)
 SELECT queue_id, {prefix}, {task}, '', {expires} FROM {numbers} JOIN taskmq_queues q ON q.name='{queue}'
 """
-_QUEUES = "INSERT INTO taskmq_queues(namespace, name) SELECT 'default', concat('{prefix}', s.n-1) FROM {numbers}"
+_QUEUES = """
+INSERT INTO taskmq_queues(namespace, name, has_inherited) SELECT 'default', concat('{prefix}', s.n-1), 1 FROM {numbers}
+"""
 _OF_EACH = "taskmq_queues q JOIN taskmq_handlers h ON h.queue_id=q.queue_id WHERE q.name LIKE '{prefix}%'"
 _EACH_KNOWS = """
 INSERT INTO taskmq_handlers(queue_id, name, version, keyed)

@@ -21,7 +21,7 @@ from hypothesis.stateful import initialize, invariant
 from taskmq.outcome import Ack, Outcome
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo
-from taskmq.testing.machine import ODDITIES, QUEUES, StoreMachine, configs, contents, outcomes
+from taskmq.testing.machine import CUSTOMER_CHANGES, ODDITIES, QUEUES, StoreMachine, configs, contents, outcomes
 from taskmq.transport.base import QueueStats, Reserved
 from tests.stores import STORES
 
@@ -58,6 +58,8 @@ class BusyMachine(StoreMachine):
         self.random = random
         timed_queue = self.random.choice(QUEUES)
         settings = settings | {timed_queue: replace(settings[timed_queue], share="time")}
+        if self.random.random() < 0.5:  # the queues are created afterwards, and inherit these settings
+            self._change_customer("q", self.random.choice(CUSTOMER_CHANGES))
         super().configure(settings, plain=self.random.random() < 1 / 3)
         simple_task = tasks[0] | dict.fromkeys(ODDITIES) | {"odd": True}
         ordered_tasks = [

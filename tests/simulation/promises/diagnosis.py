@@ -41,7 +41,8 @@ def _is_true_cause(history: History, task: TaskInfo, text: str, records: dict[st
         return any(step.state is not TaskState.SUCCEEDED for step in steps) and "step" in text
     causes = {
         r"its queue \S+ is paused": is_paused("queue", task.queue),
-        r"its (?:order|customer) \S+ is paused": is_paused("partition", task.partition),
+        r"its (?:order|customer) \S+ is paused": is_paused("partition", task.partition)
+        or is_paused("customer", task.customer or task.partition),
         r"its limit \S+ is paused by an operator": is_paused("limit", task.limit and task.limit.key),
         r"held by the failed task": any(other.state is TaskState.FAILED for other in named_tasks),
         r"not due before": seconds_of(task.available_at) > now,

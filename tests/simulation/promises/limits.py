@@ -41,10 +41,19 @@ def nothing_paused_is_claimed(history: History) -> Iterator[str]:
         for attempt in history.attempts:
             context = attempt.context
             partition = context.partition if context.queue == "work" else None
-            name = {"queue": context.queue, "limit": attempt.spec.limit.get("key"), "partition": partition}[pause.kind]
+            name = {"queue": context.queue, "limit": attempt.spec.limit.get("key"), "partition": partition}.get(
+                pause.kind
+            )
             is_during_pause = pause.start + PROMPT_START_DELAY < attempt.started_at < pause.end
             if name == pause.target and is_during_pause and history.is_prompt(attempt):
                 yield f"{attempt} has started while the {pause.kind} {name} was paused"
+
+
+def a_later_queue_starts_no_paused_customer(history: History) -> Iterator[str]:
+    pause_ends = {pause.target: pause.end for pause in history.pauses if pause.kind == "customer"}
+    for attempt in history.attempts:
+        if attempt.started_at < pause_ends.get(attempt.context.customer, 0):
+            yield f"{attempt} has started in a queue that was created after its customer was paused"
 
 
 def _excess(history: History, name: str, attempts: list[Attempt], limit: int) -> Iterator[str]:

@@ -36,18 +36,20 @@ function Candidate.take_line(queue, count)
   return picks
 end
 
--- Read the settings, state and service count of each of these queues. For a single queue that has had partitions, the
--- arguments of fast_turns.begin_claim follow.
+-- Read the settings, state and service count of each of these queues, and then their `inherited` keys. For a single
+-- queue that has had partitions, the arguments of fast_turns.begin_claim follow.
 local function read_queues(names)
   local keys = keys_of(names[1])
   if keys.had_partitions and not names[2] then
-    return redis.call('MGET', keys.conf, keys.state, keys.served, keys.clocks, keys.aside, keys.fanouts)
+    return redis.call('MGET', keys.conf, keys.state, keys.served, keys.inherited, keys.clocks, keys.aside, keys.fanouts)
   end
+  if not names[2] then return redis.call('MGET', keys.conf, keys.state, keys.served, keys.inherited) end
   local read_command = {'MGET', keys.conf, keys.state, keys.served}
   for i = 2, #names do
     keys = keys_of(names[i])
     read_command[3 * i - 1], read_command[3 * i], read_command[3 * i + 1] = keys.conf, keys.state, keys.served
   end
+  for i = 1, #names do read_command[#read_command + 1] = keys_of(names[i]).inherited end
   return redis.call(unpack(read_command))
 end
 
@@ -82,7 +84,7 @@ local function candidates_of(names, values, page_size)
       if state.flows == 0 then
         fast_queue.rewind(queue)
         setmetatable(queue, Candidate)
-      elseif not fast_turns.begin_claim(queue, unpack(names[2] and NONE or values, 4, 7)) then
+      elseif not fast_turns.begin_claim(queue, unpack(names[2] and NONE or values, 5, 8)) then
         return nil
       end
       candidates[#candidates + 1] = queue
@@ -274,6 +276,9 @@ function fast_path.reserve(ARGV, first, last, settled_values, opened, unopened)
   if claim_limit < 1 or claim_limit + (plan and plan.followers or 0) > MAX_FAST_TASKS then return nil end
   if not (names and names[1]) or names[MAX_FAST_QUEUES + 1] then return nil end
   local values = not names[2] and settled_values or read_queues(names)
+  for i = 1, #names do
+    if not values[3 * i] or values[3 * #names + i] ~= 'done' then return nil end -- inheritance.lua
+  end
   if not (names[2] or plan or opened) then
     local settings, state = parse_queue(values[1], values[2])
     local is_single_list = state and state.flows == 0 and (claim_limit == 1 or #state.specs == 1)

@@ -198,7 +198,10 @@ function fast_path.settle(ARGV, first, last)
   if queue_count > MAX_FAST_QUEUES then return nil end
   local read_command = {'MGET', keys.conf, keys.state, keys.clocks, nil, nil, nil, nil}
   local reads_for_claim = defers_wakes and queue_count == 1 and keys.had_partitions
-  if reads_for_claim then read_command[5], read_command[6], read_command[7] = keys.served, keys.aside, keys.fanouts end
+  if reads_for_claim then
+    read_command[5], read_command[6], read_command[7] = keys.served, keys.aside, keys.fanouts
+    read_command[8] = keys.inherited
+  end
   for i = 2, queue_count do
     keys = keys_of(ARGV[first + i])
     read_command[3 * i - 1], read_command[3 * i], read_command[3 * i + 1] = keys.conf, keys.state, keys.clocks
@@ -241,9 +244,9 @@ function fast_path.settle(ARGV, first, last)
   for i = 1, queue_count do write_queue(opened_queues[i]) end
   local reply = successes[4] and string.rep('1', #successes / 3) or '1'
   if not reads_for_claim or step_ids ~= NONE then return reply end
-  local conf, state_text, clocks_text, service, aside, fanouts = unpack(values, 1, 6)
+  local conf, state_text, clocks_text, service, aside, fanouts, inherited = unpack(values, 1, 7)
   local queue = opened_queues[1]
-  return reply, {conf, state_text, service, clocks_text, aside, fanouts, queue.ends and queue.at_rate_until}
+  return reply, {conf, state_text, service, inherited, clocks_text, aside, fanouts, queue.ends and queue.at_rate_until}
 end
 
 -- Store a plain task's success by string operations, for the general path. Returns whether the task was plain.

@@ -1,0 +1,77 @@
+"""The last release runs alongside the controls that it does not know, and a rollback to it strands no task."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from taskmq import App
+from taskmq.transport.base import Reserve
+from tests.releases.upgrade import ROOT, STORES, Deployment, extract
+from tests.sizes import extended
+
+pytestmark = extended
+
+RELEASE_1_5 = "d00460b1"
+OPENING = """
+import sys
+from taskmq import App
+from taskmq.transport.base import Reserve
+
+app = App(sys.argv[1])
+
+
+def claim(queue):
+    for _ in range(3):
+        for task in app.store.reserve(Reserve(queues=[queue], limit=9, worker="old")).deliveries:
+            print(task.handler, task.partition)
+"""
+
+
+@pytest.fixture(params=STORES)
+def url(request, tmp_path):
+    return STORES[request.param](tmp_path)
+
+
+@pytest.fixture
+def run_old(url, tmp_path):
+    """Return a function that runs statements with the release, which has created the store."""
+    (folder := tmp_path / "release").mkdir()
+    try:
+        extract(RELEASE_1_5, folder, "taskmq")
+    except LookupError as error:
+        pytest.skip(str(error))
+
+    def run(statements):
+        command, environment = [sys.executable, "-c", OPENING + statements, url], {"PYTHONPATH": str(folder)}
+        return subprocess.check_output(command, env=os.environ | environment, cwd=folder, text=True).splitlines()
+
+    if url.startswith("postgresql"):
+        Deployment("old", folder, url, tmp_path).run("taskmq", "migrate", "up", "--database", url)
+    run('app.ref("job", partition="acme").enqueue()')
+    if url.startswith("postgresql"):
+        Deployment("new", ROOT, url, tmp_path).run("taskmq", "migrate", "up", "--database", url)
+    return run
+
+
+def claim(app, queue):
+    request = Reserve(queues=[queue], limit=9, worker="new")
+    return [f"{task.handler} {task.partition}" for _ in range(3) for task in app.store.reserve(request).deliveries]
+
+
+def test_queues_that_the_release_creates_inherit_a_pause(run_old, url):
+    enqueue = 'app.ref("job", queue="{}", partition="acme").enqueue()\n'.format
+    with App(url) as app:
+        app.customer("acme").pause()
+        app.customer("acme", queue="again").resume()
+        assert run_old('claim("default")\napp.queue("again").delete()\n' + enqueue("again") + enqueue("new")) == []
+        assert claim(app, "again") + claim(app, "new") == []
+        assert run_old('claim("new")\napp.customer("acme").resume()\nclaim("again")') == ["job acme"]
+        assert claim(app, "new") == ["job acme"]
+        run_old(enqueue("newer"))  # the release has left the record as it was
+        assert claim(app, "newer") == []
+        problem = "customer acme is paused in queue newer, but not in queue default"
+        assert problem in [finding.text for finding in app.doctor()]
