@@ -224,12 +224,12 @@ def test_bulk_cancellation_keeps_the_order_closed_while_workers_run(shop, monkey
 
 
 @on_each_kind
-def test_purge_of_a_customer_leaves_the_job_of_another(shop):
+def test_purge_of_a_customer_counts_its_members_and_leaves_the_job_of_another(shop):
     other = shop.level.using(partition="bolt", ordered_by="other").enqueue([CHILD, STEP])
-    shop.job.enqueue([STEP], "purged")
+    shop.job.enqueue([STEP, CHILD, STEP], "purged")
     shop.run()
     shop.follow(partition="acme")
-    assert shop.app.partition("default", "acme").purge() == 2
+    assert shop.app.partition("default", "acme").purge() == 4
     shop.finish()
     assert (other.state(), shop.calls) == (TaskState.SUCCEEDED, ["leaf"])
 
