@@ -11,14 +11,17 @@ import time
 from contextlib import closing
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 from bench.support.common import Median, duration, report, seconds
 from bench.support.stores import NAMES, SQL, each_store, new_url, redis_of, server_of
 from bench.support.worker_processes import tree_cpu_time
 from taskmq import App, current
+from taskmq._long_tasks import children
 from tests.support.counting_proxy import CountingProxy
 
-ROUNDS, EARLY_PAGE, LATE_PAGE, WINDOW = 3, 40, 300, 20
+ROUNDS, PAGE_ROUNDS = 3, 5
+EARLY_PAGE, LATE_PAGE, WINDOW = 40, 300, 20
 EMPLOYEES, TASKS_PER_EMPLOYEE = 20, 4
 
 
@@ -26,7 +29,7 @@ def measure(store: str, tasks: int) -> None:
     """Print the rows of one store."""
     name = NAMES[store]
     for link in ("returned steps", "awaited children"):
-        early_cost, late_cost = map(Median, zip(*(page_costs(store, link) for _ in range(ROUNDS)), strict=True))
+        early_cost, late_cost = map(Median, zip(*(page_costs(store, link) for _ in range(PAGE_ROUNDS)), strict=True))
         title = f"CPU time of page {LATE_PAGE} with {link}, relative to page {EARLY_PAGE}"
         report(title, name, late_cost, duration, late_cost.over(early_cost))
     departments = max(1, tasks // (EMPLOYEES * TASKS_PER_EMPLOYEE))
@@ -54,7 +57,8 @@ def page_costs(store: str, link: str) -> tuple[float, float]:
     """Return the CPU seconds of the worker and the store for one page, around the early and the late page."""
     cpu_times: dict[int, float] = {}
     marks = [number + offset for number in (EARLY_PAGE, LATE_PAGE) for offset in (-WINDOW, WINDOW)]
-    with App(new_url(store), defaults="1.3") as app:
+    # The periodic checks of waiting parents depend on the elapsed time, and are not part of a page's cost.
+    with patch.object(children, "MIN_RECHECK", children.MAX_RECHECK), App(new_url(store), defaults="1.3") as app:
 
         @app.task(name="page")
         def page(number: int) -> Any:
@@ -67,10 +71,9 @@ def page_costs(store: str, link: str) -> tuple[float, float]:
             return current().result(current().spawn("next", page.message(number + 1)))
 
         with app.worker():
-            handle = page.enqueue(1)
+            page.enqueue(1)
             while marks[-1] not in cpu_times:
                 time.sleep(0.1)
-            handle.cancel()
     first, second, third, fourth = (cpu_times[mark] / (2 * WINDOW) for mark in marks)
     return second - first, fourth - third
 

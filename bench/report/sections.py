@@ -100,7 +100,8 @@ SECTIONS = (
     ),
     Section(
         "Nested jobs",
-        "In the first rows, each page creates the next, and the CPU time includes the store's. The job of four levels "
+        "In the first rows, each page creates the next, and the CPU time includes the store's. The periodic checks "
+        "of waiting parents are turned off there. The job of four levels "
         "alternates between steps and children, and one worker with eight slots runs it.",
         _each_store("features.nested_jobs", 2000, 2000),
     ),

@@ -203,6 +203,12 @@ FAULTS = {
         "        cancelled_tasks +=",
         seeds("an_ending_reaches_the_parent_children_and_steps_in_time", "calm", "Child,Cancellation"),
     ),
+    "endings: a late success lifts a cancellation from its children": PlantedFault(
+        "_endings/owners.py",
+        "and _end_of(owner) < first_end:",
+        "and not ended_parents:",
+        jobs("no_member_of_a_cancelled_job_starts"),
+    ),
     "endings: an order does not wait for the children of a member that succeeds late": PlantedFault(
         "_endings/orders.py",
         "for task in tasks if task.state is TaskState.CANCELLED}",

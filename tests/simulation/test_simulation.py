@@ -103,6 +103,7 @@ def test_orders_hold_in_floods(store: str, seed: str) -> None:
     [
         *(("memory", seeds) for seeds in _groups(size(10, 100), 10)),
         *((store, seeds) for store in ("sqlite", "redis", "postgresql") for seeds in _groups(size(3, 30), 3)),
+        ("sqlite", "156,176"),  # a filter cancels a run and its only step in one transaction
     ],
 )
 @extended
