@@ -36,14 +36,14 @@ def measure(store: str, tasks: int) -> None:
     count = 1 + departments * (1 + EMPLOYEES * TASKS_PER_EMPLOYEE)
     wall, client, server = map(Median, zip(*(payroll_costs(store, departments) for _ in range(ROUNDS)), strict=True))
     report(f"a job of {count:,} tasks at four levels", name, wall, duration)
-    report("its CPU time in the worker", name, client, duration)
+    report("CPU time of that job in the worker", name, client, duration)
     if store in (*SQL, "redis"):
-        report("its CPU time in the store", name, server, duration)
+        report("CPU time of that job in the store", name, server, duration)
         with closing(CountingProxy(new_url(store))) as proxy, App(proxy.url, defaults="1.3") as app:
             run = add_payroll(app)
             with app.worker(concurrency=8):
                 round_trips = proxy.count(partial(run, departments))
-        report("its round trips for each task", name, Median([round_trips / count]), "{:.1f}".format)
+        report("round trips for each task of that job", name, Median([round_trips / count]), "{:.1f}".format)
 
 
 def server_cpu_time(store: str) -> float:
