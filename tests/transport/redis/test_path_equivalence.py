@@ -36,15 +36,20 @@ MIN_FAST_CALLS = {"publish": 5, "settle": 5, "reserve": 8, "settle in exchange":
 READS = {"string": ("GET",), "zset": ("ZRANGE", 0, -1, "WITHSCORES"), "hash": ("HGETALL",), "list": ("LRANGE", 0, -1)}
 
 Chooser = Callable[[ScriptCall], Library]
+KeyFilter = Callable[[str, Any], bool]
 
 
 class SameKeys(Program):
     """A program on two stores of one server, whose keys must be equal after each step."""
 
     client: Server
+    is_compared: KeyFilter
 
     def compare(self) -> None:
-        tested, reference = (read_keys(self.client, prefix) for prefix in PREFIXES)
+        tested, reference = (
+            {name: value for name, value in read_keys(self.client, prefix).items() if self.is_compared(name, value)}
+            for prefix in PREFIXES
+        )
         names = [name for name in tested | reference if tested.get(name) != reference.get(name)]
         assert {name: tested.get(name) for name in names} == {name: reference.get(name) for name in names}
         self.client.commands([("DEL", f"{prefix}wake:{queue}") for prefix in PREFIXES for queue in self.queues])
@@ -93,7 +98,19 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RedisServer]:
         yield started_server
 
 
-def run_programs(server: RedisServer, kind: type[SameKeys], seeds: range, tested: Chooser, reference: Chooser) -> None:
+def exists_in_version_1_5(name: str, value: Any) -> bool:
+    """Return False for the keys that inheritance.lua adds to a new queue."""
+    return not (name.startswith("inherited:") or (name.startswith("served:") and value == b"0,,"))
+
+
+def run_programs(
+    server: RedisServer,
+    kind: type[SameKeys],
+    seeds: range,
+    tested: Chooser,
+    reference: Chooser,
+    is_compared: KeyFilter = lambda name, value: True,
+) -> None:
     with closing(Server(Settings(server.url()))) as client:
         for seed in seeds:
             clock = FakeClock()
@@ -102,7 +119,7 @@ def run_programs(server: RedisServer, kind: type[SameKeys], seeds: range, tested
                 for prefix, choose in zip(PREFIXES, (tested, reference), strict=True)
             ]
             program = kind(seed, *stores, clock)
-            program.client = client
+            program.client, program.is_compared = client, is_compared
             program.rare.append(program.delete_record)
             try:
                 program.run(STEPS)
@@ -136,7 +153,10 @@ def test_fast_path_stores_what_version_1_5_stores(server: RedisServer, kind: typ
     def old_library(call: ScriptCall) -> Library:
         return released if call.script.name in released.scripts else fast
 
-    run_programs(server, kind, seeds, lambda call: old_library(call) if random.random() < 1 / 3 else fast, old_library)
+    def either_library(call: ScriptCall) -> Library:
+        return old_library(call) if random.random() < 1 / 3 else fast
+
+    run_programs(server, kind, seeds, either_library, old_library, exists_in_version_1_5)
     require_fast_calls(server, share=0.5)
 
 
