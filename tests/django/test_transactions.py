@@ -443,3 +443,27 @@ def test_change_that_a_rollback_cannot_undo_warns_once(backend, caplog):
             change_schedule_and_queue(app)
     subjects = [message.partition(" was changed inside atomic()")[0] for message in caplog.messages]
     assert subjects == ["a schedule", "a task, queue, customer or limit"]
+
+
+def test_pauses_of_handlers_and_of_customers_in_later_queues_follow_the_transaction(shop):
+    app = shop.app
+    shop.send.enqueue()
+
+    def pause():
+        app.handler("h").pause()
+        app.customer("acme").pause()
+        app.customer("acme").configure(weight=2)
+
+    def read_settings():
+        return app.handler("h").info().paused, app.store.customer_record("acme")[:2]
+
+    with shop.rolled_back():
+        pause()
+    assert read_settings() == (False, (False, None))
+    with shop.atomic():
+        pause()
+        with pytest.raises(InvalidArgument, match="no app, worker or unfinished task has the handler"):
+            app.handler("unknown").pause()
+    assert read_settings() == (True, (True, 2))
+    app.ref("other", queue="later", partition="acme").enqueue()
+    assert [(info.queue, info.paused) for info in app.customer("acme", queue="later").info()] == [("later", True)]

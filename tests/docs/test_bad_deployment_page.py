@@ -43,7 +43,7 @@ def test_commands_of_the_page_recover_every_task(tmp_path, monkeypatch):
         assert ids[1] in run(listing)
         run(pause)
         ids.append(sync.enqueue(USER).id)
-        until(lambda: app.get(ids[-1]).parked)
+        assert "its handler shop.sync is paused" in app.why(ids[-1])
     app, _ = deploy(CODE.replace('["e_mail"]', '["email"]'))
     with app, app.worker():
         for command in recovery:

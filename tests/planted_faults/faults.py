@@ -320,6 +320,12 @@ FAULTS = {
         "if True:",
         seeds("nothing_paused_is_claimed", "calm", "PausedQueue", store="sqlite"),
     ),
+    "sqlite: a paused handler is claimed": PlantedFault(
+        "transport/sql/operations/handler_pauses.py",
+        "return without_paused(claim, triples)",
+        "return claim",
+        seeds("a_paused_handler_starts_no_task", "calm", "PausedHandler", store="sqlite"),
+    ),
     "a later queue inherits no pause": PlantedFault(
         "transport/memory/customer_settings.py",
         "partition.paused |= record.paused",

@@ -1,4 +1,4 @@
-"""The last release runs alongside the controls that it does not know, and a rollback to it strands no task."""
+"""Release 1.5 runs alongside the controls that it does not know, and a rollback to it strands no task."""
 
 from __future__ import annotations
 
@@ -8,14 +8,13 @@ import sys
 
 import pytest
 
-from taskmq import App
+from taskmq import App, ConfigError
 from taskmq.transport.base import Reserve
 from tests.releases.upgrade import ROOT, STORES, Deployment, extract
 from tests.sizes import extended
 
 pytestmark = extended
 
-RELEASE_1_5 = "d00460b1"
 OPENING = """
 import sys
 from taskmq import App
@@ -41,7 +40,7 @@ def run_old(url, tmp_path):
     """Return a function that runs statements with the release, which has created the store."""
     (folder := tmp_path / "release").mkdir()
     try:
-        extract(RELEASE_1_5, folder, "taskmq")
+        extract("1.5", folder, "taskmq")
     except LookupError as error:
         pytest.skip(str(error))
 
@@ -75,3 +74,27 @@ def test_queues_that_the_release_creates_inherit_a_pause(run_old, url):
         assert claim(app, "newer") == []
         problem = "customer acme is paused in queue newer, but not in queue default"
         assert problem in [finding.text for finding in app.doctor()]
+
+
+def test_rollback_ends_the_pause_of_a_handler_and_an_upgrade_restores_it(run_old, url):
+    with App(url) as app:
+        app.ref("job", partition="acme", ordered_by="cart").enqueue()
+        app.handler("job").pause()
+        assert claim(app, "default") == []
+        assert sorted(run_old('claim("default")')) == ["job !cart", "job acme"]
+        run_old('app.ref("job", partition="bolt").enqueue()')
+        assert claim(app, "default") == []
+
+
+def test_live_worker_of_the_release_prevents_the_pause_of_a_handler(run_old, url):
+    run_old(
+        """
+import os, time
+with app.worker(name="old-worker", queues=["other"]):
+    while not app.workers():
+        time.sleep(0.05)
+    os._exit(0)
+"""
+    )
+    with App(url) as app, pytest.raises(ConfigError, match="worker old-worker"):
+        app.handler("job").pause()

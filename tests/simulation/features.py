@@ -135,6 +135,11 @@ def _paused_queue(spec: TaskSpec, random: Random) -> None:
     spec.follow_ups.append(lambda operator, spec: operator.pause("queue", spec.options["queue"]))
 
 
+@feature("PausedHandler")
+def _paused_handler(spec: TaskSpec, random: Random) -> None:
+    spec.follow_ups.append(lambda operator, spec: operator.pause("handler", spec.handler))
+
+
 @feature("PausedPartition", "order", "queue")
 def _paused_partition(spec: TaskSpec, random: Random) -> None:
     spec.options["ordered_by"] = "orders"

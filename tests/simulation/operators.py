@@ -120,7 +120,7 @@ class Operator:
             self._run.wait_for_listing()
 
     def pause(self, kind: str, name: str) -> None:
-        """Pause a queue, a limit key or a partition of ``work``. Sometimes forget to resume it."""
+        """Pause a queue, a limit key, a handler or a partition of ``work``. Sometimes forget to resume it."""
         if any((pause.kind, pause.target, pause.end) == (kind, name, inf) for pause in self._history.pauses):
             return
         if kind in self._run.busy_controls:

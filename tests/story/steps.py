@@ -14,11 +14,11 @@ plan:acme basic_plan pause:crest uploads:acme uploads:bolt uploads:crest mails:b
 debounced:acme work show:crest resume:crest fan_out:acme album:bolt export:crest schedule:acme run_schedule:acme
 limited:bolt bad_upload:acme bad_upload:crest work restore show:acme show:bolt doctor pause_limit raise_limit skip:crest
 release:acme retry:bolt approve:crest work resume_limit run_now:bolt work rate:bolt uploads:bolt pause_queue mails:acme
-fan_out:crest cancel:crest work pause:crest move uploads:crest keyed:acme resume_queue work erase:acme uploads:acme
-reset:bolt resume:crest repeat_move doctor
+fan_out:crest cancel:crest work pause:crest pause_handler uploads:bolt work move uploads:crest keyed:acme resume_queue
+work resume_handler work erase:acme uploads:acme reset:bolt resume:crest repeat_move doctor
 """
 NOT_ON_A_SERVER = {"fan_out", "album", "schedule", "run_schedule", "move", "repeat_move", "erase"}
-NOT_ON_A_SERVER |= {"raise_limit", "pause_limit", "resume_limit"}
+NOT_ON_A_SERVER |= {"raise_limit", "pause_limit", "resume_limit", "pause_handler", "resume_handler"}
 
 
 def configure_queues(service, customer):
@@ -118,6 +118,14 @@ def pause_limit(service, customer):
 
 def resume_limit(service, customer):
     return service.command("limit resume crm")
+
+
+def pause_handler(service, customer):
+    return service.command("handler pause job")
+
+
+def resume_handler(service, customer):
+    return service.command("handler resume job")
 
 
 def pause(service, customer):

@@ -84,6 +84,25 @@ def test_a_spent_budget_is_named(app):
         assert "Limit llm is reached . It holds back 4 tasks." in text(visitor.get("/"))
 
 
+def test_a_handler_is_paused_and_resumed_on_the_handlers_page(app):
+    app.store.forget("w1")  # its record does not say that it obeys pauses
+    handle = app.ref("sync", partition="customer-42").enqueue()
+    with opened(app) as visitor:
+        form = dict(forms(visitor.get("/handlers")))["/do/pause_handler"]
+        assert "Handler sync is paused" in text(visitor.follow(visitor.post("/do/pause_handler", **form)))
+        assert visitor.post("/do/pause_handler", handler="synk").status == 400
+        assert claim(app) == []
+    with opened(app) as visitor:
+        assert "Handler paused" in text(visitor.get(CUSTOMER))
+        assert (
+            b'taskmq_handler_paused{handler="sync"} 1.0' in Dashboard(app, access=lambda request: None).metrics().body
+        )
+        assert dict(forms(visitor.get(f"/tasks/{handle.id}")))["/do/resume_handler"]["handler"] == "sync"
+        form = dict(forms(visitor.get("/handlers")))["/do/resume_handler"]
+        assert "Handler sync is resumed" in text(visitor.follow(visitor.post("/do/resume_handler", **form)))
+    assert len(claim(app)) == 1
+
+
 def test_a_limit_is_paused_and_resumed_on_its_page(app):
     enqueue(app, limit=Limit("llm", 1))
     end(app, "default", Ack(), 1)

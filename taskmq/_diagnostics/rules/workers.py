@@ -12,6 +12,7 @@ from taskmq._utils.text import counted
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo
 from taskmq.transport.base import PartitionInfo, QueueStats, Store, WorkerInfo
+from taskmq.transport.protocols.handler_pauses import paused_handlers
 
 
 def no_worker_reason(task: TaskInfo) -> Reason:
@@ -33,6 +34,15 @@ def handler_reason(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
         remedy = Remedy("check whether one module is imported under two names")
         return reason.with_details(f"they do know {', '.join(sorted(similar_names))}").with_remedies(remedy)
     return reason.with_remedies(Remedy("start a worker that imports the handler's module"))
+
+
+def handler_pause_reason(store: Store, task: TaskInfo) -> Reason | None:
+    """Explain that the task's handler is paused, if it is."""
+    if task.handler not in paused_handlers(store):
+        return None
+    remedy = Remedy("to resume the handler", f"taskmq handler resume {task.handler}")
+    cause = f"its handler {task.handler} is paused"
+    return Reason("handler", cause, "handler_paused", remedies=[remedy], label="Handler paused")
 
 
 def has_misfit(task: TaskInfo) -> bool:

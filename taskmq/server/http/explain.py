@@ -30,6 +30,7 @@ RULES = {
     "sleep": ("not_due", "it sleeps"),
     "not_due": ("not_due", "it is not due yet"),
     "paused": ("paused", "its queue is paused"),
+    "handler_paused": ("paused", "its handler is paused"),
     "max_running": ("max_running", "its queue is running {}, which is its limit"),
     "start_rate": ("start_rate", "its queue has reached its rate limit"),
     "partition_paused": ("partition_held", "its partition is paused"),

@@ -479,6 +479,7 @@ class Hub:
         handlers = {handler for session in sessions for handler, _ in session.capabilities}
         return WorkerInfo(
             fairness=True,
+            _obeys_handler_pauses=True,
             id=name,
             host=socket.gethostname(),
             pid=os.getpid(),

@@ -14,14 +14,15 @@ from taskmq.queue import Rate
 from taskmq.transport.common.limit_encoding import rate_in, rate_terms
 from taskmq.transport.protocols.customer_settings import NO_RECORD, SLICE, CustomerSettings, inherit_before_change
 from taskmq.transport.redis.client.scripts import script
-from taskmq.transport.redis.inspect import PARTITION, RedisInspect
+from taskmq.transport.redis.handler_pauses import RedisHandlerPauses
+from taskmq.transport.redis.inspect import PARTITION
 from taskmq.transport.redis.keys import CONTROLS
 
 CHANGE_CUSTOMER, INHERIT = script("change_customer"), script("inherit")
 _DONE = b"done"
 
 
-class RedisCustomerSettings(RedisInspect):
+class RedisCustomerSettings(RedisHandlerPauses):
     """Keep the records of customers, and copy them into new queues."""
 
     def change_customer(self, code: str, changes: Mapping[str, Any]) -> None:
@@ -54,6 +55,7 @@ class RedisCustomerSettings(RedisInspect):
         key_group = self._key_group(queue)
         position = self._run(INHERIT, queue, int(creates_queue), "", key_group=key_group, idempotent=True)
         if position != _DONE:
+            self._copy_pauses([queue])
             records = self._read_customers(f"({position.decode().partition(' ')[2]}\1")
             position = self._run(INHERIT, queue, 0, position, *records, key_group=key_group, idempotent=True)
         return bool(position != _DONE)
@@ -62,6 +64,7 @@ class RedisCustomerSettings(RedisInspect):
         """If there are no records, mark these queues as complete and return True. They must be in the index."""
         if self._read_customers("-"):
             return False
+        self._copy_pauses(queues)
         calls = [self._call(INHERIT, queue, 0, _DONE, key_group=self._key_group(queue)) for queue in queues]
         self._replies(calls, idempotent=True)
         return True

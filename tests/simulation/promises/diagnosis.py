@@ -44,6 +44,7 @@ def _is_true_cause(history: History, task: TaskInfo, text: str, records: dict[st
         r"its (?:order|customer) \S+ is paused": is_paused("partition", task.partition)
         or is_paused("customer", task.customer or task.partition),
         r"its limit \S+ is paused by an operator": is_paused("limit", task.limit and task.limit.key),
+        r"handler \S+ is paused": any(is_paused("handler", other.handler) for other in (task, *named_tasks)),
         r"held by the failed task": any(other.state is TaskState.FAILED for other in named_tasks),
         r"not due before": seconds_of(task.available_at) > now,
         r"waits for message": _awaits_message(history, task, now),

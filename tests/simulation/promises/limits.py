@@ -49,6 +49,14 @@ def nothing_paused_is_claimed(history: History) -> Iterator[str]:
                 yield f"{attempt} has started while the {pause.kind} {name} was paused"
 
 
+def a_paused_handler_starts_no_task(history: History) -> Iterator[str]:
+    for pause in (pause for pause in history.pauses if pause.kind == "handler"):
+        for attempt in history.attempts:
+            is_during_pause = pause.start + PROMPT_START_DELAY < attempt.started_at < pause.end
+            if attempt.context.handler == pause.target and is_during_pause and history.is_prompt(attempt):
+                yield f"{attempt} has started while its handler was paused"
+
+
 def a_later_queue_starts_no_paused_customer(history: History) -> Iterator[str]:
     pause_ends = {pause.target: pause.end for pause in history.pauses if pause.kind == "customer"}
     for attempt in history.attempts:

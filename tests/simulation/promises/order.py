@@ -58,7 +58,12 @@ def a_higher_priority_starts_first(history: History) -> Iterator[str]:
         was_overtaken = ready_at + PROMPT_START_DELAY < other.started_at < urgent.started_at - PROMPT_START_DELAY
         if urgent.context.priority == other.context.priority and _may_be_parked_before_turns(history, other):
             continue
-        if was_overtaken and not history.had_incident(ready_at - history.lease, urgent.started_at):
+        was_paused = any(
+            (pause.kind, pause.target) == ("handler", urgent.context.handler)
+            and pause.start - history.lease < other.started_at < pause.end + PROMPT_START_DELAY
+            for pause in history.pauses
+        )
+        if was_overtaken and not was_paused and not history.had_incident(ready_at - history.lease, urgent.started_at):
             yield f"{other} has started before {urgent}"
 
 

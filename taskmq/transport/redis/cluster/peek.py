@@ -79,7 +79,7 @@ class Peeks:
         keys = self._keys_in(queue)
         ready_list_keys = [keys.of_spec("line", spec, queue) for spec in range(1, lines + 1)]
         commands: list[Command] = [
-            ["MGET", *(keys.of_queue(structure, queue) for structure in ("conf", "state", "served"))],
+            ["MGET", *(keys.of_queue(structure, queue) for structure in ("conf", "state", "served")), keys.paused],
             *(("ZRANGE", key, 0, n - 1, "WITHSCORES") for key in ready_list_keys),
             *([("TIME",)] if with_clock else ()),
         ]
@@ -96,13 +96,13 @@ class Peeks:
 
     def of_lines(self, peek: Peek, replies: Sequence[Any], n: int) -> Peeked | None:
         """Parse the first ready tasks. Return None if the queue is no longer simple and the script must be used."""
-        conf, state, service = replies[0]
+        conf, state, service, pauses = replies[0]
         lines = replies[1 : 1 + peek.lines]
         if len(replies) > 1 + peek.lines:
             seconds, micros = replies[-1]
             self._clock_offsets[peek.queue] = (int(seconds) * 1_000_000 + int(micros) - _now(), _now())
         weight, aging, is_restricted = _settings(conf or b"")
-        if is_restricted or not state or not self._is_simple(peek, state):
+        if is_restricted or b" " in (pauses or b"") or not state or not self._is_simple(peek, state):
             self._ready_list_counts.pop(peek.queue, None)
             return None
         if len(lines) == 1:

@@ -62,11 +62,11 @@ class ExtraQueues:
 
 
 def select_queues_to_lock(
-    engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int
+    engine: Engine, claim: Reserve, settled: Collection[str], now: int, spare: int, *, takes_all: bool
 ) -> QueueSelection:
     """Choose the queues to open. ``settled`` are the queues with tasks being settled in the same transaction."""
     maximum = claim.limit + spare
-    ranking = engine.rank_queues(claim.queues, maximum + 1, now, accepts_all_tasks=claim.takes_all)
+    ranking = engine.rank_queues(claim.queues, maximum + 1, now, accepts_all_tasks=takes_all)
     has_expired_tasks = any(expiry <= now for _, _, expiry in ranking.timers)
     # If the ranking alone cannot prove the order, rank again so that every queue with work is opened.
     if any(rank.is_uncertain(ranking.leaders.get(rank.band, 0.0), has_expired_tasks) for rank in ranking.first):

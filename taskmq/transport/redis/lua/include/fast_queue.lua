@@ -19,7 +19,8 @@ local function keys_of(name)
     specs = queue_key('specs', name), counts = queue_key('counts', name), leases = queue_key('leases', name),
     done = queue_key('done', name), flows = queue_key('flows', name), wake = not slot_name and queue_key('wake', name),
     seq = shared_prefix .. 'seq', task = shared_prefix .. 't:', line = {}, turns = {},
-    clocks = queue_key('clocks', name), inherited = queue_key('inherited', name), queue = nil, had_partitions = nil
+    clocks = queue_key('clocks', name), inherited = queue_key('inherited', name), paused = shared_prefix .. 'paused',
+    queue = nil, had_partitions = nil
   })
 end
 

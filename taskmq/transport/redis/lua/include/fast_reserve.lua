@@ -36,20 +36,22 @@ function Candidate.take_line(queue, count)
   return picks
 end
 
--- Read the settings, state and service count of each of these queues, and then their `inherited` keys. For a single
--- queue that has had partitions, the arguments of fast_turns.begin_claim follow.
+-- Read the settings, state and service count of each of these queues, then their `inherited` keys, and `paused`. For a
+-- single queue that has had partitions, the arguments of fast_turns.begin_claim follow.
 local function read_queues(names)
   local keys = keys_of(names[1])
   if keys.had_partitions and not names[2] then
-    return redis.call('MGET', keys.conf, keys.state, keys.served, keys.inherited, keys.clocks, keys.aside, keys.fanouts)
+    return redis.call('MGET', keys.conf, keys.state, keys.served, keys.inherited, keys.paused, keys.clocks, keys.aside,
+      keys.fanouts)
   end
-  if not names[2] then return redis.call('MGET', keys.conf, keys.state, keys.served, keys.inherited) end
+  if not names[2] then return redis.call('MGET', keys.conf, keys.state, keys.served, keys.inherited, keys.paused) end
   local read_command = {'MGET', keys.conf, keys.state, keys.served}
   for i = 2, #names do
     keys = keys_of(names[i])
     read_command[3 * i - 1], read_command[3 * i], read_command[3 * i + 1] = keys.conf, keys.state, keys.served
   end
   for i = 1, #names do read_command[#read_command + 1] = keys_of(names[i]).inherited end
+  read_command[#read_command + 1] = keys.paused
   return redis.call(unpack(read_command))
 end
 
@@ -84,7 +86,7 @@ local function candidates_of(names, values, page_size)
       if state.flows == 0 then
         fast_queue.rewind(queue)
         setmetatable(queue, Candidate)
-      elseif not fast_turns.begin_claim(queue, unpack(names[2] and NONE or values, 5, 8)) then
+      elseif not fast_turns.begin_claim(queue, unpack(names[2] and NONE or values, 6, 9)) then
         return nil
       end
       candidates[#candidates + 1] = queue
@@ -279,6 +281,7 @@ function fast_path.reserve(ARGV, first, last, settled_values, opened, unopened)
   for i = 1, #names do
     if not values[3 * i] or values[3 * #names + i] ~= 'done' then return nil end -- inheritance.lua
   end
+  if values[4 * #names + 1] and byte(values[4 * #names + 1], -1) == 32 then return nil end -- handler_pauses.lua
   if not (names[2] or plan or opened) then
     local settings, state = parse_queue(values[1], values[2])
     local is_single_list = state and state.flows == 0 and (claim_limit == 1 or #state.specs == 1)

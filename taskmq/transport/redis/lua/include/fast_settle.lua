@@ -201,6 +201,7 @@ function fast_path.settle(ARGV, first, last)
   if reads_for_claim then
     read_command[5], read_command[6], read_command[7] = keys.served, keys.aside, keys.fanouts
     read_command[8] = keys.inherited
+    read_command[9] = keys.paused
   end
   for i = 2, queue_count do
     keys = keys_of(ARGV[first + i])
@@ -244,9 +245,10 @@ function fast_path.settle(ARGV, first, last)
   for i = 1, queue_count do write_queue(opened_queues[i]) end
   local reply = successes[4] and string.rep('1', #successes / 3) or '1'
   if not reads_for_claim or step_ids ~= NONE then return reply end
-  local conf, state_text, clocks_text, service, aside, fanouts, inherited = unpack(values, 1, 7)
+  local conf, state_text, clocks_text, service, aside, fanouts, inherited, paused = unpack(values, 1, 8)
   local queue = opened_queues[1]
-  return reply, {conf, state_text, service, inherited, clocks_text, aside, fanouts, queue.ends and queue.at_rate_until}
+  return reply,
+    {conf, state_text, service, inherited, paused, clocks_text, aside, fanouts, queue.ends and queue.at_rate_until}
 end
 
 -- Store a plain task's success by string operations, for the general path. Returns whether the task was plain.

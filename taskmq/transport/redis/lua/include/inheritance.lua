@@ -37,9 +37,10 @@ end
 local function apply_record(queue, record)
   local code, paused, weight, max_running, rate = match(record, inheritance.RECORD)
   local partition = partition_or_new(queue, code)
-  local own = partition.declared or NONE
-  partition_settings.override(queue, partition, not own.weight and tonumber(weight),
-    not own.max_running and tonumber(max_running), not own.rate and rate ~= '' and (rate == '0' and '' or rate))
+  local overridden = partition.declared or NONE
+  partition_settings.override(queue, partition, not overridden.weight and tonumber(weight),
+    not overridden.max_running and tonumber(max_running),
+    not overridden.rate and rate ~= '' and (rate == '0' and '' or rate))
   partition.paused = partition.paused or paused == '1'
   limits.recheck_fronts(queue, partition)
   touch(queue, partition)
