@@ -9,7 +9,6 @@ from taskmq.errors import ConfigError
 from taskmq.transport import features
 from taskmq.transport.base import Store
 from taskmq.transport.markers import MARKERS
-from taskmq.transport.protocols.endings import KeepsOrders
 from taskmq.transport.protocols.large_workflows import CountsSteps
 from taskmq.transport.protocols.partition_lookup import SkipsCounts
 
@@ -17,7 +16,7 @@ from taskmq.transport.protocols.partition_lookup import SkipsCounts
 def test_every_optional_protocol_is_exported_and_documented():
     manual = (Path(__file__).parents[2] / "docs/reference/api.md").read_text(encoding="utf-8")
     for protocol, marker in MARKERS.items():
-        if protocol in (CountsSteps, KeepsOrders, SkipsCounts):  # private: only the built-in stores implement these
+        if protocol in (CountsSteps, SkipsCounts) or "This protocol is private" in protocol.__doc__:
             continue
         assert protocol.__name__ in features.__all__
         assert hasattr(protocol, marker)
