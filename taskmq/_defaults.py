@@ -100,6 +100,13 @@ _VERSION_1_2 = Defaults(
     resets_celery_retries=True,
     logs_changes=False,
 )
+_VERSION_1_3 = _VERSION_1_2._replace(
+    keeps_seen_last_attempt=False,
+    recomputes_limits=False,
+    retry=Retry(max_attempts=50, cap="30m"),
+    enqueues_inherit_customer=True,
+    rejects_unsafe_forms=True,
+)
 BY_VERSION = {
     "1.0": _VERSION_1_1._replace(
         steps_inherit=False,
@@ -113,13 +120,7 @@ BY_VERSION = {
     ),
     "1.1": _VERSION_1_1,
     "1.2": _VERSION_1_2,
-    "1.3": _VERSION_1_2._replace(
-        keeps_seen_last_attempt=False,
-        recomputes_limits=False,
-        retry=Retry(max_attempts=50, cap="30m"),
-        enqueues_inherit_customer=True,
-        rejects_unsafe_forms=True,
-    ),
+    **dict.fromkeys(("1.3", "1.4", "1.5", "1.6"), _VERSION_1_3),
 }
 DEFAULT_ATTEMPTS = frozenset(defaults.retry.max_attempts for defaults in BY_VERSION.values())
 """The attempts that a sender stores if neither its call nor its code names a retry policy."""

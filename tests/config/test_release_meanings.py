@@ -11,6 +11,7 @@ from typing import Annotated
 
 import pytest
 
+import taskmq
 from taskmq import App, Config, Dead, Encrypted, IdempotencyConflict, MessageConflict, Retry, current
 from taskmq._defaults import BY_VERSION, STANDARD
 from taskmq.testing import Sandbox
@@ -76,7 +77,7 @@ def test_effect_of_reading_the_last_attempt(app, defaults):
             raise ConnectionError
 
     run(app, handler, retry=Retry(max_attempts=2))
-    assert attempts == ([1, 2, 2] if defaults in ("1.1", "1.3") else [1, 2])
+    assert attempts == ([1, 2, 2] if defaults not in ("", "1.0", "1.2") else [1, 2])
 
 
 def test_number_of_renewals(app, defaults):
@@ -156,3 +157,9 @@ def test_equal_encrypted_call_is_a_duplicate_after_the_setting_has_changed(app, 
     earlier_app._store = app.store
     first, second = (producer.task(charge).using(key="k").enqueue(Card("1")) for producer in (earlier_app, app))
     assert first.id == second.id
+
+
+@pytest.mark.parametrize("version", ["1.4", "1.5", "1.6", taskmq.__version__.rpartition(".")[0]])
+def test_later_releases_mean_the_same_as_1_3(version) -> None:
+    with App("memory://", defaults=version) as app:
+        assert (app.config.defaults, app.config._defaults) == (version, BY_VERSION["1.3"])

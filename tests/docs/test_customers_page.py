@@ -1,4 +1,4 @@
-"""Each remedy in the table of docs/guides/customers.md shortens the wait of a small customer."""
+"""Each remedy in the tables of docs/guides/customers.md and its reference shortens the wait of a small customer."""
 
 from __future__ import annotations
 

@@ -31,13 +31,9 @@ def run(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 def test_the_code_works_when_pasted(shop: Path) -> None:
     ran = run(shop, "shop.py")
-    lines = ran.stdout.splitlines()
     assert ran.returncode == 0, ran.stderr
     assert [stderr_line for stderr_line in ran.stderr.splitlines() if "TASKMQ_URL is not set" not in stderr_line] == []
-    for order in (7, 8, 9):
-        steps = [line.partition(": ")[2] for line in lines if line.startswith(f"order {order}")]
-        assert steps == ["pack", "label", "send"]
-    assert lines[:2] == ["order 7: pack", "order 9: pack"]  # the second customer goes before the first one's next order
+    assert [ran.stdout] == re.findall(r"```text\n(.*?)```", README, re.DOTALL)
 
 
 def test_shell_commands_work(shop: Path) -> None:

@@ -1,0 +1,49 @@
+"""Each page that shows a terminal works as a reader follows it, and prints what it shows."""
+
+from __future__ import annotations
+
+import re
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import PAGES
+from tests.docs.walkthrough.matching import Outputs
+from tests.docs.walkthrough.parsing import is_walkthrough, parse_page
+from tests.docs.walkthrough.reader import Reader
+from tests.docs.walkthrough.terminals import COLUMNS
+
+WALKTHROUGHS = sorted(name for name, page in PAGES.items() if is_walkthrough(page.read_text()))
+ID, OTHER_ID = "a" * 32, "b" * 32
+
+
+@pytest.mark.parametrize("name", WALKTHROUGHS)
+def test_page_prints_what_it_shows(name: str, tmp_path: Path) -> None:
+    with closing(Reader(tmp_path)) as reader:
+        for action in parse_page(PAGES[name].read_text()):
+            output = reader.perform(action)
+            assert output is None, f"{action.source}\nThe page shows:\n{action.output}\nThe output is:\n{output}"
+
+
+@pytest.mark.parametrize("name", WALKTHROUGHS)
+def test_code_fits_the_page(name: str) -> None:
+    code = "".join(
+        re.findall(r"^```(?:python|pycon|diff)\n(.*?)^```$", PAGES[name].read_text(), re.DOTALL | re.MULTILINE)
+    )
+    assert [line for line in code.splitlines() if len(line) > COLUMNS] == []
+
+
+@pytest.mark.parametrize(
+    ("shown", "real", "is_equal"),
+    [
+        ("queued  3\nat 2027-01-04 12:00:00, 5 s ago", "queued 3 at 2028-02-05 13:01:02, 0.4 s ago", True),
+        ("queued 3", "queued 4", False),
+        ("queued 3", "queued 3\nwarning", False),
+        ("first\n…\nlast", "first\nsecond\nlast", True),
+        (f"{ID} {ID}", f"{OTHER_ID} {OTHER_ID}", True),
+        (f"{ID} {ID}", f"{OTHER_ID} {ID}", False),
+    ],
+)
+def test_only_ids_times_and_omissions_may_differ(shown: str, real: str, is_equal: bool) -> None:
+    assert Outputs().match(shown, real) == is_equal
