@@ -48,8 +48,8 @@ BUDGETS = {
     ("time", BATCHES): 710,
     ("limit", SINGLE_CALLS): 1100,
     ("limit", BATCHES): 560,
-    ("deep", "64 per call"): 600,
-    ("handlers", SINGLE_CALLS): 3450,
+    ("deep", "64 per call"): 230,
+    ("handlers", SINGLE_CALLS): 2350,
 }
 """Thousands of instructions per task on Redis 7.0, by shape and phase."""
 QUEUE_CONFIGS = {

@@ -13,11 +13,14 @@
 --   stored_block          its stored member of blocks:<q>
 --   is_changed            whether `save` must store it; `is_block_changed` says the same of its block
 --
--- @export partition_state
+-- @export PRIORITY_SCORES partition_state
 
 local partition_state = {}
 
 local key_of_spec, parse_settings = fast_queue.key_of_spec, memoized(as_text.partition_settings)
+local PRIORITY_SCORES = {} -- the results of priority_score by `tag_priority`, which save a call for each use
+for priority = 0, 9 do PRIORITY_SCORES[priority .. ''] = (9 - priority) * PRIORITY_STEP end
+
 local MAX_REUSED_TABLES = 64
 local reused_tables, used_count = {}, 0
 
@@ -169,7 +172,7 @@ local function load(queue, code, key, state_text, details_text, head)
   partition.exists = state_text or head
   partition.tag_priority = is_live and sub(head, 1, 1)
   partition.turn_set = is_live and turn_set_of(queue, head)
-  partition.turn_score = is_live and partition.tag and priority_score(head) + partition.tag
+  partition.turn_score = is_live and partition.tag and PRIORITY_SCORES[partition.tag_priority] + partition.tag
   queue.partitions[code] = partition
   return partition
 end
@@ -216,10 +219,10 @@ end
 
 -- Store a partition's entry in the serving order, block, details and state string. Port of `sync` in partitions.lua.
 local function save_partition(queue, partition)
-  local code, is_live, turn_set = partition.code, partition.tag_priority, nil
-  if is_live then
+  local code, priority, turn_set = partition.code, partition.tag_priority, nil
+  if priority then
     turn_set = turn_set_of(queue, partition.head)
-    local score = priority_score(partition.head) + partition.tag
+    local score = PRIORITY_SCORES[priority] + partition.tag
     if score ~= partition.turn_score or turn_set ~= partition.turn_set then
       add(queue, 'ZADD', turn_set, format('%d', score), code)
     end
@@ -228,7 +231,7 @@ local function save_partition(queue, partition)
   if partition.is_block_changed then save_block(queue, partition) end
   local has_details = (partition.stored_details or partition.places or partition.durations or partition.rate)
     and save_details(queue, partition)
-  if partition.exists and (partition.max_running or not is_live or partition.running > 0 or partition.weight ~= 1
+  if partition.exists and (partition.max_running or not priority or partition.running > 0 or partition.weight ~= 1
     or partition.aside > 0 or partition.declared or has_details)
   then
     local text = as_text.simple_partition(partition, has_details)

@@ -30,7 +30,7 @@ Candidate.__index = Candidate
 -- Let a view wait for a further turn in this claim.
 local function add_waiting(queue, view)
   if queue.waiting == NONE then queue.waiting = {nil, nil} end
-  local waiting, position, score = queue.waiting, #queue.waiting + 1, priority_score(view.head) + view.tag
+  local waiting, position, score = queue.waiting, #queue.waiting + 1, PRIORITY_SCORES[view.tag_priority] + view.tag
   while position > queue.first_waiting
     and sorts_before(score, view.code, waiting[position - 1].score, waiting[position - 1].code)
   do
@@ -43,7 +43,8 @@ end
 local function add_unpartitioned(queue, view)
   local head = fast_queue.next_ready(queue, queue.page_size + 1)
   if head then
-    view.head, view.tag = head, queue.clocks:unpartitioned_tag(priority_in(head))
+    view.head, view.tag_priority = head, priority_in(head)
+    view.tag = queue.clocks:unpartitioned_tag(view.tag_priority)
     add_waiting(queue, view)
   end
   queue.plain_live = head ~= nil
@@ -112,7 +113,7 @@ local function request_slot(queue, member)
 end
 
 local function take_unpartitioned(queue, view)
-  local member, priority, clocks = view.head, priority_in(view.head), queue.clocks
+  local member, priority, clocks = view.head, view.tag_priority, queue.clocks
   if clocks.timed_queue then
     clocks:record_start(view, priority, view.tag)
   else
@@ -188,7 +189,7 @@ function fast_turns.begin_claim(queue, clocks_text, aside, fanouts, at_rate_unti
   queue.waiting, queue.first_waiting = NONE, 1
   if queue.plain_live then
     fast_queue.rewind(queue)
-    add_unpartitioned(queue, {code = '', plain = true, head = nil, tag = nil, score = nil})
+    add_unpartitioned(queue, {code = '', plain = true, head = nil, tag_priority = nil, tag = nil, score = nil})
   end
   return setmetatable(queue, Candidate)
 end
