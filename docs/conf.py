@@ -35,6 +35,8 @@ autodoc_default_options = {"exclude-members": ",".join(_INTERNAL_MEMBERS)}
 
 
 ENTRY = re.compile(r"(``\w+``(?:(?:, | and )``\w+``)*)\s+(.*)")
+API_LINK = re.compile(r"\[`([^`]+)`\]\([\w./]*api/\w+\.md#(taskmq\.[\w.]+)\)")
+GENERATED_NOTE = "*This page is generated from the source. To read it, run `make docs`.*"
 WARNING_BOX = re.compile(r"^> \[!WARNING\]\n((?:>.*\n)+)", re.MULTILINE)
 
 
@@ -42,11 +44,13 @@ def setup(app: Sphinx) -> None:
     """Register the steps that generate pages and format docstrings."""
     app.connect("source-read", fill_in)
     app.connect("source-read", convert_warnings)
+    app.connect("source-read", convert_api_links)
     app.connect("autodoc-process-docstring", make_lists)
 
 
 def fill_in(app: Sphinx, page: str, source: list[str]) -> None:
     """Replace the placeholder comments of a page with generated text."""
+    source[0] = source[0].replace(GENERATED_NOTE, "")
     if page == "reference/commands":
         source[0] = source[0].replace("<!-- commands -->", reference())
     if page == "development/store":
@@ -62,6 +66,11 @@ def convert_warnings(app: Sphinx, page: str, source: list[str]) -> None:
         return f"````{{warning}}\n{body}````\n"
 
     source[0] = WARNING_BOX.sub(build_directive, source[0])
+
+
+def convert_api_links(app: Sphinx, page: str, source: list[str]) -> None:
+    """Convert the links to API objects, which repository browsers can show, to Sphinx's references."""
+    source[0] = API_LINK.sub(r"{any}`\1 <\2>`", source[0])
 
 
 def make_lists(app: Sphinx, kind: str, name: str, what: Any, options: Any, lines: list[str]) -> None:

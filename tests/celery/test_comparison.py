@@ -83,5 +83,10 @@ def test_observations_are_equal_or_listed(observations, name):
 
 
 def test_manual_has_a_row_for_each_difference():
-    section = (ROOT / "docs/guides/celery.md").read_text().partition("## What differs")[2].partition("\n## ")[0]
+    section = (
+        (ROOT / "docs/reference/celery-differences.md")
+        .read_text()
+        .partition("## What differs")[2]
+        .partition("\n## ")[0]
+    )
     assert sorted(re.findall(r"^\| (.+?) \|", section, re.MULTILINE)[1:]) == sorted(DIFFERENCES)

@@ -1,10 +1,9 @@
-"""docs/guides/celery.md."""
+"""The examples of the pages on Celery do what the pages say."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
-from textwrap import dedent
 from typing import Any
 
 import pytest
@@ -12,8 +11,9 @@ from celery import Celery
 
 from taskmq.celery import app_for
 from taskmq.testing import Sandbox
+from tests.docs.code_blocks import blocks
 
-PAGE = Path(__file__).parents[2] / "docs/guides/celery.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/celery-differences.md"
 
 
 def test_documented_handler_runs(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -30,10 +30,10 @@ def test_documented_handler_runs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_customers_with_the_same_account_have_separate_orders(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TASKMQ_URL", "memory://")
-    (code,) = re.findall(r"^    @app.task\(partition=.+\n.+", PAGE.read_text(), re.MULTILINE)
+    code = blocks("celery", "python")[-1]
     with Celery(broker="taskmq://", set_as_current=False, fixups=[]) as celery_app, app_for(celery_app) as app:
         page: dict[str, Any] = {"__name__": "page", "app": celery_app}
-        exec(dedent(code).replace("task(", "task(shared=False, "), page)  # a shared task would reach other tests' apps
+        exec(code.replace("task(", "task(shared=False, "), page)  # a shared task would reach other tests' apps
         for customer in ("acme", "bolt"):
             page["sync"].delay(customer, 7)
         assert {task.customer: task.partition for task in app.tasks()} == {"acme": "!acme/7", "bolt": "!bolt/7"}

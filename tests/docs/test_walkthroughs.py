@@ -13,6 +13,7 @@ from tests.docs.walkthrough.matching import Outputs
 from tests.docs.walkthrough.parsing import is_walkthrough, parse_page
 from tests.docs.walkthrough.reader import Reader
 from tests.docs.walkthrough.terminals import COLUMNS
+from tests.support.rabbitmq_server import rabbitmq_server
 
 WALKTHROUGHS = sorted(name for name, page in PAGES.items() if is_walkthrough(page.read_text()))
 ID, OTHER_ID = "a" * 32, "b" * 32
@@ -20,7 +21,10 @@ ID, OTHER_ID = "a" * 32, "b" * 32
 
 @pytest.mark.parametrize("name", WALKTHROUGHS)
 def test_page_prints_what_it_shows(name: str, tmp_path: Path) -> None:
-    with closing(Reader(tmp_path)) as reader:
+    replacements = {"amqp://guest:guest@localhost/": rabbitmq_server().url()} if name == "rabbitmq.md" else {}
+    with closing(Reader(tmp_path, replacements=replacements)) as reader:
+        if replacements:
+            reader.environment["TASKMQ_NAMESPACE"] = "manual"  # other tests share the broker
         for action in parse_page(PAGES[name].read_text()):
             output = reader.perform(action)
             assert output is None, f"{action.source}\nThe page shows:\n{action.output}\nThe output is:\n{output}"

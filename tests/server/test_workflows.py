@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -261,19 +260,13 @@ def own_name(tenant: Running) -> str:
         return str(connection.execute(name_query).scalar_one())
 
 
-def test_the_examples_of_the_page_on_apps_work(
-    tenant: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The workflow of docs/guides/server-app.md pays for its sale, and the page's App reads the result."""
-    (code,), (body,) = blocks("server-app", "python"), blocks("server-app", "json")
-    monkeypatch.chdir(tmp_path)
-    Path("shop.json").touch(0o600)
-    Path("shop.json").write_text(json.dumps({"format": 1, "token": tenant.token}))
-    page: dict[str, Any] = {"App": App}
-    exec(re.sub(r'https://[^"]+', tenant.url, code), page)
+def test_workflow_of_the_server_guide_pays_for_its_sale(tenant: Running, tmp_path: Path) -> None:
+    (body,), credentials = blocks("server", "json"), tmp_path / "shop.json"
+    credentials.touch(0o600)
+    credentials.write_text(json.dumps({"format": 1, "token": tenant.token}))
     run = start(tenant, **json.loads(body.replace('"shop"', '"initial"'))).json()["data"]
     handlers = dict.fromkeys(("fetch", "charge", "refund"), lambda execution: execution.task.payload)
-    with page["app"] as app, Client(tenant.url, tenant.credentials()) as api:
+    with App(tenant.url, credentials=str(credentials)) as app, Client(tenant.url, tenant.credentials()) as api:
         started_worker = Worker(api, ["initial"], handlers=handlers)
         started_worker.start()
         try:

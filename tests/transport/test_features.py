@@ -14,7 +14,7 @@ from taskmq.transport.protocols.partition_lookup import SkipsCounts
 
 
 def test_every_optional_protocol_is_exported_and_documented():
-    manual = (Path(__file__).parents[2] / "docs/reference/api.md").read_text(encoding="utf-8")
+    manual = (Path(__file__).parents[2] / "docs/development/conformance.md").read_text(encoding="utf-8")
     for protocol, marker in MARKERS.items():
         if protocol in (CountsSteps, SkipsCounts) or "This protocol is private" in protocol.__doc__:
             continue

@@ -9,6 +9,7 @@ _SPACE = r"\s+"
 _VARIABLE_PATTERNS = {
     "timestamp": r"(?:\d{4}-\d\d-\d\d[ T])?\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|\+00:00)?|\d{4}-\d\d-\d\d",
     "duration": r"\b\d[\d.,]* ?(?:ms|s|min|m|h|d)\b(?: \d+ ?(?:s|min|m|h)\b)?",
+    "token_id": r"\b[0-9a-f]{16}\b",
     "worker": r"\b[\w.-]+[-:]\d+[-:][0-9a-f]{4,}\b",
 }
 _TOKEN = re.compile(

@@ -17,7 +17,9 @@ from tests.support.servers import free_port
 
 ROOT = Path(__file__).parents[3]
 FILE_ACTIONS = ("save", "append", "diff")
-_BACKGROUND = re.compile(r"\btaskmq (?:worker|dev|web|server(?: run)?)\b(?! [a-z]+(?: |$))|^uvicorn |http\.server")
+_BACKGROUND = re.compile(
+    r"\btaskmq (?:worker|dev|web|server(?: run)?)\b(?! [a-z]+(?: |$)|.*--burst)|^uvicorn |http\.server"
+)
 _READ_ONLY_COMMAND = re.compile(
     r"\btaskmq (?:why|status|doctor|stats|workers|[a-z]+ (?:list|show|settings|logs?|result))\b"
     r"|^curl (?!.*(?:-X|-d))|^cat "
@@ -83,8 +85,9 @@ class Reader:
     def run(self, command: str) -> tuple[int, str]:
         """Run a shell command, and return its exit status and output."""
         if command.startswith("export "):
-            name = command.removeprefix("export ").partition("=")[0]
-            self.environment[name] = self.run(f': ; {command}; printf %s "${name}"')[1].removesuffix("\n")
+            names = re.findall(r" (\w+)=", command)
+            values = self.run(f": ; {command}; printenv {' '.join(names)}")[1].splitlines()
+            self.environment |= dict(zip(names, values, strict=True))
             return 0, ""
         terminal = Terminal(command, self.folder, self.environment)
         return terminal.wait(), terminal.output
