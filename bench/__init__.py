@@ -1,4 +1,4 @@
-"""Benchmarks. ``make bench`` runs those in ``report/sections.py``, and writes ``docs/reference/benchmarks.md``.
+"""Benchmarks. ``make bench`` runs those in ``report/sections.py``, and writes ``bench/results.md``.
 
 Each script also runs by itself: ``python -m bench.throughput.worker redis 20000``.
 """

@@ -44,7 +44,7 @@ def setup(app: Sphinx) -> None:
     """Register the steps that generate pages and format docstrings."""
     app.connect("source-read", fill_in)
     app.connect("source-read", convert_warnings)
-    app.connect("source-read", convert_api_links)
+    app.connect("source-read", convert_links)
     app.connect("autodoc-process-docstring", make_lists)
 
 
@@ -68,8 +68,9 @@ def convert_warnings(app: Sphinx, page: str, source: list[str]) -> None:
     source[0] = WARNING_BOX.sub(build_directive, source[0])
 
 
-def convert_api_links(app: Sphinx, page: str, source: list[str]) -> None:
-    """Convert the links to API objects, which repository browsers can show, to Sphinx's references."""
+def convert_links(app: Sphinx, page: str, source: list[str]) -> None:
+    """Convert the links that are written for repository browsers: those to API objects and to benchmark results."""
+    source[0] = source[0].replace("](../../bench/results.md", "](../development/measurements.md")
     source[0] = API_LINK.sub(r"{any}`\1 <\2>`", source[0])
 
 

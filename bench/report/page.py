@@ -1,4 +1,4 @@
-"""Run the benchmarks of ``bench/report/sections.py``, and write ``docs/reference/benchmarks.md`` and its chart.
+"""Run the benchmarks of ``bench/report/sections.py``, and write ``bench/results.md`` and the manual's summary.
 
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
 Omissions and failed commands are listed below the table. A run takes about 90 minutes on two cores.
@@ -23,59 +23,28 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 from bench.comparison.others import WAYS
+from bench.report import manual
 from bench.report.chart import bar_chart
 from bench.report.sections import (
     COMPARISON,
-    HIGHEST,
     LIMITS,
     METHOD,
     SECTIONS,
     SEPARATE_MEASUREMENTS,
-    SUMMARY,
     Section,
 )
+from bench.report.tables import Cell, format_table
 from tests.support.servers import binary
 from tests.support.sql_servers import programs
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE, CHART = ROOT / "docs/reference/benchmarks.md", ROOT / "docs/images/benchmarks.svg"
+CHART = ROOT / "bench/results.svg"
 COMMAND_TIMEOUT = 2400
 TRIAL_SIZE = 1000
 NARROW_SPREAD = 1.2
 NEXT_HEADING = "\n## "
-
-
-class Cell(NamedTuple):
-    """A figure with its range."""
-
-    row: str
-    column: str
-    text: str
-
-    @property
-    def value(self) -> float:
-        """The rate or the duration in this cell, in tasks per second or in seconds."""
-        number, unit = re.findall(r"([\d,.]+) ?(/s|µs|ms|s)", self.text)[0]
-        return float(number.replace(",", "")) * {"µs": 1e-6, "ms": 1e-3}.get(unit, 1)
-
-    @property
-    def library(self) -> str:
-        """The library in a comparison's row, which is named ``library, store``."""
-        return self.row.rpartition(", ")[0]
-
-    @property
-    def store(self) -> str:
-        """The store in a comparison's row."""
-        return self.row.rpartition(", ")[2]
-
-    @property
-    def ratio(self) -> float | None:
-        """The ratio that follows the figure, if there is one."""
-        match = re.search(r", ([\d.]+) ×", self.text)
-        return float(match[1]) if match else None
 
 
 Output = Sequence[Cell | str]
@@ -151,11 +120,6 @@ def _cells(output: Output, column: str | None = None) -> list[Cell]:
     return [cell for cell in output if isinstance(cell, Cell) and column in (None, cell.column)]
 
 
-def _table(rows: Sequence[Sequence[str]]) -> str:
-    header, *lines = (f"| {' | '.join(cells)} |" for cells in rows)
-    return "\n".join([header, "|---" * len(rows[0]) + "|", *lines])
-
-
 def section_text(section: Section, output: Output) -> str:
     """Return a section with its table, whose corner names the scripts that measured it."""
     cells = {(cell.row, cell.column): cell.text for cell in _cells(output)}
@@ -164,19 +128,16 @@ def section_text(section: Section, output: Output) -> str:
     table = [[", ".join(f"`python -m bench.{script}`" for script in scripts), *columns]]
     table += [[row, *(cells.get((row, column), "") for column in columns)] for row in rows]
     omissions = "\n".join(f"* {text}" for text in dict.fromkeys(text for text in output if isinstance(text, str)))
-    return "\n\n".join(filter(None, [f"## {section.title}", section.introduction, _table(table), omissions]))
+    return "\n\n".join(filter(None, [f"## {section.title}", section.introduction, format_table(table), omissions]))
 
 
 def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
     """Return the page, given the output of each section by its title."""
     parts = [
-        "# Benchmarks",
-        section_text(HIGHEST, outputs[HIGHEST.title]),
-        "## Summary",
-        SUMMARY,
+        "# All benchmark results",
         "## Method",
         METHOD.format(minutes=minutes, machine=machine(), versions=versions()),
-        *(section_text(section, outputs[section.title]) for section in SECTIONS if section is not HIGHEST),
+        *(section_text(section, outputs[section.title]) for section in SECTIONS),
         "## What limits the speed",
         LIMITS,
         "## Separate measurements",
@@ -190,7 +151,7 @@ def with_section(page: str, section: Section, output: Output) -> str:
     before, heading, rest = page.partition(f"## {section.title}\n")
     if not heading:
         raise ValueError(f"the page has no section {section.title!r}; measure the whole page")
-    note = f"This table was measured separately, on {machine()}."
+    note = f"Machine: {machine()}."
     return f"{before}{section_text(section, [*output, note])}\n{rest[rest.index(NEXT_HEADING) :]}"
 
 
@@ -222,13 +183,14 @@ def main() -> None:
         for section in ([only_section] if only_section else SECTIONS)
     }
     if only_section:
-        text = with_section(PAGE.read_text(), only_section, outputs[only_section.title])
+        text = with_section(manual.RESULTS.read_text(), only_section, outputs[only_section.title])
     else:
         text = page_text(outputs, (time.monotonic() - began) / 60)
     if trial:
         print(text)
     else:
-        PAGE.write_text(text)
+        manual.RESULTS.write_text(text)
+        manual.PAGE.write_text(manual.page_text(text))
     if not trial and not only_section:
         CHART.write_text(chart_text(outputs[COMPARISON.title]))
 

@@ -1,4 +1,4 @@
-"""The text of ``docs/reference/benchmarks.md``, and the commands that fill its tables."""
+"""The text of ``bench/results.md``, and the commands that fill its tables."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ COMPARISON = Section(
     "the others have eight threads or a hundred coroutines. A library without a batch call enqueues in a loop. On "
     "SQLite, only the last column flushes each commit to disk; in the others `synchronous` is NORMAL, and OFF for "
     "huey. On RabbitMQ, both libraries use quorum queues and publisher confirms.\n\n"
-    "![Tasks per second of each library, for one worker and for single enqueues](../images/benchmarks.svg)",
+    "![Tasks per second of each library, for one worker and for single enqueues](results.svg)",
     [
         "comparison.others redis 10000",
         "comparison.others sqlite 5000",
@@ -53,7 +53,8 @@ REALISTIC = Section(
 HIGHEST = Section(
     "Highest rates",
     "Eight producers enqueue singly into one queue at rising rates, and four workers have 192 slots each. Each of "
-    "1,000 customers has orders and a limit. All processes and the store share two cores.",
+    "1,000 customers has orders and a limit. All processes and the store share two cores. On PostgreSQL, plain tasks "
+    "can be slower than those with a partition, because only workers with partitions or limits share their claims.",
     ["fleet postgresql mariadb redis highest 5000"],
 )
 FLEET = Section(
@@ -63,7 +64,7 @@ FLEET = Section(
     "limit. The workers on a backlog have four slots each. With ordered groups, each customer has one endless order "
     "and no limit. The ratio in a row that names a library is taskmq's figure divided by that library's. In an "
     "*overload*, the workers start less than 90% of the offered tasks. The rate then falls further, because [each "
-    "arrival takes the queue's lock](../operation/capacity.md#overload), and the producers take CPU time from the "
+    "arrival takes the queue's lock](../docs/operation/capacity.md#overload), and the producers take CPU time from the "
     "workers.",
     [
         "fleet postgresql mariadb redis customers 5000",
@@ -74,11 +75,11 @@ FLEET = Section(
 QUEUES = Section(
     "Customers in several queues",
     "Ordered tasks of 1,000 customers with a plan are enqueued singly, and [divided among the "
-    "queues](../operation/redis.md#dividing-customers-among-queues). A busy worker then runs each queue's backlog, and "
-    "claims about 64 tasks at a time. A figure is the CPU time of the busiest of three masters, including the "
-    "enqueues, or that of the worker and the server in the calls that lock the busiest queue. Both are divided by the "
-    "tasks of all queues. A ratio is relative to one queue. The queues' names spread them evenly over the masters. A "
-    "lock is also held during round trips and the flush of a commit, which these figures exclude.",
+    "queues](../docs/operation/redis.md#dividing-customers-among-queues). A busy worker then runs each queue's "
+    "backlog, and claims about 64 tasks at a time. A figure is the CPU time of the busiest of three masters, including"
+    " the enqueues, or that of the worker and the server in the calls that lock the busiest queue. Both are divided by"
+    " the tasks of all queues. A ratio is relative to one queue. The queues' names spread them evenly over the "
+    "masters. A lock is also held during round trips and the flush of a commit, which these figures exclude.",
     ["throughput.capacity redis postgresql 6000"],
 )
 SECTIONS = (
@@ -130,7 +131,7 @@ SECTIONS = (
     Section(
         "Ordered partitions",
         "A task in an ordered partition starts only after the previous task's outcome is stored. A "
-        "[batch handler](../guides/batches.md) takes up to 100 consecutive tasks per call.",
+        "[batch handler](../docs/guides/batches.md) takes up to 100 consecutive tasks per call.",
         [*_each_store("throughput.ordered", 10_000, 3_000), *_each_store("throughput.batches", 5_000, 2_000)],
     ),
     Section(
@@ -141,7 +142,7 @@ SECTIONS = (
     ),
     Section(
         "Cost per task",
-        "[Capacity planning](../operation/capacity.md) uses these figures. SQLite runs in the calling process, "
+        "[Capacity planning](../docs/operation/capacity.md) uses these figures. SQLite runs in the calling process, "
         "whose CPU time includes it.",
         _each_store("throughput.costs", 30_000, 10_000),
     ),
@@ -152,23 +153,11 @@ SECTIONS = (
     ),
 )
 
-SUMMARY = """\
-* With short tasks, a worker of taskmq is [faster than those of the other \
-libraries](#comparison-with-other-libraries). The difference shrinks [when handlers do real \
-work](#a-realistic-workload).
-* [Ordered groups](#many-customers) are faster than with graphile-worker and Procrastinate, and slower than with \
-GroupMQ.
-* Some libraries are better at single tasks. pgqueuer starts a task sooner and needs less CPU time. Single enqueues \
-are faster with pgqueuer and GroupMQ. On SQLite, they are faster with huey, and as fast with taskmq-py if both flush \
-to disk.
-
-To estimate what your own store sustains, see [Capacity planning](../operation/capacity.md)."""
-"""The conclusions below the first table. A test compares them with the tables."""
-
 METHOD = """\
-`make bench` wrote this page in one run of {minutes:.0f} minutes. The machine had {machine}, which producers, workers \
-and stores shared. It ran {versions}. Tasks have 100 bytes of arguments unless a section says otherwise. SQLite \
-flushes each commit to disk. PostgreSQL and MariaDB have their durable settings, but their data directories are in \
+`make bench` measures these tables in {minutes:.0f} minutes. Unless a table names another machine, the producers, \
+workers and stores shared {machine}. It ran {versions}. Tasks have 100 bytes of arguments unless a \
+section says otherwise. SQLite flushes each commit to disk. PostgreSQL and MariaDB have their durable settings, but \
+their data directories are in \
 memory. Redis has no persistence. Expect lower rates for single calls across a network and on slower disks.
 
 A figure is the median of several rounds, with the lowest and the highest round in brackets. For latencies of single \

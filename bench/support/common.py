@@ -156,7 +156,7 @@ Format = Callable[[float], str]
 def report(
     row: str, column: str, figure: Median, format_figure: Format = rate, ratio: Median | None = None, remark: str = ""
 ) -> None:
-    """Print a cell of a table in ``docs/reference/benchmarks.md``: its row, its column, the figure and its spread.
+    """Print a cell of a table in ``bench/results.md``: its row, its column, the figure and its spread.
 
     ``ratio`` is relative to the other side of a comparison. If it is given, the spread is that of the ratio.
     """

@@ -14,17 +14,10 @@ from bench.comparison.realistic import VARIANTS
 from bench.fleet.__main__ import PARTS, overload_remark
 from bench.fleet.runs import Fleet, _figures
 from bench.floods.__main__ import CANCELLATIONS
-from bench.report import sections
-from bench.report.page import (
-    PAGE,
-    Cell,
-    chart_text,
-    parse,
-    run,
-    section_text,
-    with_section,
-)
+from bench.report import manual, sections
+from bench.report.page import chart_text, parse, run, section_text, with_section
 from bench.report.sections import QUEUES, SECTIONS, Section
+from bench.report.tables import Cell, read_cells
 from bench.server.__main__ import PARTS as SERVER_PARTS
 from bench.support.stores import NAMES
 from tests.docs.pages import PAGES
@@ -65,14 +58,12 @@ def test_failed_command_is_listed_on_the_page() -> None:
 def test_separately_measured_section_replaces_only_its_own_text() -> None:
     page = "## First\n\nold\n\n## Second\n\nkept\n"
     text = with_section(page, Section("First", "new", ["fleet 1"]), [Cell("row", "column", "5/s")])
-    assert re.fullmatch(r"(?s)## First\n\nnew\n.*\| row \| 5/s \|\n\n\* This [^\n]*\n\n## Second\n\nkept\n", text)
+    assert re.fullmatch(r"(?s)## First\n\nnew\n.*\| row \| 5/s \|\n\n\* Machine: [^\n]*\n\n## Second\n\nkept\n", text)
 
 
 def published_cells(section: Section) -> list[Cell]:
     """Return the cells of a section's table on the page in the repository."""
-    text = PAGE.read_text().partition(f"## {section.title}\n")[2].partition("\n## ")[0]
-    (_, *columns), *rows = (line[2:-2].split(" | ") for line in text.splitlines() if line.startswith("| "))
-    return [Cell(row, *cell) for row, *figures in rows for cell in zip(columns, figures, strict=True) if cell[1]]
+    return read_cells(manual.RESULTS.read_text(), section.title)
 
 
 def ratios(comparison: list[Cell], realistic: list[Cell]) -> dict[str, dict[str, float]]:
@@ -89,6 +80,19 @@ def ratios(comparison: list[Cell], realistic: list[Cell]) -> dict[str, dict[str,
     return columns
 
 
+def test_manual_follows_from_the_results() -> None:
+    assert manual.PAGE.read_text() == manual.page_text(manual.RESULTS.read_text()), "run python -m bench.report.manual"
+
+
+def test_conclusions_on_rates_and_floods_hold() -> None:
+    page = manual.PAGE.read_text()
+    assert max(cell.value for cell in read_cells(page, "Floods")) < 1
+    assert max(read_cells(page, "Highest rates"), key=lambda cell: cell.value).column == "Redis"
+    rates = {(cell.row, cell.column): cell.value for cell in read_cells(page, "Ordered tasks")}
+    assert rates["taskmq", "PostgreSQL"] == max(rate for (_, store), rate in rates.items() if store == "PostgreSQL")
+    assert rates["taskmq", "Redis"] < rates["GroupMQ", "Redis"]
+
+
 def test_published_summary_agrees_with_its_tables() -> None:
     columns = ratios(published_cells(sections.COMPARISON), published_cells(sections.REALISTIC))
     assert min(columns["one worker"].values()) > 1
@@ -98,7 +102,7 @@ def test_published_summary_agrees_with_its_tables() -> None:
         for row, ratio in rows.items()
         if (ratio > 1 if "latency" in column or "CPU" in column else ratio < 1)
     }
-    paragraph = PAGE.read_text().partition("Some libraries are better")[2].partition("\n\n")[0]
+    paragraph = manual.TEXT.partition("{realistic}")[2].partition("\n## ")[0]
     assert [library for library in better_libraries if library not in paragraph] == []
 
 

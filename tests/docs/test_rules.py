@@ -41,11 +41,11 @@ def test_known_limit_has_a_reason_and_a_guide_links_to_it(title: str) -> None:
 
 def test_old_versions_appear_only_on_the_upgrade_page() -> None:
     assert OLD_VERSION.findall("Version 1.0 and 0.1.0, unlike older workers.") == ["1.0", "0.1.0", "older workers"]
-    assert find_in_pages(OLD_VERSION, "upgrade.md", "benchmarks.md") == []
+    assert find_in_pages(OLD_VERSION, "upgrade.md", "compatibility.md") == []
 
 
 def test_measurements_appear_only_on_the_benchmarks_page() -> None:
-    assert MEASUREMENT.search(MARKDOWN["benchmarks.md"])
+    assert MEASUREMENT.search((ROOT / "bench/results.md").read_text())
     assert find_in_pages(MEASUREMENT, "benchmarks.md") == []
 
 

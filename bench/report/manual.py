@@ -1,0 +1,110 @@
+"""Write the manual's page of benchmarks from a few figures of ``bench/results.md``.
+
+python -m bench.report.manual
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+from bench.report.tables import format_table, read_cells
+
+ROOT = Path(__file__).resolve().parents[2]
+RESULTS, PAGE = ROOT / "bench/results.md", ROOT / "docs/reference/benchmarks.md"
+STORES = ("SQLite", "Redis", "PostgreSQL", "MariaDB")
+
+TEXT = """\
+# Benchmarks
+
+This page answers four common questions. In each measurement, the producers, the workers and the store
+shared two cores, so a real deployment can reach higher rates. Compare figures only within one table.
+
+[All results](../../bench/results.md) has the other tables, the ranges, the machines and the method.
+
+## Highest rates
+
+*How many tasks can one queue run?* Eight producers enqueue single tasks at rising rates. In the second
+row, each task belongs to one of 1,000 customers, and has an order and a limit.
+
+{highest}
+
+Redis is the fastest store. On the SQL stores, customers cost little, because their workers share claims.
+For higher rates, enqueue in batches and [use several queues](../operation/capacity.md#many-customers-on-one-queue).
+
+## Floods
+
+*How long does a small customer wait for a large one?* A large customer has 20,000 tasks of 0.1 s, and the
+workers have 16 slots. In a first-in, first-out queue, the small customer would wait for two minutes.
+The table has its longest wait.
+
+{floods}
+
+A backlog delays the small customer by about one task. Even while the 20,000 tasks arrive or leave, it waits
+for less than a second.
+
+## Other libraries
+
+*Is taskmq as fast as the alternatives?* One worker with 64 slots runs handlers that wait for 10 ms.
+The start latency is the median time from `enqueue()` to the handler, at 200 tasks a second.
+
+{realistic}
+
+On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, pgqueuer runs more and starts them
+sooner, although taskmq overtakes it across a slow network. Single enqueues are faster with pgqueuer and
+GroupMQ. On SQLite, they are faster with huey, and as fast with taskmq-py if both flush to disk.
+
+## Ordered tasks
+
+*How does taskmq compare with other queues that keep an order?* Each of 1,000 customers has one endless
+sequence of tasks. The table has the highest rate.
+
+{groups}
+
+taskmq is faster than graphile-worker and Procrastinate, and slower than GroupMQ, which runs on Node.js.
+
+## See also
+
+* [Capacity planning](../operation/capacity.md): estimate what your own deployment needs.
+* `taskmq bench` measures your own store.
+"""
+"""The conclusions are written by hand. Tests compare them with the figures."""
+
+
+def _select(results: str, title: str, rows: Mapping[str, str], columns: Mapping[str, str]) -> str:
+    """Return a table with new labels for some rows and columns of a section, and without ratios or ranges."""
+    figures = {(cell.row, cell.column): re.split(r", | \(", cell.text)[0] for cell in read_cells(results, title)}
+    lines = [[label, *(figures.get((row, column), "") for column in columns)] for row, label in rows.items()]
+    if empty_rows := [label for label, *line in lines if not any(line)]:
+        raise ValueError(f"the section {title!r} has no figures for {empty_rows}; measure it again")
+    return format_table([["", *columns.values()], *lines])
+
+
+def page_text(results: str) -> str:
+    """Return the manual's page, given the text of ``bench/results.md``."""
+    stores, servers = ({name: name for name in names} for names in (STORES, STORES[1:]))
+    highest = {"plain tasks: highest throughput": "plain tasks", "customers: highest throughput": "customers' tasks"}
+    floods = {
+        "existing backlog: longest wait": "The tasks are waiting",
+        "bulk: longest wait": "They are being enqueued",
+        "fan-out: longest wait": "A handler returns them as steps",
+        "cancel: longest wait": "They are being cancelled",
+    }
+    libraries = {cell.row: cell.row for cell in read_cells(results, "A realistic workload")}
+    libraries = {row: label for row, label in libraries.items() if row.rpartition(", ")[2] in STORES}
+    measures = {"throughput": "Throughput", "median start latency": "Start latency"}
+    groups = {"ordered groups: highest throughput": "taskmq"} | {
+        f"ordered groups: highest throughput, {name.lower()}": name
+        for name in ("graphile-worker", "Procrastinate", "GroupMQ")
+    }
+    return TEXT.format(
+        highest=_select(results, "Highest rates", highest, servers),
+        floods=_select(results, "Floods", floods, stores),
+        realistic=_select(results, "A realistic workload", libraries, measures),
+        groups=_select(results, "Many customers", groups, {name: name for name in ("Redis", "PostgreSQL")}),
+    )
+
+
+if __name__ == "__main__":
+    PAGE.write_text(page_text(RESULTS.read_text()))
