@@ -22,6 +22,7 @@ release = taskmq.__version__
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 exclude_patterns = ["README.md"]
 html_theme = "furo"
+pygments_style = "default"  # the theme's own style does not colour the added lines of a diff
 html_title = "taskmq"
 html_copy_source = False
 html_show_copyright = False

@@ -35,7 +35,7 @@ For higher rates, enqueue in batches and [use several queues](../operation/capac
 
 ## Floods
 
-*How long does a small customer wait for a large one?* A large customer has 20,000 tasks of 0.1 s, and the
+*How long does a small customer wait for a large one?* A large customer has 20,000 tasks of 100 ms, and the
 workers have 16 slots. In a first-in, first-out queue, the small customer would wait for two minutes.
 The table has its longest wait.
 
