@@ -30,7 +30,7 @@ def test_page_prints_what_it_shows(name: str, tmp_path: Path) -> None:
             assert output is None, f"{action.source}\nThe page shows:\n{action.output}\nThe output is:\n{output}"
 
 
-@pytest.mark.parametrize("name", WALKTHROUGHS)
+@pytest.mark.parametrize("name", sorted(PAGES))
 def test_code_fits_the_page(name: str) -> None:
     code = "".join(
         re.findall(r"^```(?:python|pycon|diff)\n(.*?)^```$", PAGES[name].read_text(), re.DOTALL | re.MULTILINE)
