@@ -467,3 +467,31 @@ def test_pauses_of_handlers_and_of_customers_in_later_queues_follow_the_transact
     assert read_settings() == (True, (True, 2))
     app.ref("other", queue="later", partition="acme").enqueue()
     assert [(info.queue, info.paused) for info in app.customer("acme", queue="later").info()] == [("later", True)]
+
+
+def test_replacing_and_cancelling_by_key_follow_the_transaction(shop):
+    remind = shop.send.using(key="visit", replace=True)
+    old = remind.enqueue("old")
+    with shop.rolled_back():
+        remind.enqueue("rolled back")
+        shop.send.cancel_key("visit")
+    assert [(task.id, task.state) for task in shop.app.by_key("visit")] == [(old.id, TaskState.QUEUED)]
+    with shop.atomic():
+        old.cancel()
+        skipped = remind.enqueue("skipped")
+        shop.send.cancel_key("visit")
+        new = remind.enqueue("new")
+    assert [handle.state() for handle in (old, skipped, new)] == [TaskState.CANCELLED] * 2 + [TaskState.QUEUED]
+    assert [task.id for task in shop.app.by_key("visit")] == [new.id]
+    with shop.atomic():
+        shop.send.cancel_key("visit")
+    assert new.state() is TaskState.CANCELLED
+
+
+@pytest.mark.parametrize("shop", [sqlite, postgresql, mariadb], indirect=True)
+def test_by_key_finds_the_task_of_the_open_transaction(shop):
+    remind = shop.send.using(key="visit", replace=True)
+    remind.enqueue("old")
+    with shop.rolled_back():
+        new = remind.enqueue("new")
+        assert [task.id for task in shop.app.by_key("visit")] == [new.id]

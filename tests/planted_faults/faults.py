@@ -326,6 +326,12 @@ FAULTS = {
         "return claim",
         seeds("a_paused_handler_starts_no_task", "calm", "PausedHandler", store="sqlite"),
     ),
+    "a replaced task is not cancelled": PlantedFault(
+        "transport/memory/replacing.py",
+        "self.cancel(replacement.cancelled_ids)\n            return replacement.result(receipts)",
+        "return replacement.result(receipts)._replace(cancelled_ids=[])",
+        seeds("a_replaced_task_never_starts", "calm", "Replacing"),
+    ),
     "a later queue inherits no pause": PlantedFault(
         "transport/memory/customer_settings.py",
         "partition.paused |= record.paused",

@@ -5,10 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from contextlib import ExitStack
 
+import psycopg
 import pytest
 
-from taskmq import App, ConfigError
+from taskmq import App, ConfigError, TaskState
+from taskmq._endings.reactions import react_to_all_pending
 from taskmq.transport.base import Reserve
 from tests.releases.upgrade import ROOT, STORES, Deployment, extract
 from tests.sizes import extended
@@ -98,3 +101,33 @@ with app.worker(name="old-worker", queues=["other"]):
     )
     with App(url) as app, pytest.raises(ConfigError, match="worker old-worker"):
         app.handler("job").pause()
+
+
+OLD_WORKER = """
+from taskmq import RetryLater
+
+@app.task(name="remind")
+def remind(text):
+    print(text)
+    if text == "retrying":
+        raise RetryLater(3600)
+
+app.run_worker(burst=True, queues=["reminders"], concurrency=1)
+"""
+
+
+def test_worker_of_the_release_runs_only_the_last_call_of_a_key(run_old, url):
+    with App(url) as app, ExitStack() as stack:
+        remind = app.ref("remind", queue="reminders", replace=True)
+        retrying = remind.using(key="retrying").enqueue("retrying")
+        assert run_old(OLD_WORKER) == ["retrying"]
+        old_tasks = [retrying, *(remind.using(key=key).enqueue("old") for key in ("moved", "cancelled"))]
+        connection = stack.enter_context(psycopg.connect(url)) if url.startswith("postgresql") else None
+        for key in ("retrying", "moved"):
+            remind.using(key=key, connection=connection).enqueue(f"new {key}")
+        remind.cancel_key("cancelled", connection=connection)
+        stack.close()
+        assert run_old(OLD_WORKER) == ["new retrying", "new moved"]
+        assert [handle.state() for handle in old_tasks[1:]] == [TaskState.CANCELLED] * 2
+        react_to_all_pending(app.store)
+        assert retrying.state() is TaskState.CANCELLED

@@ -166,6 +166,7 @@ feature("KeyUntilStarted", "key", "identity", "wrapper")(
     lambda spec, random: spec.entry_options.update(key=f"key-{spec.name}", key_until="started")
 )
 feature("Debouncing", "order", "identity")(lambda spec, random: spec.options.update(debounce=Debounce(spec.name, 1)))
+feature("Replacing", "key")(lambda spec, random: spec.entry_options.update(key=f"key-{spec.name}", replace=True))
 feature("ExternalId")(lambda spec, random: spec.options.update(external_id=f"external-{spec.name}", attachment="note"))
 feature("Schedule", "route")(lambda spec, random: setattr(spec, "route", "schedule"))
 feature("Workflow", "route")(lambda spec, random: setattr(spec, "route", "start"))

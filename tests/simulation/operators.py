@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -46,6 +47,7 @@ class Producer:
         """Submit a task by its route, twice if it has a key or is debounced."""
         if spec.has("LaterQueue"):
             Operator(self._run, self._app).begin_pause("customer", spec.options["partition"])
+        replaced_id = self._enqueue_replaceable(spec) if spec.has("Replacing") else None
         spec.submitted_at = self._history.now
         self._history.observe("submit", spec.name, f"{spec.seconds} s, {'+'.join(spec.features)}")
         if spec.has("Transaction"):
@@ -64,6 +66,17 @@ class Producer:
             spec.entry_ids += [task_id] if task_id else []
             spec.acknowledged_at = min(spec.acknowledged_at, self._history.now)
             self._history.observe("acknowledged", spec.name, task_id)
+        if replaced_id is not None:
+            self._history.observe("replaced", replaced_id, spec.name)
+
+    def _enqueue_replaceable(self, spec: TaskSpec) -> str:
+        """Give the spec's key to a filler, which may be delayed, due or finished when the spec's task replaces it."""
+        task = task_of(self._app, spec) if spec.wrapper is None else self._app.handlers[spec.wrapper]
+        options = {"queue": task.queue, "key": spec.entry_options["key"], "delay": self._run.random.choice((0, 1, 5))}
+        message = self._app.handlers["filler"].using(replace=True, **options).message(0)
+        task_id = persist("enqueue", lambda: self._app.enqueue_many([message])[0].id)
+        time.sleep(self._run.random.choice((0, 0, 1)))
+        return task_id
 
     def _prepare(self, spec: TaskSpec, **details: Any) -> Callable[[Any], str | None]:
         """Return a function that submits the task on a connection or None, and can be repeated."""
@@ -177,7 +190,10 @@ class Operator:
         task_id = spec.entry_ids[0] if cancels_entry else self.wait_for_task(spec).id
         time.sleep(self._run.scenario.cancel_delay or self._random.choice((0, 0.01, 0.5, 3)))
         self._history.observe("cancel", task_id, spec.name)
-        state = persist("cancel", self._app.handle(task_id).cancel)
+        cancel = self._app.handle(task_id).cancel
+        if cancels_entry and spec.is_direct and spec.has("Replacing"):
+            cancel = partial(task_of(self._app, spec).cancel_key, spec.entry_options["key"])
+        state = persist("cancel", cancel)
         self._history.observe("cancelled", task_id, state)
 
     def erase(self, spec: TaskSpec) -> None:

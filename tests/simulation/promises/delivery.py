@@ -186,6 +186,17 @@ def the_last_debounced_call_runs(history: History) -> Iterator[str]:
             yield f"{spec.name} has run only with the revisions {revisions}"
 
 
+def a_replaced_task_never_starts(history: History) -> Iterator[str]:
+    """Only a task that a worker has claimed before the replacement can run."""
+    for item in history.observed("replaced"):
+        task = history.records.get(item.subject)
+        if task is None or task.state is not TaskState.SUCCEEDED:
+            continue
+        is_late = seconds_of(task.started_at or task.available_at) > item.time + PROMPT_START_DELAY
+        if seconds_of(task.available_at) > item.time or (is_late and not history.had_incident(0, inf)):
+            yield f"{task.id} has run, although {item.value} replaced it at {item.time:.3f}"
+
+
 def a_rolled_back_task_never_exists(history: History) -> Iterator[str]:
     for task in history.records.values():
         if spec_name(task) is not None and task.args[0].get("details", {}).get("rolled_back"):

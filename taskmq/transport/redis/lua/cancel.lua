@@ -15,22 +15,7 @@ for i = 1, #ids do
     reply[i] = outcome and 0 or ''
   else
     local queue, state = load_queue(task.texts.queue), task.state
-    if not match(task.state, '[SFCE]') then
-      promote(queue)
-      local partition = get_partition(queue, partition_code(task))
-      if task.state == 'R' then
-        if not outcome then
-          task.cancel = true
-          change(task)
-        end
-      else
-        local in_partition = task.state ~= 'D'
-        drop(queue, task, partition)
-        finish(queue, task, 'C', outcome)
-        if in_partition then update_eligibility(queue, partition) end
-        release_missed_slots(queue)
-      end
-    end
+    cancel_task(queue, task, outcome)
     reply[i] = not outcome and task.state or task.state ~= state and 1 or 0
     if task.deleted then tasks[task.id] = false end
   end

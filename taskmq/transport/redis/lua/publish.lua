@@ -11,7 +11,8 @@
 --          x  its partition code, or "" if it has none or has a customer
 --          x  its idempotency key, or ""
 --          x  "digests;the key's TTL, or nothing". The first digest is stored, and any counts as the same content.
---             A key that is held until its task starts adds ";", and a debounced message ";max_wait"
+--             A key that is held until its task starts adds ";", and a debounced message ";max_wait".
+--             A message that replaces a task adds "=" and the id of the only holder that it may replace, if any
 --          x  its limit key, or ""
 -- reply  for each message, "" if it was stored or the existing task's id if it is a duplicate (the fast path
 --        replies {} if all were stored); or the reason why nothing was stored:
@@ -72,6 +73,14 @@ local function holder_of(key, queue, id, digests_and_life, in_batch)
   if not holder and in_batch[name] then holder, holder_digests = in_batch[name][1], in_batch[name][2] end
   if holder then return holder, not task_key.alike(digests, holder_digests) end
   in_batch[name] = {id, digests}
+end
+
+-- Return the id of the key's holder, unless it is the expected one. That task is added to `replaced_tasks`.
+local function unexpected_holder(key, queue, id, expected_id, in_batch, replaced_tasks)
+  local name = task_key.name(queue.name, key)
+  local holder = in_batch[name] and in_batch[name][1] or task_key.holder(name)
+  if holder and holder ~= expected_id then return holder end
+  in_batch[name], replaced_tasks[#replaced_tasks + 1] = {id, ''}, holder and load_task(holder) or nil
 end
 
 -- Record that message i is the latest call for its debounce key. Port of Collapsed in common/debouncing.py.
@@ -202,7 +211,7 @@ end
 
 -- `new_count` counts each queue's new tasks, and `order` lists the queues by their first new task.
 -- `call_of` has the debounce_call of each debounced message.
-local existing_ids, calls, call_of = stored_ids(ids, n), {}, {}
+local existing_ids, calls, call_of, replaced_tasks = stored_ids(ids, n), {}, {}, {}
 local reply, new_count, order, in_batch, conflicts = {}, {}, {}, {}, {'!key'}
 for i = 1, n do
   local queue, id = kind_of[i].q, ids[i]
@@ -214,7 +223,13 @@ for i = 1, n do
     holder = call_of[i].id ~= id and call_of[i].id
   elseif key and key ~= '' then
     local conflict
-    holder, conflict = holder_of(key, queue, id, ARGV[positions[i] + DIGESTS], in_batch)
+    local expected_id = match(ARGV[positions[i] + DIGESTS], '=(.*)$')
+    if expected_id then
+      holder = unexpected_holder(key, queue, id, expected_id, in_batch, replaced_tasks)
+      conflict = holder
+    else
+      holder, conflict = holder_of(key, queue, id, ARGV[positions[i] + DIGESTS], in_batch)
+    end
     if conflict then
       conflicts[#conflicts + 1] = id
       conflicts[#conflicts + 1] = holder
@@ -238,6 +253,11 @@ end
 -- ── store them ──
 
 for i = 1, #names do promote(queues[names[i]]) end
+
+for _, task in ipairs(replaced_tasks) do
+  task_key.free(task)
+  change(task)
+end
 
 for i = 1, next(calls) and n or 0 do
   local call = call_of[i]
@@ -292,5 +312,9 @@ for _, kind in pairs(kinds) do
 end
 
 for i = 1, #names do finish_operation(queues[names[i]]) end
+if replaced_tasks[1] then
+  for _, task in ipairs(replaced_tasks) do cancel_task(queues[task.texts.queue], task) end
+  for i = 1, #queue_list do finish_operation(queue_list[i]) end
+end
 commit()
 return reply

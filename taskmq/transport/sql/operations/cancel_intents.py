@@ -8,7 +8,7 @@ first, and the caller learns that, or the claiming worker sees the mark and read
 from __future__ import annotations
 
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -61,6 +61,21 @@ class SqlCancelIntents:
         return self._engine.write(partial(_read_intent, task_id=task_id))
 
 
+def add_intent(session: Session, task: TaskInfo) -> None:
+    """Add an intent in the caller's transaction for a task that was enqueued with the mark (replacing.py)."""
+    session.announce_insert(_lock_name(task.id))
+    add_to_tasks(session, [task.id], _key(task.replays), _VALUES["cancel"])
+
+
+def ids_with_intents(query: Callable[..., Sequence[Sequence[Any]]], tasks: Sequence[TaskInfo]) -> set[str]:
+    """Return the ids of those of these tasks that have an intent."""
+    return {
+        row[0]
+        for replays in {task.replays for task in tasks}
+        for row in query(WITH_INTENT, ids=[task.id for task in tasks if task.replays == replays], name=_key(replays))
+    }
+
+
 def _add_intents(session: Session, tasks: Sequence[TaskInfo], action: Action) -> set[str]:
     assert session.caller is not None
     added_tasks = []
@@ -83,7 +98,9 @@ def _mark_waiting(session: Session, tasks: Sequence[TaskInfo]) -> set[str]:
         bodies = {}
         for _, seq, body in rows:
             with suppress(InvalidArgument):  # a task with a damaged body cannot run
-                bodies[seq] = envelope.encode(replace(envelope.decode(body), has_cancel_intent=True)).decode()
+                if not (stored := envelope.decode(body)).has_cancel_intent:
+                    marked = replace(stored, has_cancel_intent=True, is_marked_later=True)
+                    bodies[seq] = envelope.encode(marked).decode()
         session.write_bodies(bodies)
     return {task_id for task_id, _, _ in rows}
 

@@ -14,7 +14,10 @@ from taskmq.transport.sql.rows.tasks import Record
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import in_namespace
 
-_RECORD = "h.id, h.queue_id, h.idem_key, h.key_mode, h.handler_id, h.priority, h.state"
+_RECORD = """h.id, h.queue_id, h.idem_key, h.key_mode, h.handler_id, h.priority, h.state,
+  CASE WHEN h.idem_key IS NULL THEN false ELSE h.body LIKE :has_mark END"""
+_HAS_MARK = '%"has_cancel_intent":true%'
+KEY_HOLDERS = "SELECT task_id FROM taskmq_keys WHERE queue_id=:queue_id AND idem_key IN @keys"
 OLD_RECORDS = f"""
 SELECT {_RECORD} FROM taskmq_history h WHERE delete_at<=:now ORDER BY delete_at LIMIT :limit
 """
@@ -34,7 +37,7 @@ DELETE_WORKERS = "DELETE FROM taskmq_workers WHERE expires_at<=:now"
 def delete_old(session: Session, limit: int) -> tuple[list[str], bool]:
     """Delete up to ``limit`` expired rows of each kind. Return the deleted tasks' ids, and whether more remain."""
     now = session.now()
-    rows = session.query(OLD_RECORDS + session.dialect.skip, now=now, limit=limit)
+    rows = session.query(OLD_RECORDS + session.dialect.skip, now=now, limit=limit, has_mark=_HAS_MARK)
     deleted_ids = _end_retention(session, rows)
     keys = session.delete_old_keys(now, limit)
     session.execute(DELETE_WORKERS, now=now)
@@ -44,21 +47,35 @@ def delete_old(session: Session, limit: int) -> tuple[list[str], bool]:
 
 def delete_expired(session: Session, task_ids: Sequence[str]) -> list[str]:
     """Delete these tasks, whose retention has ended, and return the ids of the deleted ones."""
-    return _end_retention(session, session.query(RECORDS + session.dialect.lock, ids=task_ids))
+    return _end_retention(session, session.query(RECORDS + session.dialect.lock, ids=task_ids, has_mark=_HAS_MARK))
 
 
 def _end_retention(session: Session, rows: Sequence[tuple[Any, ...]]) -> list[str]:
-    """Delete locked records, except those that hold their partitions. Return the ids of the deleted ones."""
+    """Delete locked records, except those that hold partitions or locked keys. Return the ids of the deleted ones."""
     failed_ids = [record.id for record in starmap(Record, rows) if record.state == FAILED]
     holding_ids = {row[0] for row in session.query(HOLDING_IDS, ids=failed_ids)} if failed_ids else set()
-    if holding_ids:
-        session.execute(POSTPONE, ids=sorted(holding_ids), delete_at=session.now() + HOLD_RECHECK_DELAY)
-    return [record.id for record in _delete(session, [row for row in rows if row[0] not in holding_ids])]
+    if kept_ids := holding_ids | _ids_with_locked_keys(session, rows):
+        session.execute(POSTPONE, ids=sorted(kept_ids), delete_at=session.now() + HOLD_RECHECK_DELAY)
+    return [record.id for record in _delete(session, [row for row in rows if row[0] not in kept_ids])]
+
+
+def _ids_with_locked_keys(session: Session, rows: Sequence[tuple[Any, ...]]) -> set[str]:
+    """Lock the keys of replaceable tasks, and return the ids of those whose keys a caller's transaction has locked."""
+    keys_by_queue: dict[int, list[str]] = {}
+    for record in starmap(Record, rows if session.shared else ()):
+        if record.may_be_replaceable and record.idem_key is not None:
+            keys_by_queue.setdefault(record.queue_id, []).append(record.idem_key)
+    task_ids: set[str] = set()
+    for queue_id, keys in keys_by_queue.items():
+        holders = set(session.query(KEY_HOLDERS, queue_id=queue_id, keys=keys))
+        holders -= set(session.query(KEY_HOLDERS + session.dialect.skip, queue_id=queue_id, keys=keys))
+        task_ids.update(task_id for (task_id,) in holders)
+    return task_ids.intersection(row[0] for row in rows)
 
 
 def delete_records(session: Session, task_ids: Sequence[str]) -> int:
     """Delete these finished tasks, and return how many this transaction deleted."""
-    return len(_delete(session, session.query(RECORDS + session.dialect.lock, ids=task_ids)))
+    return len(_delete(session, session.query(RECORDS + session.dialect.lock, ids=task_ids, has_mark=_HAS_MARK)))
 
 
 def _delete(session: Session, rows: Sequence[tuple[Any, ...]]) -> list[Record]:

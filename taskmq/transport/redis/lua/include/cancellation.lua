@@ -1,0 +1,22 @@
+-- Cancel one task, for cancel.lua and for the replacements of publish.lua.
+--
+-- @export cancel_task
+
+-- Cancel a waiting task, with `outcome` if that is set. Without an outcome, ask a running task to stop.
+local function cancel_task(queue, task, outcome)
+  if match(task.state, '[SFCE]') then return end
+  promote(queue)
+  local partition = get_partition(queue, partition_code(task))
+  if task.state == 'R' then
+    if not outcome then
+      task.cancel = true
+      change(task)
+    end
+  else
+    local in_partition = task.state ~= 'D'
+    drop(queue, task, partition)
+    finish(queue, task, 'C', outcome)
+    if in_partition then update_eligibility(queue, partition) end
+    release_missed_slots(queue)
+  end
+end

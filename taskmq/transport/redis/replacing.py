@@ -1,0 +1,87 @@
+"""The Redis store's operations of ``protocols/replacing.py``.
+
+The caller reads the holders and applies the rules. ``lua/publish.lua`` then replaces a holder only if it still has the
+key, and otherwise rejects the batch, so that the caller reads again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import Any
+
+from msgspec.structs import asdict
+
+from taskmq._utils.envelope import is_replaceable
+from taskmq.errors import IdempotencyConflict
+from taskmq.message import Message
+from taskmq.transport.base import Publish, Receipt
+from taskmq.transport.common.replacing import (
+    KeyHolder,
+    QueueKey,
+    Replaced,
+    Replacement,
+    holders_to_cancel,
+    keys_to_replace,
+    replaces,
+)
+from taskmq.transport.redis.inspect import RedisInspect
+from taskmq.transport.redis.records import ReplacingMessage
+
+
+class RedisReplacing(RedisInspect):
+    """Replace, cancel and find tasks by their keys."""
+
+    publish: Callable[[Publish], list[Receipt]]
+
+    def replace_tasks(self, messages: Sequence[Message], connection: Any = None) -> Replaced:
+        task_ids = [message.id for message in messages if replaces(message)]
+        existing_ids = {task_id for task_id, record in zip(task_ids, self._records(task_ids), strict=True) if record}
+        stored_ids: set[str] = set()  # a cluster may store the messages of some queues and reject the others
+        while True:
+            holders = [
+                holder for holder in self.key_holders(keys_to_replace(messages)) if holder.task_id not in stored_ids
+            ]
+            replacement = Replacement(messages, holders, existing_ids)
+            try:
+                receipts = self.publish(Publish(messages=_with_holder_ids(replacement)))
+            except IdempotencyConflict as conflict:
+                if not conflict.holders.keys() <= set(task_ids):
+                    raise
+                stored_ids.update(message.id for message in messages if message.queue in conflict.stored)
+                continue
+            return replacement.result(
+                Receipt(receipt.id, receipt.duplicate and receipt.id not in stored_ids) for receipt in receipts
+            )
+
+    def cancel_key(self, key: str, queue: str, handlers: Collection[str], connection: Any = None) -> list[str]:
+        # If a call replaces a holder after this read, that call counts as the later one.
+        holders = holders_to_cancel(self.holders_in_all_queues(key), queue, handlers)
+        task_ids = [holder.task_id for holder in holders if holder.is_unfinished]
+        self.cancel(task_ids)
+        return task_ids
+
+    def key_holders(self, keys: Sequence[QueueKey]) -> list[KeyHolder]:
+        texts = self._commands([("GET", self._at_queue(queue).key(queue, key)) for queue, key in keys])
+        entries = [(key, *text.decode().split("\n")) for key, text in zip(keys, texts, strict=True) if text]
+        if not entries:
+            return []
+        task_ids, now = [entry[1] for entry in entries], self.now()
+        task_records = self._records(task_ids)
+        tasks = self._infos(task_ids, task_records, now)
+        return [
+            KeyHolder(key[0], key[1], task_id, digest, task, record is not None and is_replaceable(record.body))
+            for (key, task_id, digest, expires_at), record, task in zip(entries, task_records, tasks, strict=True)
+            # A key without an expiry time has been deleted together with its record.
+            if (int(expires_at) > now if expires_at else record is not None)
+        ]
+
+    def holders_in_all_queues(self, key: str) -> list[KeyHolder]:
+        return self.key_holders([(queue, key) for queue in sorted(self.queue_names())])
+
+
+def _with_holder_ids(replacement: Replacement) -> list[Message]:
+    holder_ids = {message_id: holder.task_id for message_id, holder in replacement.holders.items()}
+    return [
+        ReplacingMessage(**asdict(message), holder_id=holder_ids.get(message.id, "")) if replaces(message) else message
+        for message in replacement.messages
+    ]
