@@ -27,7 +27,6 @@ PAIRS = {
     (f.Debouncing, f.ReturnedSteps): "a step takes no debounce",
     (f.Debouncing, f.Expiry): "has both debounce and expires",
     (f.Debouncing, f.Deadline): "has both debounce and deadline",
-    (f.KeyUntilStarted, f.Replacing): "replace and key_until are mutually exclusive",
     (f.Debouncing, f.Replacing): "debounce are mutually exclusive",
     (f.Replacing, f.ExternalId): "replace and external_id are mutually exclusive",
     (f.Replacing, f.Schedule): "a schedule's task takes no replace",

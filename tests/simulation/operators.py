@@ -73,7 +73,7 @@ class Producer:
         """Give the spec's key to a filler, which may be delayed, due or finished when the spec's task replaces it."""
         task = task_of(self._app, spec) if spec.wrapper is None else self._app.handlers[spec.wrapper]
         options = {"queue": task.queue, "key": spec.entry_options["key"], "delay": self._run.random.choice((0, 1, 5))}
-        message = self._app.handlers["filler"].using(replace=True, **options).message(0)
+        message = self._app.handlers["filler"].using(replace=True, retention="30d", **options).message(0)
         task_id = persist("enqueue", lambda: self._app.enqueue_many([message])[0].id)
         time.sleep(self._run.random.choice((0, 0, 1)))
         return task_id
