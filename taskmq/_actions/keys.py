@@ -48,7 +48,7 @@ def check_replacing_batch(store: Store, messages: Sequence[Message]) -> None:
 
 def replace_tasks(store: Store, messages: Sequence[Message], connection: Any) -> list[Receipt]:
     """Store checked messages, and cancel the tasks that they replace, with their steps and children."""
-    result = replacing_store(store, "replace=True").replace_tasks(messages, _checked(store, connection))
+    result = replacing_store(store, "replace=True").replace_tasks(messages, _check_connection(store, connection))
     if connection is None:
         react_to_cancelled(store, result.cancelled_ids)
     return result.receipts
@@ -56,7 +56,9 @@ def replace_tasks(store: Store, messages: Sequence[Message], connection: Any) ->
 
 def cancel_key(store: Store, key: str, queue: str, handlers: Collection[str], connection: Any) -> None:
     """Cancel the key's task in this queue, and those of these handlers in other queues."""
-    task_ids = replacing_store(store, "cancel_key").cancel_key(key, queue, handlers, _checked(store, connection))
+    task_ids = replacing_store(store, "cancel_key").cancel_key(
+        key, queue, handlers, _check_connection(store, connection)
+    )
     if connection is None:
         react_to_cancelled(store, task_ids)
 
@@ -73,7 +75,7 @@ def tasks_by_key(store: Store, key: str) -> list[TaskInfo]:
     return sorted((holder.task for holder in holders if holder.task is not None), key=lambda task: task.queue)
 
 
-def _checked(store: Store, connection: Any) -> Any:
+def _check_connection(store: Store, connection: Any) -> Any:
     if connection is not None and not supports(store, Transactional):
         raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
     return connection

@@ -14,7 +14,17 @@ import pytest
 import sqlalchemy
 from click.testing import CliRunner
 
-from taskmq import App, Debounce, IdempotencyConflict, InvalidArgument, QueueFull, TaskFailed, TaskState, current
+from taskmq import (
+    App,
+    Debounce,
+    IdempotencyConflict,
+    InvalidArgument,
+    QueueFull,
+    RetryLater,
+    TaskFailed,
+    TaskState,
+    current,
+)
 from taskmq._endings.reactions import react_to_all_pending
 from taskmq._move.run import Move
 from taskmq.cli.main import cli
@@ -94,11 +104,16 @@ def test_only_the_last_call_of_a_key_runs(clinic):
 def test_steps_and_children_end_with_a_replaced_task(clinic):
     step = clinic.remind.using(delay="1h")
     with_steps = clinic.app.task(name="with_steps")(lambda: [step.step("step")])
-    with_child = clinic.app.task(name="with_child")(lambda: current().spawn("child", step.message("child")).result())
+
+    @clinic.app.task(name="with_child")
+    def with_child():
+        current().spawn("child", step.message("child"))
+        raise RetryLater("1h")
+
     with_steps.using(key="steps", replace=True, partition="acme").enqueue()
     with_child.using(key="child", replace=True, partition="acme").enqueue()
-    with clinic.app.worker():
-        until(lambda: len(list(clinic.app.tasks(handler="remind"))) == 2)
+    assert clinic.work_off() == []
+    assert len(list(clinic.app.tasks(handler="remind"))) == 2
     clinic.book("new", key="steps")
     with_child.cancel_key("child")
     assert [task.args for task in clinic.app.tasks() if task.state is not TaskState.CANCELLED] == [["new"]]
@@ -249,6 +264,23 @@ def test_move_keeps_the_last_call_of_each_key(clinic, transaction, target_name, 
         target.book("replaced after the move", key="moved")
         assert not any(Move(target.app.store, clinic.app.store).run())
     assert sorted(clinic.work_off()) == ["new at the target", "replaced after the move", "source wins"]
+
+
+@pytest.mark.parametrize("url", ["postgresql"], indirect=True)
+def test_move_leaves_a_task_that_is_cancelled_during_its_copy(clinic, transaction, monkeypatch):
+    target = Clinic("memory://")
+    clinic.book("cancelled")
+    publish = target.app.store.publish
+
+    def cancel_and_publish(params):
+        with transaction() as connection:
+            clinic.remind.cancel_key("visit", connection=connection)
+        return publish(params)
+
+    monkeypatch.setattr(target.app.store, "publish", cancel_and_publish)
+    with target.app:
+        Move(clinic.app.store, target.app.store).run()
+        assert (target.work_off(), clinic.holder().state) == ([], TaskState.CANCELLED)
 
 
 @on_sqlite

@@ -61,8 +61,8 @@ class RedisReplacing(RedisInspect):
         return task_ids
 
     def key_holders(self, keys: Sequence[QueueKey]) -> list[KeyHolder]:
-        texts = self._commands([("GET", self._at_queue(queue).key(queue, key)) for queue, key in keys])
-        entries = [(key, *text.decode().split("\n")) for key, text in zip(keys, texts, strict=True) if text]
+        stored_keys = self._commands([("GET", self._at_queue(queue).key(queue, key)) for queue, key in keys])
+        entries = [(key, *text.decode().split("\n")) for key, text in zip(keys, stored_keys, strict=True) if text]
         if not entries:
             return []
         task_ids, now = [entry[1] for entry in entries], self.now()
