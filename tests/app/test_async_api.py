@@ -21,6 +21,7 @@ from taskmq.transport.base import Reserve, Settle, Settlement
 ASKS_NOTHING = {
     App: {
         "handle",
+        "handler",
         "limit",
         "resource",
         "on",
