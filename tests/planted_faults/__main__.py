@@ -34,11 +34,12 @@ def copy_project(folder: Path) -> Path:
 def find(fault: PlantedFault, project: Path) -> str | None:
     """Return the promise or test that fails with this fault. Otherwise, print the check's output and return None.
 
-    A check that exits with an error but names no failure has given no result, so it runs once more.
+    A check that exits with an error but names no failure has given no result, so it runs once more. The same applies
+    to a simulation that crashes, because it may do so without the fault too.
     """
     for _ in range(2):
         process = run_check(fault, project)
-        if match := FAILURE.search(process.stdout):
+        if (match := FAILURE.search(process.stdout)) and "the run has crashed" not in process.stdout:
             return " ".join(group for group in match.groups() if group)
         print(f"{shlex.join(fault.check)} named no failure and exited with {process.returncode}:")
         print(process.stdout[-MAX_OUTPUT_LENGTH:], process.stderr[-MAX_OUTPUT_LENGTH:], sep="\n", flush=True)

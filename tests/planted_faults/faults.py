@@ -316,9 +316,15 @@ FAULTS = {
     ),
     "sqlite: a paused queue is claimed from": PlantedFault(
         "transport/sql/operations/reserve.py",
-        "if not queue_state.row.paused:",
-        "if True:",
+        " if not queue_state.row.paused]",
+        "]",
         seeds("nothing_paused_is_claimed", "calm", "PausedQueue", store="sqlite"),
+    ),
+    "sqlite: a partition does not count a task that waits for its retry": PlantedFault(
+        "transport/sql/operations/settle.py",
+        "partition.retrying_or_parked += 1",
+        "pass",
+        seeds("counters_match_the_tasks", "calm", store="sqlite"),
     ),
     "sqlite: a paused handler is claimed": PlantedFault(
         "transport/sql/operations/handler_pauses.py",

@@ -141,6 +141,7 @@ class Observation:
 
 class History:
     def __init__(self, world: World, lease: float, grace: float) -> None:
+        self.miscounts: list[str] = []
         self._world = world
         self.lease = lease
         self.grace = grace

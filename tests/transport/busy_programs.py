@@ -24,6 +24,7 @@ from taskmq.state import TaskInfo
 from taskmq.testing.machine import CUSTOMER_CHANGES, ODDITIES, QUEUES, StoreMachine, configs, contents, outcomes
 from taskmq.transport.base import QueueStats, Reserved
 from tests.stores import STORES
+from tests.support.recount import find_miscounts
 
 
 class BusyMachine(StoreMachine):
@@ -80,6 +81,10 @@ class BusyMachine(StoreMachine):
             self.settle([(-age, random.choice(self.ends)) for age in (3, 2, 1)])
         else:  # the customer "idle" never has a task
             self.change_partition(random.choice(QUEUES), random.choice(["p", "idle"]), 2, random.choice([None, 2]))
+
+    @invariant()
+    def recount_partitions(self) -> None:
+        assert find_miscounts(self.store) == []
 
     @invariant()
     def switch_store(self) -> None:

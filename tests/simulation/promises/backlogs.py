@@ -64,3 +64,7 @@ def no_task_starts_after_its_purge(history: History) -> Iterator[str]:
         for task in item.value:
             if not task.epoch and (not task.state.terminal or epochs[task.id]):
                 yield f"{task.id} was {task.state} after the purge of {item.subject}, and had {epochs[task.id]} claims"
+
+
+def counters_match_the_tasks(history: History) -> Iterator[str]:
+    yield from history.miscounts[:1]
