@@ -26,7 +26,7 @@ needs nodejs command -v node
 
 if [[ $(id -u) != 0 ]] || ! command -v apt-get >/dev/null; then
   echo "Some tests will not run, for want of ${missing[*]}. On Debian this installs them: sudo $(realpath "$0")"
-  echo "Without root or Debian, environment.yml has the servers from conda-forge (see CONTRIBUTING.md)."
+  echo "Without root or Debian, environment.yml has the servers from conda-forge (see docs/development/tests.md)."
   exit 0
 fi
 

@@ -1,4 +1,4 @@
-"""The rules that keep the manual free of fine print. CONTRIBUTING.md lists them."""
+"""The rules that keep the manual free of fine print. docs/development/writing.md lists them."""
 
 from __future__ import annotations
 

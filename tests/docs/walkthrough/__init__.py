@@ -1,4 +1,4 @@
 """Follow a page of the manual as a reader does: save its files, run its commands, and compare their output.
 
-CONTRIBUTING.md describes the code blocks and comments that a page can use.
+docs/development/writing.md describes the code blocks and comments that a page can use.
 """
