@@ -67,13 +67,17 @@ class Producer:
             spec.acknowledged_at = min(spec.acknowledged_at, self._history.now)
             self._history.observe("acknowledged", spec.name, task_id)
         if replaced_id is not None:
-            self._history.observe("replaced", replaced_id, spec.name)
+            self._history.observe("replaced", replaced_id, self._run.read_record(replaced_id).state)
 
     def _enqueue_replaceable(self, spec: TaskSpec) -> str:
         """Give the spec's key to a filler, which may be delayed, due or finished when the spec's task replaces it."""
         task = task_of(self._app, spec) if spec.wrapper is None else self._app.handlers[spec.wrapper]
         options = {"queue": task.queue, "key": spec.entry_options["key"], "delay": self._run.random.choice((0, 1, 5))}
-        message = self._app.handlers["filler"].using(replace=True, retention="30d", **options).message(0)
+        message = (
+            self._app.handlers["filler"]
+            .using(replace=True, retention="30d", headers={"replaceable": "yes"}, **options)
+            .message(0)
+        )
         task_id = persist("enqueue", lambda: self._app.enqueue_many([message])[0].id)
         time.sleep(self._run.random.choice((0, 0, 1)))
         return task_id

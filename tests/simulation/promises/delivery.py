@@ -189,12 +189,9 @@ def the_last_debounced_call_runs(history: History) -> Iterator[str]:
 def a_replaced_task_never_starts(history: History) -> Iterator[str]:
     """Only a task that a worker has claimed before the replacement can run."""
     for item in history.observed("replaced"):
-        task = history.records.get(item.subject)
-        if task is None or task.state is not TaskState.SUCCEEDED:
-            continue
-        is_late = seconds_of(task.started_at or task.available_at) > item.time + PROMPT_START_DELAY
-        if seconds_of(task.available_at) > item.time or (is_late and not history.had_incident(0, inf)):
-            yield f"{task.id} has run, although {item.value} replaced it at {item.time:.3f}"
+        late_starts = [start for start in history.observed("replaceable began", item.subject) if start.time > item.time]
+        if len(late_starts) > (item.value is TaskState.RUNNING):
+            yield f"{item.subject} has started after it was replaced at {item.time:.3f}, when it was {item.value}"
 
 
 def a_rolled_back_task_never_exists(history: History) -> Iterator[str]:
