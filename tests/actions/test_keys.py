@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import sqlalchemy
 from click.testing import CliRunner
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from taskmq import (
     App,
@@ -375,3 +376,25 @@ def test_eager_app_runs_each_replacement():
     with App("memory://", eager=True) as app:
         task = app.task(name="echo")(lambda text: text).using(key="visit", replace=True)
         assert [task.enqueue(text).result(0) for text in ("old", "new")] == ["old", "new"]
+
+
+@pytest.mark.parametrize(
+    ("url", "driver"),
+    [("postgresql", "postgresql+asyncpg"), ("mariadb", "mysql+aiomysql"), ("sqlite", "sqlite+aiosqlite")],
+    indirect=["url"],
+)
+def test_calls_join_the_transaction_of_an_async_driver(clinic, driver):
+    address = sqlalchemy.make_url(clinic.url).set(drivername=driver).difference_update_query(["options", "synchronous"])
+    schema = sqlalchemy.make_url(clinic.url).query.get("options", "").partition("=")[2]
+    engine = create_async_engine(address, connect_args={"server_settings": {"search_path": schema}} if schema else {})
+
+    async def change():
+        async with engine.begin() as connection:
+            await clinic.remind.using(key="visit", replace=True, connection=connection).aenqueue("new")
+            await clinic.remind.acancel_key("other", connection=connection)
+        await engine.dispose()
+
+    clinic.book("old")
+    clinic.book("cancelled", key="other")
+    asyncio.run(change())
+    assert clinic.work_off() == ["new"]
