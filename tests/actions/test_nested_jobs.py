@@ -9,7 +9,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from taskmq import App, Retry, TaskState, control, current, failed, optional
+from taskmq import App, Dead, ResultTimeout, Retry, TaskState, control, current, failed, optional
 from taskmq._endings import reactions
 from taskmq._endings.owners import obstacle_of
 from taskmq._endings.reactions import react_to_all_pending
@@ -19,6 +19,7 @@ from taskmq._utils.ids import new_id
 from taskmq.cli.formatters import replay_outcomes
 from taskmq.outcome import Ack
 from taskmq.server.workflows import resolve_deliveries
+from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish
 from taskmq.transport.redis import purge as redis_purge
@@ -327,6 +328,33 @@ def test_turn_of_a_retried_parent_ends_the_delays_of_its_children(shop):
     shop.settle(successor, Ack())
     shop.finish()
     assert (shop.calls, handle.state()) == (["leaf"], TaskState.SUCCEEDED)
+
+
+@pytest.mark.parametrize(("retry_after", "duration", "result"), [("2h", 1800, "paid"), ("40m", 1800, "timed out")])
+def test_retry_of_a_failed_wait_gets_a_new_timeout_only_if_the_first_has_passed(retry_after, duration, result):
+    app, is_fixed = App("memory://", defaults="1.3"), False
+
+    @app.task
+    def pay() -> None:
+        if not is_fixed:
+            raise Dead("the bank is down")
+        current().sleep("transfer", duration)
+
+    @app.task(partition="acme", ordered_by="acme/pay", retry=Retry(max_attempts=1))
+    def pay_all() -> str:
+        try:
+            current().results([current().spawn("pay", pay.message())], timeout="1h")
+        except ResultTimeout:
+            return "timed out"
+        return "paid"
+
+    with Sandbox(app) as sandbox:
+        handle = pay_all.enqueue()
+        sandbox.run(retry_after, raise_errors=False)
+        is_fixed = True
+        assert handle.retry()
+        sandbox.run("2h")
+        assert handle.result() == result
 
 
 @on_memory
