@@ -112,11 +112,11 @@ def _read_records(lines: Iterator[str], layout: Layout, quoting: Quoting | None)
     tab_counts: set[int] = set()
     for line in lines:  # the lines before the first quotation mark have only one meaning
         if '"' in line:
-            with TemporaryFile("w+", encoding="utf-8", errors="surrogatepass", newline="") as rest:
-                rest.writelines(chain([line], lines))  # the input may be a pipe
-                quoting = _detect_quoting(rest, layout, tab_counts)
-                rest.seek(0)
-                yield from _parse(rest, layout, quoting)
+            with TemporaryFile("w+", encoding="utf-8", errors="surrogatepass", newline="") as remaining_lines:
+                remaining_lines.writelines(chain([line], lines))  # the input may be a pipe
+                quoting = _detect_quoting(remaining_lines, layout, tab_counts)
+                remaining_lines.seek(0)
+                yield from _parse(remaining_lines, layout, quoting)
             return
         tab_counts |= _count_tabs([line])
         yield from _parse([line], layout, "none")

@@ -39,7 +39,7 @@ def test_code_fits_the_page(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("shown", "real", "is_equal"),
+    ("shown_text", "real", "is_equal"),
     [
         ("queued  3\nat 2027-01-04 12:00:00, 5 s ago", "queued 3 at 2028-02-05 13:01:02, 0.4 s ago", True),
         ("queued 3", "queued 4", False),
@@ -49,5 +49,5 @@ def test_code_fits_the_page(name: str) -> None:
         (f"{ID} {ID}", f"{OTHER_ID} {ID}", False),
     ],
 )
-def test_only_ids_times_and_omissions_may_differ(shown: str, real: str, is_equal: bool) -> None:
-    assert Outputs().match(shown, real) == is_equal
+def test_only_ids_times_and_omissions_may_differ(shown_text: str, real: str, is_equal: bool) -> None:
+    assert Outputs().match(shown_text, real) == is_equal

@@ -1,6 +1,6 @@
 """Share a process's connections while its server refuses further ones.
 
-A worker normally renews its leases on a connection of their own. If the server has reached its limit of connections,
+A worker normally renews its leases on a separate connection. If the server has reached its limit of connections,
 the worker's threads take turns on those that the process already has, in the order of their arrival.
 """
 
@@ -24,12 +24,12 @@ MAX_WAIT = 2.0
 
 
 class Shortage(Generic[C]):
-    """The callers that wait for a connection of their own process. Create a new instance after a fork."""
+    """The callers that wait for a connection that this process already has. Create a new instance after a fork."""
 
     def __init__(self) -> None:
         self.waiters: deque[SimpleQueue[C]] = deque()
         self.on_no_connection: Callable[[], None] = lambda: None
-        """Closes the connections that the process can do without. It is called when a caller has waited in vain."""
+        """Closes the connections that the process can do without. It is called when a wait has timed out."""
         self._mutex = threading.Lock()
         self._has_connected = False
         self._refusal, self._refused_until = "", float("-inf")

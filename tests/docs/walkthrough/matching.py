@@ -24,10 +24,10 @@ class Outputs:
     def __init__(self) -> None:
         self.real_ids: dict[str, str] = {}
 
-    def match(self, shown: str, real: str, varying_words: tuple[str, ...] = ()) -> bool:
+    def match(self, shown_text: str, real: str, varying_words: tuple[str, ...] = ()) -> bool:
         """Return whether the real output is the one on the page, in which ``…`` stands for any text."""
         parts, new_ids = [], set()
-        for token in _TOKEN.finditer(shown.strip()):
+        for token in _TOKEN.finditer(shown_text.strip()):
             kind, text = token.lastgroup, token[0]
             if kind == "id" and text not in self.real_ids:
                 parts.append(f"(?P=id{text})" if text in new_ids else f"(?P<id{text}>{_ID})")
