@@ -21,11 +21,13 @@ from taskmq.transport.protocols.replacing import replacing_store
 def check_replacing_message(message: Message, *, has_external_id: bool) -> None:
     """Raise InvalidArgument if a message with ``replace=True`` has no key, or an option that contradicts it."""
     lasts_with_record = "the key must last as long as the task's record"
+    outlasts_attempts = "the key must outlast the task's last attempt"
     conflicts = {
         "debounce": (message.debounce is not None, "debounce replaces tasks by its own key"),
         "key_ttl": (message.key_ttl is not None, lasts_with_record),
         "key_until": (message.key_until != "retention", lasts_with_record),
-        "retention=0": (message.retention == 0, "the key must outlast the task's last attempt"),
+        "retention=0": (message.retention == 0, outlasts_attempts),
+        "failed_retention=0": (message.failed_retention == 0, outlasts_attempts),
         "external_id": (has_external_id, "an earlier task with that id would count as the original"),
     }
     for option, (is_set, reason) in conflicts.items():

@@ -26,11 +26,12 @@ from taskmq.transport.base import Store
 log = logging.getLogger("taskmq.schedule")
 
 OPTIONS = ("queue", "priority", "max_attempts", "limit", "partition", "expires", "retention")
-"""The fields of a message that come from its handler. ``partition`` includes the customer."""
+"""The fields of a message that come from its handler. Those in ``_FIELD_GROUPS`` include a second field."""
+_FIELD_GROUPS = {"partition": ("partition", "customer"), "retention": ("retention", "failed_retention")}
 
 
 def _fields(message: Message, option: str) -> dict[str, Any]:
-    return {name: getattr(message, name) for name in (("partition", "customer") if option == "partition" else [option])}
+    return {name: getattr(message, name) for name in _FIELD_GROUPS.get(option, (option,))}
 
 
 def _declared_message(message: Message, handlers: Mapping[str, Any]) -> Message | None:

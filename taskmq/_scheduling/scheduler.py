@@ -32,6 +32,7 @@ from taskmq.state import TaskInfo
 from taskmq.transport.base import Store, WorkerInfo
 from taskmq.transport.common import batching
 from taskmq.transport.common.customers import keep_partition_settings, require_partition_features
+from taskmq.transport.common.retention import require_failed_retention
 from taskmq.transport.markers import supports
 from taskmq.transport.protocols.named_leases import record_deletion
 from taskmq.transport.protocols.scheduling import (
@@ -168,6 +169,7 @@ def change(store: Store, name: str, apply_change: Change, connection: Any = None
         if changed is None:
             return schedule
         definition = changed.versions[-1].definition
+        require_failed_retention(store, [definition.task])
         if definition.overlap == "queue":
             require_partition_features(store, [replace(definition.task, customer=definition.task.partition)])
         if schedules.write_schedules([build_write(stored, name, changed, now, ())]) == [True]:

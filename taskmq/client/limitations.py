@@ -38,6 +38,7 @@ LIMITATIONS: Mapping[str, str] = {
     "delete_queue_waits_for_its_tasks": _RECORDS,
     "checkpoints_are_purged_with_their_task": _RECORDS,
     "checkpoints_can_precede_a_moved_task": "tasks are moved to a server's database, not through its API",
+    "failed_retention_resumes_after_the_hooks": 'a server cannot call the hook "aborted"',
     "samples_replace_one_another": _SAMPLES,
     "locks": _LOCKS,
     "lock_is_taken_by_one_of_many": _LOCKS,

@@ -294,6 +294,7 @@ def test_move_leaves_a_task_that_is_cancelled_during_its_copy(clinic, transactio
         ({"key": "k", "key_ttl": 5}, "replace and key_ttl"),
         ({"key": "k", "key_until": "finished"}, "replace and key_until"),
         ({"key": "k", "retention": 0}, "replace and retention=0"),
+        ({"key": "k", "failed_retention": 0}, "replace and failed_retention=0"),
         ({"key": "k", "external_id": "7"}, "replace and external_id"),
     ],
 )

@@ -345,6 +345,13 @@ def test_signals_fire_and_stale_connections_close(tasks: Any, backend: Settings)
     assert open_after == [None]
 
 
+def test_options_keep_only_failed_tasks(tasks: Any, backend: Settings) -> None:
+    with backend(url="memory://", retry=Retry(max_attempts=1), retention=0, failed_retention="1h") as app:
+        tasks.fail.enqueue()
+        work_off(app)
+        assert [task.delete_at - task.finished_at for task in app.tasks(state="failed")] == [3600e6]
+
+
 def test_django_priority_order_is_preserved(site: Any) -> None:
     from taskmq.django.mapping import from_priority, to_priority
 

@@ -56,6 +56,7 @@ _RABBITMQ = {
     f.KeyUntilStarted: 'does not support key_until="started"',
     f.Debouncing: "does not support debounce",
     f.Replacing: "does not support replace=True",
+    f.FailedRetention: "does not support failed_retention",
     f.Hold: 'does not support on_dead="hold"',
     f.Cancellation: "cannot cancel a task",
     f.AbortedHook: 'cannot call the hook "aborted"',

@@ -344,6 +344,12 @@ FAULTS = {
         "partition.paused |= False",
         seeds("a_later_queue_starts_no_paused_customer", "calm", "LaterQueue"),
     ),
+    "a failed task has the retention of a success": PlantedFault(
+        "transport/memory/records.py",
+        "return self.message.failed_retention",
+        "return DEFAULT_RETENTION_OK",
+        seeds("a_failed_task_has_its_own_retention", "calm", "FailedRetention,Retries"),
+    ),
     "sqlite: a renewal does not report a cancel request": PlantedFault(
         "transport/sql/operations/leases.py",
         "bool(task.cancel_requested))",

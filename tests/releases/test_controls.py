@@ -12,7 +12,8 @@ import pytest
 
 from taskmq import App, ConfigError, TaskState
 from taskmq._endings.reactions import react_to_all_pending
-from taskmq.transport.base import Reserve
+from taskmq.outcome import Dead
+from taskmq.transport.base import Reserve, Settle, Settlement
 from tests.releases.upgrade import ROOT, STORES, Deployment, extract
 from tests.sizes import extended
 
@@ -131,3 +132,39 @@ def test_worker_of_the_release_runs_only_the_last_call_of_a_key(run_old, url):
         assert [handle.state() for handle in old_tasks[1:]] == [TaskState.CANCELLED] * 2
         react_to_all_pending(app.store)
         assert retrying.state() is TaskState.CANCELLED
+
+
+FAILING_WORKER = """
+from taskmq import Dead
+
+@app.task(name="send")
+def send(text):
+    print(text)
+    raise Dead("the address is wrong")
+
+app.run_worker(burst=True, queues=["mail"], concurrency=1)
+"""
+
+
+def test_worker_of_the_release_applies_retention_to_a_failure(run_old, url):
+    def retention_of(handle):
+        task = handle.info()
+        return task.state.name, (task.delete_at - task.finished_at) / 3600e6
+
+    with App(url) as app:
+        send = app.ref("send", queue="mail", retention="1h", failed_retention="5h", tags=["mail"])
+        handles = [send.enqueue("plain"), send.using(partition="acme", ordered_by="order").enqueue("ordered")]
+        assert sorted(run_old(FAILING_WORKER)) == ["ordered", "plain"]
+        assert list(map(retention_of, handles)) == [("FAILED", 1)] * 2
+
+        handle = send.enqueue("retried")
+        run_old("""
+from taskmq.outcome import Retry
+from taskmq.transport.base import Settle, Settlement
+(task,) = app.store.reserve(Reserve(queues=["mail"], limit=1, worker="old")).deliveries
+app.store.settle(Settle(items=[Settlement(task, Retry(0))]))
+""")
+        (task,) = app.store.reserve(Reserve(queues=["mail"], limit=1, worker="new")).deliveries
+        app.store.settle(Settle(items=[Settlement(task, Dead("failed", "E"))]))
+        assert retention_of(handle) == ("FAILED", 5)
+        assert run_old(f"app.handle({handle.id!r}).retry()\n{FAILING_WORKER}") == ["retried"]

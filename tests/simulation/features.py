@@ -424,3 +424,8 @@ def _erasing(spec: TaskSpec, random: Random) -> None:
 @feature("Retention", "deletion", "ending", "key")
 def _retention(spec: TaskSpec, random: Random) -> None:
     spec.entry_options["retention"] = 20
+
+
+@feature("FailedRetention")
+def _failed_retention(spec: TaskSpec, random: Random) -> None:
+    spec.entry_options["failed_retention"] = random.choice((2, 30)) * 86_400

@@ -30,7 +30,7 @@ from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_COUNTED, Line, WorkerInfo
 from taskmq.transport.protocols.server_store import Search
 
-FEATURES = store_api.Features(customers=True, handler_options=True, shares=True, plans=True)
+FEATURES = store_api.Features(customers=True, handler_options=True, shares=True, plans=True, failed_retention=True)
 
 
 def encode_with_names(call: Call, infos: Sequence[TaskInfo | None]) -> list[msgspec.Raw | None]:

@@ -67,7 +67,7 @@ def clear_slots(store: object, messages: Sequence[Message], connection: Any) -> 
 
 def _may_reuse_id(message: Message) -> bool:
     external_id = decode_envelope(message.body).external_id if may_have_external_id(message.body) else None
-    return external_id is not None and (message.retention == 0 or _as_uuid(external_id) is None)
+    return external_id is not None and (message._shortest_retention() == 0 or _as_uuid(external_id) is None)
 
 
 def find(store: Inspect, external_id: str) -> list[TaskInfo]:

@@ -48,6 +48,17 @@ def secrets_are_not_shown(history: History) -> Iterator[str]:
     yield from (f"a search finds a password in {item.value}" for item in history.observed("search") if item.value)
 
 
+def a_failed_task_has_its_own_retention(history: History) -> Iterator[str]:
+    """``failed_retention`` decides when a FAILED task is deleted, and has no effect on any other task."""
+    for spec in history.specs.values():
+        period = spec.entry_options.get("failed_retention")
+        for task in filter(None, map(history.records.get, spec.entry_ids if period else ())):
+            if task.delete_at is not None:
+                retention = round(seconds_of(task.delete_at) - seconds_of(task.finished_at))
+                if (retention == period) != (task.state is TaskState.FAILED):
+                    yield f"{task.id} is kept for {retention} s as {task.state}, with a failed_retention of {period} s"
+
+
 def deleted_tasks_are_gone(history: History) -> Iterator[str]:
     """Erasing leaves no task of the customer, and maintenance deletes a record soon after its retention."""
     for item in history.observed("left after erasing"):
