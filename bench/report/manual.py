@@ -31,6 +31,7 @@ row, each task belongs to one of 1,000 customers, and has an order and a limit.
 {highest}
 
 Redis is the fastest store. On the SQL stores, customers cost little, because their workers share claims.
+On PostgreSQL, the workers of plain tasks do not, so those can even be slower than ordered tasks.
 For higher rates, enqueue in batches and [use several queues](../operation/capacity.md#many-customers-on-one-queue).
 
 ## Floods
@@ -53,7 +54,7 @@ The start latency is the median time from `enqueue()` to the handler, at 200 tas
 
 On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, pgqueuer runs more and starts them
 sooner, although taskmq overtakes it across a slow network. Single enqueues are faster with pgqueuer and
-GroupMQ. On SQLite, they are faster with huey, and as fast with taskmq-py if both flush to disk.
+GroupMQ. On SQLite, they are faster with huey, and as fast with the unrelated taskmq-py if both flush to disk.
 
 ## Ordered tasks
 

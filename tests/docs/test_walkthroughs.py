@@ -14,17 +14,29 @@ from tests.docs.walkthrough.parsing import is_walkthrough, parse_page
 from tests.docs.walkthrough.reader import Reader
 from tests.docs.walkthrough.terminals import COLUMNS
 from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.sql_servers import postgres_server
+
+
+def create_empty_schema() -> str:
+    postgres_server().execute("CREATE SCHEMA manual")
+    return postgres_server().url("manual")
+
 
 WALKTHROUGHS = sorted(name for name, page in PAGES.items() if is_walkthrough(page.read_text()))
+SERVERS = {
+    "rabbitmq.md": {"amqp://guest:guest@localhost/": lambda: rabbitmq_server().url()},
+    "sql.md": {"postgresql://shop:secret@db.example/shop": create_empty_schema},
+}
+"""For the pages that need a server, a function that returns the real URL for the one on the page."""
 ID, OTHER_ID = "a" * 32, "b" * 32
 
 
 @pytest.mark.parametrize("name", WALKTHROUGHS)
 def test_page_prints_what_it_shows(name: str, tmp_path: Path) -> None:
-    replacements = {"amqp://guest:guest@localhost/": rabbitmq_server().url()} if name == "rabbitmq.md" else {}
+    replacements = {url: start_server() for url, start_server in SERVERS.get(name, {}).items()}
     with closing(Reader(tmp_path, replacements=replacements)) as reader:
         if replacements:
-            reader.environment["TASKMQ_NAMESPACE"] = "manual"  # other tests share the broker
+            reader.environment["TASKMQ_NAMESPACE"] = "manual"  # other tests share the server
         for action in parse_page(PAGES[name].read_text()):
             output = reader.perform(action)
             assert output is None, f"{action.source}\nThe page shows:\n{action.output}\nThe output is:\n{output}"
