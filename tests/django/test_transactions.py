@@ -481,7 +481,8 @@ def test_replacing_and_cancelling_by_key_follow_the_transaction(shop):
         skipped = remind.enqueue("skipped")
         shop.send.cancel_key("visit")
         new = remind.enqueue("new")
-    assert [handle.state() for handle in (old, skipped, new)] == [TaskState.CANCELLED] * 2 + [TaskState.QUEUED]
+    assert (old.state(), new.state()) == (TaskState.CANCELLED, TaskState.QUEUED)
+    assert skipped.id not in [task.id for task in shop.app.tasks(state="queued")]
     assert [task.id for task in shop.app.by_key("visit")] == [new.id]
     with shop.atomic():
         shop.send.cancel_key("visit")
@@ -495,3 +496,36 @@ def test_by_key_finds_the_task_of_the_open_transaction(shop):
     with shop.rolled_back():
         new = remind.enqueue("new")
         assert [task.id for task in shop.app.by_key("visit")] == [new.id]
+
+
+@pytest.mark.parametrize(("last_call", "arguments"), [("cancel", []), ("replace", ["second"]), ("undone", ["first"])])
+def test_another_store_gets_only_the_last_call_for_a_key(backend, last_call, arguments):
+    """A worker could claim the task of an earlier call before the later call has reached the store."""
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
+        send = app.ref("send")
+        with transaction.atomic():
+            send.using(key="visit", replace=True).enqueue("first")
+            with transaction.atomic():
+                if last_call == "replace":
+                    send.using(key="visit", replace=True).enqueue("second")
+                else:
+                    send.cancel_key("visit")
+                transaction.set_rollback(last_call == "undone")
+        assert [task.args[0] for task in app.tasks()] == arguments
+
+
+def test_key_that_cannot_be_replaced_in_another_store_is_rejected_before_the_commit(backend):
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
+        send = app.ref("send")
+        send.using(key="invoice").enqueue("first")
+        with transaction.atomic():
+            with pytest.raises(IdempotencyConflict):
+                send.using(key="invoice", replace=True).enqueue("second")
+            with pytest.raises(IdempotencyConflict):
+                send.cancel_key("invoice")
+            send.enqueue("unrelated")
+        assert sorted(task.args[0] for task in app.tasks(state="queued")) == ["first", "unrelated"]

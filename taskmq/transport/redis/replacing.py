@@ -7,7 +7,7 @@ key, and otherwise rejects the batch, so that the caller reads again.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import asdict
 
@@ -24,23 +24,27 @@ from taskmq.transport.common.replacing import (
     keys_to_replace,
     replaces,
 )
+from taskmq.transport.connections.reconnect import retry_while_unreachable
 from taskmq.transport.redis.inspect import RedisInspect
 from taskmq.transport.redis.records import ReplacingMessage
+
+T = TypeVar("T")
 
 
 class RedisReplacing(RedisInspect):
     """Replace, cancel and find tasks by their keys."""
 
     publish: Callable[[Publish], list[Receipt]]
+    _restart_timeout: float
 
     def replace_tasks(self, messages: Sequence[Message], connection: Any = None) -> Replaced:
         task_ids = [message.id for message in messages if replaces(message)]
-        existing_ids = {task_id for task_id, record in zip(task_ids, self._records(task_ids), strict=True) if record}
+        records = self._await_server(lambda: self._records(task_ids))
+        existing_ids = {task_id for task_id, record in zip(task_ids, records, strict=True) if record}
         stored_ids: set[str] = set()  # a cluster may store the messages of some queues and reject the others
         while True:
-            holders = [
-                holder for holder in self.key_holders(keys_to_replace(messages)) if holder.task_id not in stored_ids
-            ]
+            holders = self._await_server(lambda: self.key_holders(keys_to_replace(messages)))
+            holders = [holder for holder in holders if holder.task_id not in stored_ids]
             replacement = Replacement(messages, holders, existing_ids)
             try:
                 receipts = self.publish(Publish(messages=_with_holder_ids(replacement)))
@@ -55,10 +59,14 @@ class RedisReplacing(RedisInspect):
 
     def cancel_key(self, key: str, queue: str, handlers: Collection[str], connection: Any = None) -> list[str]:
         # If a call replaces a holder after this read, that call counts as the later one.
-        holders = holders_to_cancel(self.holders_in_all_queues(key), queue, handlers)
+        holders = holders_to_cancel(self._await_server(lambda: self.holders_in_all_queues(key)), queue, handlers)
         task_ids = [holder.task_id for holder in holders if holder.is_unfinished]
-        self.cancel(task_ids)
+        self._await_server(lambda: self.cancel(task_ids))
         return task_ids
+
+    def _await_server(self, work: Callable[[], T]) -> T:
+        """Call ``work``, and wait for a server that is restarting as long as an enqueue does."""
+        return retry_while_unreachable(work, self._restart_timeout)
 
     def key_holders(self, keys: Sequence[QueueKey]) -> list[KeyHolder]:
         stored_keys = self._commands([("GET", self._at_queue(queue).key(queue, key)) for queue, key in keys])

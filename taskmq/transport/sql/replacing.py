@@ -10,7 +10,7 @@ from taskmq.errors import TaskMQError
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
 from taskmq.transport.common.replacing import KeyHolder, QueueKey, Replaced
-from taskmq.transport.connections.reconnect import until_stored
+from taskmq.transport.connections.reconnect import retry_while_unreachable, until_stored
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.inspect import task_info
 from taskmq.transport.sql.operations import replacing
@@ -45,7 +45,7 @@ class SqlReplacing:
         work = partial(replacing.cancel_key, key=key, queue=queue, handlers=handlers, to_info=task_info)
         if connection is not None:
             return self._change_within(connection, (), work)
-        if task_ids := self._engine.write(work):
+        if task_ids := retry_while_unreachable(lambda: self._engine.write(work), self._engine.restart):
             self._engine.signal()
         return task_ids
 
