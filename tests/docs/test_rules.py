@@ -52,6 +52,7 @@ def test_measurements_appear_only_on_the_benchmarks_page() -> None:
 @pytest.mark.parametrize("name", ["README.md", "reliability.md"])
 def test_linked_checks_exist(name: str) -> None:
     links = re.findall(r"\[`(\w+)`\]\((\S+\.py)\)", MARKDOWN[name])
+    links += [(check, path) for path, check in re.findall(r'\]\((\S+\.py) "(\w+)"\)', MARKDOWN[name])]
     assert len(links) > 5
     assert [check for check, path in links if f"def {check}(" not in (PAGES[name].parent / path).read_text()] == []
 
@@ -64,8 +65,9 @@ def test_each_promise_has_a_check() -> None:
     assert torture_names <= {"tasks", *WORKLOADS, *FAULTS}
 
 
-def test_reliability_page_describes_every_fault() -> None:
-    assert [name for name in (*FAULTS, *INCIDENTS, *WORKLOADS) if f"`{name}`" not in MARKDOWN["reliability.md"]] == []
+def test_manual_describes_every_fault() -> None:
+    text = MARKDOWN["reliability.md"] + MARKDOWN["fault-injection.md"]
+    assert [name for name in (*FAULTS, *INCIDENTS, *WORKLOADS) if f"`{name}`" not in text] == []
 
 
 def test_warnings_use_the_syntax_of_repository_browsers() -> None:
