@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from math import ceil
 from typing import NamedTuple
 
 from taskmq._diagnostics.rules.steps import find_active_member
@@ -49,4 +50,4 @@ def _time_at_rate(customer: PartitionInfo) -> int:
     """Return the microseconds that a customer which has reached its rate needs to start its waiting tasks."""
     if customer.rate is None or not customer.waits_for_rate:
         return 0
-    return round(-(-customer.waiting // customer.rate.count) * customer.rate.per * SECOND)
+    return round(ceil(customer.waiting / customer.rate.count) * customer.rate.per * SECOND)

@@ -62,7 +62,7 @@ def abandoned_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
         steps = (step for stage in stages for _, step in view.read(stage.numbers))
         return root is not None and any(step and _is_cancelled_after_failure(step, root) for step in steps)
 
-    def is_needless(step_id: str) -> bool:
+    def is_abandoned_step(step_id: str) -> bool:
         while is_inner_step(step_id) and (root := root_of(workflow := workflow_of(step_id))) is not None:
             if has_cancelled_successor(workflow, view_of(workflow).stage_of(number_of(step_id)).first):
                 return True
@@ -71,7 +71,7 @@ def abandoned_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
 
     with suppress(ConfigError):  # a server does not show the stages to every token, and checks them itself
         failed_tasks = (task for task in tasks if task.state is TaskState.FAILED)
-        return {task.id for task in failed_tasks if is_needless(task.id) or is_abandoned(store, task)}
+        return {task.id for task in failed_tasks if is_abandoned_step(task.id) or is_abandoned(store, task)}
     return set()
 
 

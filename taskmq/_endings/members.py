@@ -35,7 +35,7 @@ def step_ids_of(workflow: str, count: int) -> list[str]:
 
 
 def parents_among(store: object, task_ids: Sequence[str]) -> set[str]:
-    """Return the ids of those of these tasks that have spawned a child."""
+    """Return the ids of the given tasks that have spawned a child."""
     pages = pages_of(task_ids, PAGE)
     return {task_id for page in pages for task_id in compress(page, stored_values(store, page, HAS_CHILDREN))}
 
@@ -72,7 +72,7 @@ def unhandled_failed_children(store: Inspect, task: TaskInfo) -> list[TaskInfo]:
 
 
 def unretriable_children(store: Inspect, tasks: Sequence[TaskInfo]) -> dict[str, TaskInfo]:
-    """Return a cancelled or expired child for each of these tasks whose last attempt that child has ended."""
+    """Return, by the id of its parent, a cancelled or expired child that has made the parent's last attempt fail."""
     lists = _failed_child_lists(store, [task.id for task in tasks]) if tasks else {}
     parent_ids = {child_id: task.id for task in tasks for child_id in _current_ids(lists, task)}
     children = (child for page in pages_of(list(parent_ids), PAGE) for child in store.get(page) if child is not None)

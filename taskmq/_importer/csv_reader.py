@@ -128,7 +128,7 @@ def _count_tabs(lines: Iterable[str]) -> set[int]:
 
 
 def _detect_quoting(file: IO[str], layout: Layout, earlier_tab_counts: set[int]) -> Quoting:
-    """Return how to read a tab-separated file. Raise RowError if both ways give a table, but with other rows."""
+    """Return how to read a tab-separated file. Raise RowError if both ways give a table, but with different rows."""
     file.seek(0)
     tab_count, *other_counts = earlier_tab_counts | _count_tabs(file)
     if other_counts or not tab_count:

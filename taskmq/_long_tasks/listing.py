@@ -88,7 +88,8 @@ def stored_warnings(store: object, tasks: Sequence[TaskInfo]) -> list[tuple[Task
     for task, values in zip(started_tasks, all_values, strict=True):
         with suppress(msgspec.DecodeError):
             epoch, text = msgspec.json.decode(parse_entry(values.get(WARNING, "{}")).value, type=tuple[int, str])
-            warnings += [(task, text)] if epoch == task.epoch else []
+            if epoch == task.epoch:
+                warnings.append((task, text))
     return warnings
 
 

@@ -29,7 +29,7 @@ class Shortage(Generic[C]):
     def __init__(self) -> None:
         self.waiters: deque[SimpleQueue[C]] = deque()
         self.on_no_connection: Callable[[], None] = lambda: None
-        """Closes the connections that the process can do without. It is called when a wait has timed out."""
+        """Closes the connections that the process does not need. It is called when a wait has timed out."""
         self._mutex = threading.Lock()
         self._has_connected = False
         self._refusal, self._refused_until = "", float("-inf")

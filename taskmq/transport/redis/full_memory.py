@@ -16,7 +16,7 @@ _FORCED_COMMAND = "redis.call('DEL', KEYS[1] .. ':none') return redis.call(unpac
 
 def script_for_caller(enqueueing_script: Script) -> Script:
     """Return the form of a script that a full server accepts, if the caller continues accepted work."""
-    return script(enqueueing_script.name, True) if is_accepted_work.get() else enqueueing_script
+    return script(enqueueing_script.name, ignores_maxmemory=True) if is_accepted_work.get() else enqueueing_script
 
 
 def write_even_if_full(runner: Runner, commands: Sequence[Command]) -> None:

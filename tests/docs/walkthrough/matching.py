@@ -24,7 +24,7 @@ class Outputs:
     def __init__(self) -> None:
         self.real_ids: dict[str, str] = {}
 
-    def match(self, shown_text: str, real: str, varying_words: tuple[str, ...] = ()) -> bool:
+    def match(self, shown_text: str, real_text: str, varying_words: tuple[str, ...] = ()) -> bool:
         """Return whether the real output is the one on the page, in which ``…`` stands for any text."""
         parts, new_ids = [], set()
         for token in _TOKEN.finditer(shown_text.strip()):
@@ -38,7 +38,7 @@ class Outputs:
                 parts.append(r"[^\s,]+(?:,\d+)*" if text in varying_words else re.escape(text))
             else:
                 parts.append(f"(?:{({'omission': '.*?', 'space': _SPACE} | _VARIABLE_PATTERNS)[kind]})")
-        match = re.fullmatch("".join(parts), real.strip(), re.DOTALL)
+        match = re.fullmatch("".join(parts), real_text.strip(), re.DOTALL)
         if match:
             self.real_ids |= {name.removeprefix("id"): real_id for name, real_id in match.groupdict().items()}
         return bool(match)

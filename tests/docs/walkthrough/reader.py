@@ -53,8 +53,8 @@ class Reader:
     def perform(self, action: Action) -> str | None:
         """Perform an action. Return the real output if it differs from the page's."""
         source = self.outputs.with_real_ids(action.source)
-        for shown_text, real in self.replacements.items():
-            source = re.sub(rf"(?<!\w){re.escape(shown_text)}(?!\w)", real, source)
+        for shown_text, real_text in self.replacements.items():
+            source = re.sub(rf"(?<!\w){re.escape(shown_text)}(?!\w)", real_text, source)
         if action.kind in FILE_ACTIONS:
             self._write(action.kind, self.folder / action.file_name, source)
             return None
@@ -147,8 +147,8 @@ class Reader:
         deadline = time.monotonic() + self.timeout
         while True:
             output = read_output().replace(str(self.folder), "/home/you/project")
-            for shown_text, real in self.replacements.items():
-                output = re.sub(rf"(?<!\w){re.escape(real)}(?!\w)", shown_text, output)
+            for shown_text, real_text in self.replacements.items():
+                output = re.sub(rf"(?<!\w){re.escape(real_text)}(?!\w)", shown_text, output)
             if self.outputs.match(action.output, output, action.varying_words):
                 return None
             if not repeats or time.monotonic() > deadline:

@@ -68,7 +68,7 @@ def add_intent(session: Session, task: TaskInfo) -> None:
 
 
 def ids_with_intents(query: Callable[..., Sequence[Sequence[Any]]], tasks: Sequence[TaskInfo]) -> set[str]:
-    """Return the ids of those of these tasks that have an intent."""
+    """Return the ids of the given tasks that have an intent."""
     return {
         row[0]
         for replays in {task.replays for task in tasks}
@@ -98,9 +98,9 @@ def _mark_waiting(session: Session, tasks: Sequence[TaskInfo]) -> set[str]:
         bodies = {}
         for _, seq, body in rows:
             with suppress(InvalidArgument):  # a task with a damaged body cannot run
-                if not (stored := envelope.decode(body)).has_cancel_intent:
-                    marked = replace(stored, has_cancel_intent=True, is_marked_later=True)
-                    bodies[seq] = envelope.encode(marked).decode()
+                if not (stored_envelope := envelope.decode(body)).has_cancel_intent:
+                    marked_envelope = replace(stored_envelope, has_cancel_intent=True, is_marked_later=True)
+                    bodies[seq] = envelope.encode(marked_envelope).decode()
         session.write_bodies(bodies)
     return {task_id for task_id, _, _ in rows}
 
