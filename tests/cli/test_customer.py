@@ -317,7 +317,8 @@ def test_commands_name_an_unknown_queue_failed_tasks_and_a_remaining_pause(app):
     assert "queue defualt does not exist" in customer("resume", "acme", "--queue", "defualt", exit_code=3).output
     assert "queue defualt does not exist" in customer("pause", "acme", "--queue", "defualt").output
     customer("pause", "bolt")
-    assert "stays paused in defualt, mail" in CliRunner().invoke(cli, ["partition", "resume", "default", "bolt"]).output
+    output = CliRunner().invoke(cli, ["partition", "resume", "default", "bolt"]).output
+    assert "stays paused in defualt, mail, later queues" in output
     assert CliRunner().invoke(cli, ["failed", "retry", "--all", "--partition", "bolt", "--since", "1h"]).exit_code == 0
     assert [task.partition for task in app.tasks(state="failed")] == ["acme"]
     assert "--partition" in CliRunner().invoke(cli, ["task", "list", "--customer", "acme"]).output

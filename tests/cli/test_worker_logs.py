@@ -115,14 +115,25 @@ def test_worker_survives_nohup_and_flushes_output(project: Path) -> None:
         assert process.stdout.readline() == "packed 2\n"
 
 
-def test_handler_of_one_logger_takes_only_its_own_records_out_of_the_workers_log(project: Path) -> None:
+def test_sentry_does_not_take_the_records_of_handlers_out_of_the_workers_log(project: Path) -> None:
+    setup = "import sentry_sdk; sentry_sdk.init()"
+    with working(project, "--log-format", "json", setup=setup) as (app, _):
+        app.ref("shop.pack").enqueue(7).result(timeout=60)
+    assert "packed 7" in [json.loads(line)["message"] for line in Path("worker.log").read_text().splitlines()]
+
+
+def test_handler_of_one_logger_keeps_the_levels_and_other_warnings_get_the_workers_format(project: Path) -> None:
     setup = """
-library = logging.getLogger("library")
+library, other = logging.getLogger("library"), logging.getLogger("other")
 library.addHandler(logging.FileHandler("library.log"))
-logging.getLogger("shop").addFilter(lambda record: library.info("quiet") or library.warning("loud") or True)
+log_both = lambda logger: logger.info("quiet") or logger.warning("loud %s", "redis://:hunter22@db")
+original_print = print
+print = lambda *words: log_both(library) or log_both(other) or original_print(*words)
 """
     with working(project, "--log-format", "json", setup=setup) as (app, _):
         app.ref("shop.pack").enqueue(7).result(timeout=60)
-    messages = [json.loads(line)["message"] for line in Path("worker.log").read_text().splitlines()]
-    assert ("packed 7" in messages, "loud" in messages) == (True, False)
-    assert Path("library.log").read_text() == "loud\n"
+    records = [json.loads(line) for line in Path("worker.log").read_text().splitlines()]
+    assert [
+        (record["logger"], record["message"]) for record in records if record["logger"] in ("library", "other")
+    ] == [("other", "loud redis://:***@db")]
+    assert Path("library.log").read_text() == "loud redis://:hunter22@db\n"

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from msgspec.structs import asdict
 
 from taskmq._utils.envelope import is_replaceable
-from taskmq.errors import IdempotencyConflict
+from taskmq.errors import IdempotencyConflict, TransportUnavailable
 from taskmq.message import Message
 from taskmq.transport.base import Publish, Receipt
 from taskmq.transport.common.replacing import (
@@ -30,6 +30,9 @@ from taskmq.transport.redis.records import ReplacingMessage
 
 T = TypeVar("T")
 
+MAX_RACES = 1000
+"""How often a call reads the holders again, because another call has replaced one since the last read."""
+
 
 class RedisReplacing(RedisInspect):
     """Replace, cancel and find tasks by their keys."""
@@ -42,7 +45,7 @@ class RedisReplacing(RedisInspect):
         records = self._await_server(lambda: self._records(task_ids))
         existing_ids = {task_id for task_id, record in zip(task_ids, records, strict=True) if record}
         stored_ids: set[str] = set()  # a cluster may store the messages of some queues and reject the others
-        while True:
+        for _ in range(MAX_RACES):
             holders = self._await_server(lambda: self.key_holders(keys_to_replace(messages)))
             holders = [holder for holder in holders if holder.task_id not in stored_ids]
             replacement = Replacement(messages, holders, existing_ids)
@@ -56,6 +59,7 @@ class RedisReplacing(RedisInspect):
             return replacement.result(
                 Receipt(receipt.id, receipt.duplicate and receipt.id not in stored_ids) for receipt in receipts
             )
+        raise TransportUnavailable(f"other calls have replaced the same keys {MAX_RACES} times meanwhile: try again")
 
     def cancel_key(self, key: str, queue: str, handlers: Collection[str], connection: Any = None) -> list[str]:
         # If a call replaces a holder after this read, that call counts as the later one.
@@ -77,10 +81,12 @@ class RedisReplacing(RedisInspect):
         task_records = self._records(task_ids)
         tasks = self._infos(task_ids, task_records, now)
         return [
-            KeyHolder(key[0], key[1], task_id, digest, task, record is not None and is_replaceable(record.body))
-            for (key, task_id, digest, expires_at), record, task in zip(entries, task_records, tasks, strict=True)
-            # A key without an expiry time has been deleted together with its record.
-            if (int(expires_at) > now if expires_at else record is not None)
+            # A key without an expiry time ends with its record. If only the record is gone, the key protects nothing.
+            KeyHolder(queue, key, task_id, digest, task, is_replaceable(record.body) if record else not expires_at)
+            for ((queue, key), task_id, digest, expires_at), record, task in zip(
+                entries, task_records, tasks, strict=True
+            )
+            if not expires_at or int(expires_at) > now
         ]
 
     def holders_in_all_queues(self, key: str) -> list[KeyHolder]:

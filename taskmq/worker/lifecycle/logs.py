@@ -1,7 +1,6 @@
 """Logging setup for a process that is only a worker or a worker's child. Library use never touches the root logger.
 
-The program's own logging configuration takes precedence. Without one, every record that no other handler has
-written is logged to stderr.
+The program's own logging configuration takes precedence. Without one, everything is logged to stderr.
 """
 
 from __future__ import annotations
@@ -21,8 +20,8 @@ from taskmq.worker.core.stats import Stats
 
 log = logging.getLogger("taskmq.worker")
 
-_VERBOSE_LOGGERS = ("httpx2", "django_tasks")
-"""Loggers that write INFO records for every request to a server, or for every task."""
+_SENTRY_LOGGER = "sentry_sdk.errors"
+"""``sentry_sdk.init`` gives this logger a handler, which is not a configuration of the program's logging."""
 
 _format: str | None = None
 _handler: logging.Handler | None = None
@@ -36,6 +35,7 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
     """
     global _format, _handler
     ours = logging.getLogger("taskmq")
+    loggers = [logger for logger in logging.root.manager.loggerDict.values() if isinstance(logger, logging.Logger)]
     keep_loggers_enabled()
     if ours.hasHandlers():
         if level is not None:
@@ -47,32 +47,27 @@ def log_to_stderr(level: int | str | None, form: str | None) -> None:
         return
     handler = _handler = _StderrHandler()
     handler.setFormatter(JsonFormatter() if form == "json" else _text())
-    handler.addFilter(_needs_default_handler)
-    for logger in list(logging.root.manager.loggerDict.values()):
-        if isinstance(logger, logging.Logger) and _has_own_handler(logger):
-            logger.setLevel(logger.getEffectiveLevel())  # the root's new level must not change its output
-    logging.root.addHandler(handler)
-    logging.root.setLevel("INFO" if level is None else level)
-    for logger in map(logging.getLogger, _VERBOSE_LOGGERS):
-        if logger.level == logging.NOTSET and not logging.root.isEnabledFor(logging.DEBUG):
-            logger.setLevel(logging.WARNING)
+    logging.lastResort = _StderrHandler()  # for the warnings of loggers that reach no handler
+    logging.lastResort.setFormatter(handler.formatter)
+    logging.lastResort.setLevel(logging.WARNING)
+    # If other loggers have their own handlers, a handler on the root would duplicate their output.
+    has_other_handlers = any(
+        not isinstance(existing_handler, logging.NullHandler)
+        for logger in loggers
+        if logger.name != _SENTRY_LOGGER
+        for existing_handler in logger.handlers
+    )
+    target_logger = ours if has_other_handlers else logging.root
+    target_logger.addHandler(handler)
+    target_logger.setLevel("INFO" if level is None else level)
+    requests = logging.getLogger("httpx2")  # logs every request, several a second if the store is a server
+    if (
+        target_logger is logging.root
+        and requests.level == logging.NOTSET
+        and not target_logger.isEnabledFor(logging.DEBUG)
+    ):
+        requests.setLevel(logging.WARNING)
     _format = form
-
-
-def _has_own_handler(logger: logging.Logger) -> bool:
-    """Return whether a logger of the program or of a library has a handler that writes its records."""
-    is_ours = logger.name.partition(".")[0] == "taskmq"
-    return not is_ours and not all(isinstance(handler, logging.NullHandler) for handler in logger.handlers)
-
-
-def _needs_default_handler(record: logging.LogRecord) -> bool:
-    """Return whether a record has passed no other handler on its way to the root, so that none is written twice."""
-    logger = logging.getLogger(record.name)
-    while logger.parent is not None:
-        if _has_own_handler(logger):
-            return False
-        logger = logger.parent
-    return True
 
 
 class _StderrHandler(logging.StreamHandler[TextIO]):
@@ -104,7 +99,8 @@ class _AlwaysEnabled(logging.Logger):
 def remove_default_handler() -> None:
     """Undo ``log_to_stderr``, so that a framework can configure logging in its own way."""
     if _handler is not None:
-        logging.root.removeHandler(_handler)
+        for logger in (logging.root, logging.getLogger("taskmq")):
+            logger.removeHandler(_handler)
 
 
 def format_in_use() -> str | None:
