@@ -126,7 +126,7 @@ def _require_replaceable(holder: KeyHolder, *, holders: dict[str, str]) -> None:
     if not holder.is_replaceable:
         raise IdempotencyConflict(
             f"key {holder.key!r} of queue {holder.queue!r} is taken by task {holder.task_id}, which was enqueued "
-            "without replace=True: use another key, or cancel that task by its id and delete it",
+            "without replace=True: cancel that task by its id, and use another key",
             key=holder.key,
             task_id=holder.task_id,
             holders=holders,
