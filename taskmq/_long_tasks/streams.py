@@ -7,8 +7,8 @@ function therefore has a *mark*: a hash of the key of the preceding call, such a
 by the id of the last failure that the handler has seen. When the handler stores progress, the number of events with
 each mark is *sealed*, that is, saved in ``Chunk.sealed``. A later run drops that many events with the same mark.
 
-A cursor can return to a position, and an equal event is then new. The move of another cursor therefore seals an event
-only *until a move*: a later run drops the event only before that run moves any cursor.
+A cursor can return to a position, and an equal event is then new. If the move of another cursor has sealed an event,
+a later run therefore drops that event only before the run moves any cursor.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ MAX_KEY_BYTES = 512
 
 
 Key = str | int | UUID
-"""A key or partition code as users may write it."""
+"""A key, or the name of a customer or an order, as users may write it."""
 
 
 def as_text(value: Any) -> Any:

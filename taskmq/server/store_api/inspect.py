@@ -136,7 +136,7 @@ async def cancel(call: Call) -> Reply:
 
 
 async def replay(call: Call) -> Reply:
-    """Enqueue dead letters again."""
+    """Enqueue failed tasks again."""
     body, store = call.body, call.node.store_of(call.identity)
     infos = await call.on_thread(call.access.get, REPLAY, body.ids)
     if not any(info is not None and info.state is TaskState.FAILED for info in infos):

@@ -1,6 +1,6 @@
 """Run concurrent claimers in threads and processes, and record when each held a task.
 
-``peak_concurrency`` checks a limit from outside the store. A claimer *definitely* holds a task from the return of its
+``peak_concurrency`` checks a limit from outside the store. A claimer is sure to hold a task from the return of its
 claim until it calls settle. These intervals are measured on the machine's monotonic clock, which all processes share.
 If the store enforces a limit exactly, the number of overlapping intervals can never exceed that limit.
 """
@@ -109,7 +109,7 @@ def run_claimers(kit: Kit, work: Work[T]) -> list[T]:
 
 
 class Hold(NamedTuple):
-    """An interval during which a claimer definitely held a task, in nanoseconds of the monotonic clock."""
+    """The interval from a task's claim to its settle call, in nanoseconds of the monotonic clock."""
 
     task_id: str
     since: int
@@ -144,7 +144,7 @@ def claim_and_settle(*queues: str, rounds: int = 5, limit: int = 2, depth: int =
 
 
 def peak_concurrency(holds: Iterable[Hold]) -> int:
-    """Return the largest number of tasks that were definitely held at the same time."""
+    """Return the largest number of tasks that were claimed and not yet settled at the same time."""
     steps = [(hold.since, 1) for hold in holds] + [(hold.until, -1) for hold in holds]
     in_flight = peak = 0
     for _, step in sorted(steps):  # at equal timestamps, ends sort before starts

@@ -14,7 +14,7 @@ class Stats:
     * ``failed``: Attempts that failed, which is the sum of ``retried`` and ``dead``.
     * ``retried``: Failed attempts that will be retried.
     * ``deferred``: Tasks that were postponed without consuming an attempt.
-    * ``dead``: Tasks that were moved to the dead letters.
+    * ``dead``: Tasks that have failed and will not be retried.
     * ``handed_back``: Tasks that were returned to their queue without being started.
     * ``lost``: Tasks whose lease was lost before they were settled.
     """

@@ -1,8 +1,8 @@
 """The locks of limit keys on a database server, which a transaction takes after the locks of its queues.
 
 Each key belongs to one of a fixed number of *buckets*, which bounds the locks that the server must keep. A transaction
-shares the *namespace lock*, and locks the buckets of its keys in ascending order. The exclusive namespace lock covers
-all keys and their rules. It is the only lock that versions up to 1.2 take.
+takes a shared lock on the namespace, and locks the buckets of its keys in ascending order. An exclusive lock on the
+namespace covers all keys and their rules. It is the only lock that versions up to 1.2 take.
 
 A claim may discover further keys while it reads heads, and cannot lock their buckets in order. If that causes a
 conflict, the transaction is rolled back. Its next attempt takes the exclusive lock, so the conflict cannot recur.
@@ -67,9 +67,9 @@ class LimitLocks:
             self.locked_buckets |= buckets
 
     def _lock_all_limits(self) -> None:
-        """Defer the statements that take the exclusive namespace lock."""
+        """Defer the statements that lock the namespace exclusively."""
         raise NotImplementedError
 
     def _lock_buckets(self, buckets: Sequence[int], *, is_first: bool) -> None:
-        """Defer the statements that lock these buckets. The first call must also share the namespace lock."""
+        """Defer the statements that lock these buckets. The first call must also share the lock on the namespace."""
         raise NotImplementedError

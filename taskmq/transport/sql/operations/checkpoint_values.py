@@ -1,8 +1,8 @@
 """Read and write the values of a long task (policy/checkpoints.py).
 
-Each value is a string, identified by the task's id and a name. A delivery *holds* its task while the task is running in
-the delivery's epoch. When a delivery saves values, a write-once value keeps its first data (``_KEEP``), and any other
-is overwritten (``_REPLACE``).
+Each value is a string, identified by the task's id and a name. A delivery can save values only while its task is
+running in the delivery's epoch. A write-once value then keeps its first data (``_KEEP``), and any other is overwritten
+(``_REPLACE``).
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def add_to_tasks(session: Session, task_ids: Sequence[str], key: str, data: str)
 
 
 def save_values(session: Session, delivery: Delivery, values: Mapping[str, str]) -> Callable[[], Saved]:
-    """Store values if the delivery holds its task. The result says whether it did, after the transaction."""
+    """Store values if the task runs in the delivery's epoch. The result says whether it did, after the transaction."""
     holder = {"seq": delivery.token or 0, "id": delivery.id, "epoch": delivery.epoch}
     results = []
     if session.dialect.supports_on_conflict:

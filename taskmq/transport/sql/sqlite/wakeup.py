@@ -7,7 +7,7 @@ the version, so without that query idle workers would wake each other.
 
 Polling 140 times a second costs 1.2 to 2.1% of a core. On Linux, the waiter instead sleeps until inotify reports a
 write to the WAL, and then polls every few milliseconds until the file is quiet. One poll is not enough, because the
-event arrives *before* the commit has reached the disk and become visible. An idle worker then uses 0.4 to 0.6% of a
+event arrives before the commit has reached the disk and become visible. An idle worker then uses 0.4 to 0.6% of a
 core.
 
 Some file systems deliver no events, so the waiter still polls occasionally. If it finds a commit without an event, it
