@@ -17,7 +17,7 @@ from tests.support.waiting import until
 URL = "sqlite:///defaults.db?synchronous=off"
 
 
-@pytest.mark.parametrize("value", ["1.4", "1", 1.2, "", None, ["1.2"]])
+@pytest.mark.parametrize("value", ["2.0", "1", 1.2, "", None, ["1.2"]])
 def test_unknown_value_is_rejected_with_the_choices(value: object) -> None:
     with pytest.raises(ConfigError, match=r'"1\.0", "1\.1", "1\.2"'):
         App("memory://", defaults=value)
