@@ -17,6 +17,7 @@ _TICKS = "on a server, schedules are created with POST /v1/schedules"
 _BUDGETS = "a server has no budgets, and no operations that pause a limit key or change a partition"
 
 LIMITATIONS: Mapping[str, str] = {
+    "replacing": "a server cannot replace or cancel a task by its key",
     "reserve_of_nothing_brings_nothing": _IDS,
     "reserve_alternates_between_equal_queues": _IDS,
     "reserve_breaks_ties_by_the_bytes_of_names": _IDS,

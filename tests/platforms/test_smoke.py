@@ -63,8 +63,8 @@ def project(tmp_path: Path, url: str) -> Iterator[Project]:
 @every_store
 def test_quick_start_runs(project: Project, store: str) -> None:
     output = project.run("shop.py")
-    assert "order 7: send" in output
-    assert re.search("pack.*label.*send", output, re.DOTALL)
+    assert "acme: ship parcel 7" in output
+    assert re.search("pack parcel 7.*ship parcel 7", output, re.DOTALL)
     assert "Traceback" not in output
     if store == "sqlite" and not WINE_PYTHON:
         assert (project.folder / "taskmq.db").stat().st_mode & 0o007 == 0
@@ -231,9 +231,9 @@ def test_schedules_run(project: Project) -> None:
 def test_pytest_plugin_runs_tasks(project: Project) -> None:
     (project.folder / "pytest.ini").write_text("[pytest]\ntaskmq_app = shop:app\n")
     (project.folder / "test_shop.py").write_text(
-        "from shop import ship\n"
+        "from shop import process\n"
         "def test_ship(taskmq_sandbox):\n"
-        "    handle = ship.enqueue(7, 'pack')\n"
+        "    handle = process.enqueue('acme', 7, 'pack')\n"
         "    taskmq_sandbox.run()\n"
         "    assert handle.result(timeout=1) is None\n"
     )

@@ -32,7 +32,8 @@ _FAMILIES = {
     "fairness crowds customers mixed_tasks shares partition_rates "
     "budgets limit_control limit_rules",
     NO_RUNS: "runs batches",
-    f"a broker cannot replace a waiting task; {SUPPORTING_STORES}": "debounce",
+    f"a broker cannot replace a waiting task; {SUPPORTING_STORES}": "debounce replacing",
+    f"one retention applies to all outcomes; {SUPPORTING_STORES}": "failed_retention",
     "a dead task never holds its partition": "hold",
     f"a step cannot wait for others on a broker; {SUPPORTING_STORES}": "workflows steps",
     f"a broker cannot keep values with a task; {SUPPORTING_STORES}": "checkpoints endings",
