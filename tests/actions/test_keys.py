@@ -123,7 +123,9 @@ def test_steps_and_children_end_with_a_replaced_task(clinic):
 def test_ordinary_key_is_not_replaced(clinic):
     clinic.remind.using(key="visit", run_after=PAST).enqueue("invoice")
     for call in (lambda: clinic.book("invoice"), lambda: clinic.remind.cancel_key("visit")):
-        with pytest.raises(IdempotencyConflict, match=r"without replace=True: use another key.*delete it$"):
+        with pytest.raises(
+            IdempotencyConflict, match=r"without replace=True: cancel that task by its id.*another key$"
+        ):
             call()
     assert clinic.holder().state is TaskState.QUEUED
 

@@ -181,7 +181,8 @@ def test_lost_claim_or_settle_response_is_outcome_unknown(
     side: FaultableServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(side.url(side.new_location()))
-    publish(store, 3)
+    publish(store, 4)
+    acknowledge(store, claim(store, 1))  # a queue's first claim has two commits, because the fast path declines it
     with lost_commit(side, monkeypatch), pytest.raises(OutcomeUnknown):
         claim(store, 2)
     deliveries = claim(store, 3)
