@@ -143,7 +143,7 @@ STATEMENTS: dict[str, tuple[str, Any, str]] = {
     "tasks that end": (statements.DELETE_TASKS.format(SEQS), (), "PRIMARY"),
     "records to be deleted": (
         DIALECT.text(OLD_RECORDS + DIALECT.skip),
-        {"now": 5, "limit": 10},
+        {"now": 5, "limit": 10, "has_mark": "%mark%"},
         "ix_taskmq_history_delete",
     ),
     "a poll for records to be deleted": (DIALECT.text(RECORDS), {"now": 5}, "ix_taskmq_history_delete"),
