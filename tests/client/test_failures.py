@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 from taskmq import App, Debounce, Retry, outcome
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement
 from tests.server.kit import Running
@@ -60,7 +58,6 @@ def test_scheduled_run_is_superseded(tenant: Running) -> None:
 def test_doctor_names_the_key_that_a_sender_has_omitted(tenant: Running) -> None:
     with App(tenant.url, credentials=tenant.credentials()) as app:
         app.task(name="charge", queue="initial", key=lambda invoice: f"charge-{invoice}")(lambda invoice: None)
+        app.ref("charge", queue="initial").enqueue(7)
         with app.worker():
-            time.sleep(1)  # doctor omits a task that may be older than the worker
-            app.ref("charge", queue="initial").enqueue(7)
             until(lambda: any("charge have run without the key" in finding.text for finding in app.doctor()))

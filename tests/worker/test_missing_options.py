@@ -33,34 +33,35 @@ def declare(app, **options):
     return app.task(name="charge", **options)(lambda: time.sleep(2))
 
 
-def reported_options(app, caplog, enqueue=None):
-    """Return the options in the log. ``doctor`` must repeat them if ``enqueue`` sends tasks to the live worker."""
-    time.sleep(0.1)
+def reported_options(app, caplog):
     with app.worker(queues=["default", "billing"], concurrency=8):
-        time.sleep(1)
-        if enqueue is not None:
-            enqueue()
         time.sleep(12)
         findings = "\n".join(finding.text for finding in app.doctor())
     assert {task.state for task in app.tasks()} == {"SUCCEEDED"}
     options = re.findall(r"runs without the (\w+) that its handler charge declares", caplog.text)
-    assert re.findall(r"tasks of charge have run without the (\w+)", findings) == (options if enqueue else [])
+    assert re.findall(r"tasks of charge have run without the (\w+)", findings) == options
     return options
 
 
-@pytest.mark.parametrize("option", OPTIONS)
+@pytest.mark.parametrize("is_older_than_worker", [True, False])
+def test_missing_queue_is_a_finding_unless_the_handler_may_have_moved(app, caplog, is_older_than_worker):
+    declare(app, queue="billing")
+    app.ref("charge").enqueue()
+    time.sleep(5)
+    with app.worker(queues=["default", "billing"]):
+        time.sleep(5)
+        if not is_older_than_worker:
+            app.ref("charge").enqueue()
+        time.sleep(12)
+        findings = "\n".join(finding.text for finding in app.doctor())
+    assert caplog.text.count("runs without the queue") == 1
+    assert ("have run without the queue" in findings) != is_older_than_worker
+
+
+@pytest.mark.parametrize("option", [option for option in OPTIONS if option != "queue"])
 def test_option_that_a_sender_by_name_omits_is_reported_once(app, caplog, option):
     declare(app, **{option: OPTIONS[option]})
-    app.ref("charge").enqueue()
-    assert reported_options(app, caplog, app.ref("charge").enqueue) == [option]
-
-
-@pytest.mark.parametrize("option", OPTIONS)
-def test_task_of_an_earlier_release_is_no_finding(app, caplog, option):
-    with App("memory://", defaults="1.3") as earlier_app:
-        app.enqueue_many([declare(earlier_app).message()])
-    time.sleep(5)
-    declare(app, **{option: OPTIONS[option]})
+    app.enqueue_many(app.ref("charge").message() for _ in range(2))
     assert reported_options(app, caplog) == [option]
 
 

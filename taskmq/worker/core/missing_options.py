@@ -49,7 +49,7 @@ _handler = attrgetter("handler")
 class MissingOptions:
     """Warns once for each handler and option. ``by_handler`` has the options that tasks have lacked, for ``doctor``.
 
-    It omits the tasks that are older than the worker: an earlier release of their handler may have enqueued them.
+    It omits the queue of a task that is older than the worker, because a release may have moved the handler since.
     """
 
     def __init__(self, store: Store, handlers: Mapping[str, Task[..., Any]]) -> None:
@@ -110,7 +110,7 @@ class MissingOptions:
 
     def _warn(self, handler: str, option: str, delivery: Delivery) -> None:
         task_age = (delivery._store_time() - delivery.created_at) / SECOND
-        if task_age <= monotonic() - self._started_at:
+        if option != "queue" or task_age <= monotonic() - self._started_at:
             self.by_handler = {**self.by_handler, handler: [*self.by_handler.get(handler, ()), option]}
         if (handler, option) not in self._warned:
             self._warned.add((handler, option))
