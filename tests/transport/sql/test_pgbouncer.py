@@ -42,6 +42,14 @@ def schema_name(pooler: Pgbouncer) -> str:
 
 
 @pytest.fixture
+def unused_pooler() -> Iterator[Pgbouncer]:
+    """Start a pooler without sessions. The shared pooler keeps those of earlier tests open."""
+    pooler = Pgbouncer(pgbouncer().server)
+    yield pooler
+    pooler.stop()
+
+
+@pytest.fixture
 def deaf() -> Iterator[Pgbouncer]:
     """One that passes over what a client asks for when it connects."""
     pooler = Pgbouncer(pgbouncer().server, deaf=True)
@@ -49,18 +57,18 @@ def deaf() -> Iterator[Pgbouncer]:
     pooler.stop()
 
 
-def test_more_stores_than_sessions_work_side_by_side(pooler: Pgbouncer, schema_name: str) -> None:
+def test_more_stores_than_sessions_work_side_by_side(unused_pooler: Pgbouncer, schema_name: str) -> None:
     """Each task is done once, and the server never sees more sessions than the pooler has."""
-    count = "SELECT count(*) FROM pg_stat_activity WHERE application_name='taskmq'"
-    ((other_sessions,),) = pooler.server.execute(count)
+    pooler, list_sessions = unused_pooler, "SELECT pid FROM pg_stat_activity WHERE application_name='taskmq'"
+    other_sessions = set(pooler.server.execute(list_sessions))
     stores = [open_store(pooler.url(schema_name, prepared="off")) for _ in range(POOL)]
     publish(stores[0], 300)
     done = work_off_by_all(stores)
     assert len(done) == len(set(done)) == 300
-    ((sessions,),) = pooler.server.execute(count)
+    sessions = set(pooler.server.execute(list_sessions))
     for store in stores:
         store.close()
-    assert 1 <= sessions - other_sessions <= POOL
+    assert 1 <= len(sessions - other_sessions) <= POOL
 
 
 def test_no_session_state_is_left(pooler: Pgbouncer, schema_name: str) -> None:
