@@ -7,6 +7,7 @@ from contextlib import suppress
 from taskmq._endings.abandoned import ABANDONED, abandoned_ids
 from taskmq._endings.owner_chains import OwnerChains
 from taskmq._endings.owners import stopped_steps
+from taskmq._endings.replaced import replaced_ids
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Inspect
@@ -18,6 +19,8 @@ def rejection_of(store: Inspect, task: TaskInfo) -> str | None:
         return None
     if stopped_steps(store, [task.id]):
         return "is a step of a workflow that was cancelled or has expired: start a new workflow"
+    if replaced_ids(store, [task]):
+        return "is not retried, because its job was replaced or cancelled by its key: enqueue a new task instead"
     return f"is not retried, because {ABANDONED}" if abandoned_ids(store, [task]) else None
 
 

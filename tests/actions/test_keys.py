@@ -21,6 +21,7 @@ from taskmq import (
     IdempotencyConflict,
     InvalidArgument,
     QueueFull,
+    Retry,
     RetryLater,
     TaskFailed,
     TaskState,
@@ -118,6 +119,78 @@ def test_steps_and_children_end_with_a_replaced_task(clinic):
     clinic.book("new", key="steps")
     with_child.cancel_key("child")
     assert [task.args for task in clinic.app.tasks() if task.state is not TaskState.CANCELLED] == [["new"]]
+
+
+class Outage:
+    """Reminders of each shape, which fail permanently until ``is_over``."""
+
+    SHAPES = ("send", "with_steps", "with_child", "nested")
+
+    def __init__(self, clinic):
+        self.clinic, self.is_over, app = clinic, False, clinic.app
+
+        @app.task(name="send", retry=Retry(max_attempts=1))
+        def send(text):
+            if not self.is_over:
+                raise ConnectionError("the provider is down")
+            clinic.sent.append(text)
+
+        @app.task(name="with_child", retry=Retry(max_attempts=1))
+        def with_child(text):
+            current().result(current().spawn("child", send.message(text)))
+
+        app.task(name="with_steps")(lambda text: [send.step(text)])
+        app.task(name="nested")(lambda text: [with_child.step(text)])
+
+    def book(self, shape, key, text=None, **options):
+        task = self.clinic.app.handlers[shape].using(key=key, replace=True, partition="acme", **options)
+        return task.enqueue(text or key)
+
+    def fail(self, *keys):
+        """Let a reminder of each shape fail under each key, and end the outage."""
+        handles = [self.book(shape, f"{key} {shape}") for key in keys for shape in self.SHAPES]
+        assert self.clinic.work_off() == []
+        assert {handle.state() for handle in handles} == {TaskState.FAILED}
+        self.is_over = True
+        return handles
+
+    def change(self, **connection):
+        for shape in self.SHAPES:
+            self.book(shape, f"moved {shape}", "new", **connection)
+            self.clinic.app.handlers[shape].cancel_key(f"cancelled {shape}", **connection)
+
+
+@pytest.mark.parametrize("start_over", [False, True])
+def test_retry_leaves_out_a_failed_task_that_was_replaced(clinic, start_over, caplog):
+    outage = Outage(clinic)
+    handles = outage.fail("moved", "cancelled", "kept")
+    outage.change()
+    clinic.app.tasks(state="FAILED").retry_all(start_over=start_over)
+    assert not any(handle.retry() for handle in handles[:8])
+    assert "its job was replaced or cancelled by its key" in caplog.text
+    assert set(clinic.work_off()) == {"new", *(f"kept {shape}" for shape in Outage.SHAPES)}
+    assert [handle.state() for handle in handles] == [TaskState.FAILED] * 8 + [TaskState.SUCCEEDED] * 4
+
+
+@on_sql
+@pytest.mark.parametrize("commits", [False, True])
+def test_failed_task_is_replaced_only_if_the_transaction_commits(clinic, transaction, commits):
+    outage = Outage(clinic)
+    handles = outage.fail("moved", "cancelled")
+    with transaction(commits=commits) as connection:
+        outage.change(connection=connection)
+    assert [handle.retry() for handle in handles] == [not commits] * 8
+
+
+def test_release_continues_without_a_failed_task_that_was_replaced(clinic):
+    outage = Outage(clinic)
+    clinic.app.queue("default").configure(on_dead="hold")
+    old = outage.book("send", "visit", "old", ordered_by="patient-7")
+    assert clinic.work_off() == []
+    outage.is_over = True
+    outage.book("send", "visit", "new", ordered_by="patient-7")
+    assert clinic.app.partition("default", old.info().partition).release()
+    assert clinic.work_off() == ["new"]
 
 
 def test_ordinary_key_is_not_replaced(clinic):
@@ -345,6 +418,21 @@ def test_why_explains_the_task_of_a_key(clinic):
     assert json.loads(why("--key", "visit", "--json").output) == [json.loads(why(handle.id, "--json").output)]
     assert "no task has the key 'unknown'" in why("--key", "unknown").output
     assert [why().exit_code, why(handle.id, "--key", "visit").exit_code] == [2, 2]
+
+
+def test_sandbox_can_retry_a_failed_task_after_its_replacement_is_rolled_back():
+    clinic, engine = Clinic("postgresql://localhost/clinic"), sqlalchemy.create_engine("sqlite://")
+    outage = Outage(clinic)
+    with Sandbox(clinic.app) as sandbox, engine.connect() as connection:
+        old = outage.book("send", "visit")
+        with pytest.raises(ConnectionError):
+            sandbox.run()
+        with connection.begin() as transaction:
+            outage.book("send", "visit", "new", connection=connection)
+            assert not old.retry()
+            transaction.rollback()
+        assert old.retry()
+    engine.dispose()
 
 
 def test_sandbox_restores_the_tasks_of_a_rolled_back_transaction():

@@ -3,6 +3,7 @@
 To replace is to give the key to a new task and to cancel the key's *holder*, atomically. No task is edited, so the
 rules of cancellation cover every state. A *replaceable* task is enqueued with the envelope's ``has_cancel_intent``, so
 that workers of any version check whether a caller's transaction has cancelled it (protocols/cancel_intents.py).
+A failed holder cannot be cancelled. It gets the value ``REPLACED``, which prevents its retry (_endings/replaced.py).
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from taskmq.transport.common.idempotency import digests_like
 
 QueueKey = tuple[str, str]
 """A queue's name, and a key in that queue."""
+REPLACED, REPLACED_VALUE = "task:replaced", '{"value":true}'
 
 
 class KeyHolder(NamedTuple):
@@ -35,6 +37,11 @@ class KeyHolder(NamedTuple):
     def is_unfinished(self) -> bool:
         """Whether a cancellation can still change the task."""
         return self.task is not None and not self.task.state.terminal
+
+    @property
+    def may_be_retried(self) -> bool:
+        """Whether the task has failed, or can still fail before it is cancelled."""
+        return self.is_unfinished or (self.task is not None and self.task.state is TaskState.FAILED)
 
 
 class Replaced(NamedTuple):

@@ -1,0 +1,51 @@
+"""Recognize the failed tasks that a call with ``replace=True`` or ``cancel_key`` has made obsolete (model.md §7).
+
+Such a task stays FAILED, and the store gives it the value ``REPLACED``. A retry would send an outdated reminder, and so
+would the retry of one of its steps or children.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from taskmq._endings.owner_chains import OwnerChains, family_of
+from taskmq.errors import ConfigError
+from taskmq.state import TaskInfo, TaskState
+from taskmq.transport.base import Inspect
+from taskmq.transport.common.replacing import REPLACED
+from taskmq.transport.protocols.checkpoints import stored_values
+
+
+def replaced_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
+    """Return the ids of the failed tasks that have been replaced, or whose failed owner has."""
+    failed_tasks = [task for task in tasks if task.state is TaskState.FAILED]
+    members = {family: task for task in failed_tasks if (family := family_of(task.id, task.parent)) is not None}
+    with suppress(ConfigError):  # a server does not show the owners to every token, and checks them itself
+        if marked_ids := _marked_ids(store, [*failed_tasks, *_distinct_owners(store, members.values())]):
+            chains = OwnerChains()
+            families = {
+                family
+                for family, member in members.items()
+                if any(link.owner.id in marked_ids for link in chains.walk(store, member.id, member.parent))
+            }
+            return {
+                task.id for task in failed_tasks if task.id in marked_ids or family_of(task.id, task.parent) in families
+            }
+    return set()
+
+
+def _distinct_owners(store: Inspect, members: Iterable[TaskInfo]) -> list[TaskInfo]:
+    """Return the finished owners of these steps and children, and read each owner only once."""
+    chains, owners = OwnerChains(), list[TaskInfo]()
+    for member in members:
+        new_owners = [link.owner for link in chains.walk(store, member.id, member.parent)]
+        chains.final_ids.update(owner.id for owner in new_owners)
+        owners += new_owners
+    return owners
+
+
+def _marked_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
+    task_ids = sorted({task.id for task in tasks if task.key is not None and task.state is TaskState.FAILED})
+    marks = stored_values(store, task_ids, REPLACED) if task_ids else []
+    return {task_id for task_id, values in zip(task_ids, marks, strict=True) if values}
