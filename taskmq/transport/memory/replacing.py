@@ -17,7 +17,6 @@ from taskmq.transport.common.replacing import (
     keys_to_replace,
 )
 from taskmq.transport.memory.transfer import MemoryTransfer
-from taskmq.transport.protocols.replacing import mark_failed_holders
 
 
 class MemoryReplacing(MemoryTransfer):
@@ -36,7 +35,6 @@ class MemoryReplacing(MemoryTransfer):
                 self._keys.update(old_entries)
                 raise
             self.cancel(replacement.cancelled_ids)
-            mark_failed_holders(self, replacement.holders.values())
             return replacement.result(receipts)
 
     def cancel_key(self, key: str, queue: str, handlers: Collection[str], connection: Any = None) -> list[str]:
@@ -44,7 +42,6 @@ class MemoryReplacing(MemoryTransfer):
             holders = holders_to_cancel(self.holders_in_all_queues(key), queue, handlers)
             task_ids = [holder.task_id for holder in holders if holder.is_unfinished]
             self.cancel(task_ids)
-            mark_failed_holders(self, holders)
             return task_ids
 
     def key_holders(self, keys: Sequence[QueueKey]) -> list[KeyHolder]:

@@ -7,14 +7,12 @@ key, and otherwise rejects the batch, so that the caller reads again.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
-from functools import partial
 from typing import Any, TypeVar
 
 from msgspec.structs import asdict
 
 from taskmq._utils.envelope import is_replaceable
-from taskmq.errors import IdempotencyConflict, TransportError, TransportUnavailable
+from taskmq.errors import IdempotencyConflict, TransportUnavailable
 from taskmq.message import Message
 from taskmq.transport.base import Publish, Receipt
 from taskmq.transport.common.replacing import (
@@ -27,7 +25,6 @@ from taskmq.transport.common.replacing import (
     replaces,
 )
 from taskmq.transport.connections.reconnect import retry_while_unreachable
-from taskmq.transport.protocols.replacing import mark_failed_holders
 from taskmq.transport.redis.inspect import RedisInspect
 from taskmq.transport.redis.records import ReplacingMessage
 
@@ -59,8 +56,6 @@ class RedisReplacing(RedisInspect):
                     raise
                 stored_ids.update(message.id for message in messages if message.queue in conflict.stored)
                 continue
-            with suppress(TransportError):  # the tasks are stored, and an error would deny that
-                self._await_server(partial(mark_failed_holders, self, replacement.holders.values()))
             return replacement.result(
                 Receipt(receipt.id, receipt.duplicate and receipt.id not in stored_ids) for receipt in receipts
             )
@@ -71,7 +66,6 @@ class RedisReplacing(RedisInspect):
         holders = holders_to_cancel(self._await_server(lambda: self.holders_in_all_queues(key)), queue, handlers)
         task_ids = [holder.task_id for holder in holders if holder.is_unfinished]
         self._await_server(lambda: self.cancel(task_ids))
-        self._await_server(lambda: mark_failed_holders(self, holders))
         return task_ids
 
     def _await_server(self, work: Callable[[], T]) -> T:

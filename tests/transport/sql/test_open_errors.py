@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -10,6 +11,7 @@ import psycopg
 import pytest
 from msgspec.structs import replace
 
+from taskmq import App, TaskState
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 from taskmq.queue import Partition
 from taskmq.transport.base import Publish
@@ -177,6 +179,21 @@ def test_read_only_replica_is_reported(name: str) -> None:
         with pytest.raises(TransportError, match="replica"):
             publish(store)
         store.close()
+
+
+def test_enqueue_waits_while_mariadb_is_briefly_read_only() -> None:
+    side = private_server("mariadb")
+    location = side.new_location()
+    with App(side.url(location, user=side.create_writer(location))) as app:
+        for _ in range(2):  # the first call creates the queue
+            app.ref("report").enqueue()
+        side.execute("SET GLOBAL read_only=1")
+        switchover = threading.Timer(1, side.execute, ["SET GLOBAL read_only=0"])
+        switchover.start()
+        try:
+            assert app.ref("report").enqueue().state() is TaskState.QUEUED
+        finally:
+            switchover.join()
 
 
 @contextmanager
