@@ -1,7 +1,7 @@
 """Recognize the failed tasks that a call with ``replace=True`` or ``cancel_key`` has made obsolete (model.md §7).
 
-Such a task stays FAILED, and the store gives it the value ``REPLACED``. A retry would send an outdated reminder, and so
-would the retry of one of its steps or children.
+The store gives the key's task the value ``REPLACED``. If that task has failed, its retry would send an outdated
+reminder. So would the retry of a failed step or child, also if the call has cancelled the key's task.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from taskmq.transport.protocols.checkpoints import stored_values
 
 
 def replaced_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
-    """Return the ids of the failed tasks that have been replaced, or whose failed owner has."""
+    """Return the ids of the failed tasks that have been replaced, or that have a replaced owner."""
     failed_tasks = [task for task in tasks if task.state is TaskState.FAILED]
     members = {family: task for task in failed_tasks if (family := family_of(task.id, task.parent)) is not None}
     with suppress(ConfigError):  # a server does not show the owners to every token, and checks them itself
@@ -36,7 +36,7 @@ def replaced_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
 
 
 def _distinct_owners(store: Inspect, members: Iterable[TaskInfo]) -> list[TaskInfo]:
-    """Return the finished owners of these steps and children, and read each owner only once."""
+    """Return the owners that a walk from these steps and children yields, and read each only once."""
     chains, owners = OwnerChains(), list[TaskInfo]()
     for member in members:
         new_owners = [link.owner for link in chains.walk(store, member.id, member.parent)]
@@ -46,6 +46,6 @@ def _distinct_owners(store: Inspect, members: Iterable[TaskInfo]) -> list[TaskIn
 
 
 def _marked_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
-    task_ids = sorted({task.id for task in tasks if task.key is not None and task.state is TaskState.FAILED})
+    task_ids = sorted({task.id for task in tasks if task.key is not None})
     marks = stored_values(store, task_ids, REPLACED) if task_ids else []
     return {task_id for task_id, values in zip(task_ids, marks, strict=True) if values}

@@ -172,6 +172,24 @@ def test_retry_leaves_out_a_failed_task_that_was_replaced(clinic, start_over, ca
     assert [handle.state() for handle in handles] == [TaskState.FAILED] * 8 + [TaskState.SUCCEEDED] * 4
 
 
+def test_failed_child_of_a_replaced_waiting_task_is_not_retried(clinic):
+    outage, app = Outage(clinic), clinic.app
+
+    @app.task(name="waiting")
+    def waiting(text):
+        current().spawn("child", app.handlers["send"].message(text))
+        raise RetryLater("1h")
+
+    handles = [outage.book("waiting", key) for key in ("moved", "cancelled", "kept", "cancelled by id")]
+    assert clinic.work_off() == []
+    outage.is_over = True
+    outage.book("send", "moved", "new")
+    waiting.cancel_key("cancelled")
+    handles[-1].cancel()
+    assert app.tasks(state="FAILED").retry_all() == 2
+    assert sorted(clinic.work_off()) == ["cancelled by id", "kept", "new"]
+
+
 @on_sql
 @pytest.mark.parametrize("commits", [False, True])
 def test_failed_task_is_replaced_only_if_the_transaction_commits(clinic, transaction, commits):
@@ -188,7 +206,9 @@ def test_release_continues_without_a_failed_task_that_was_replaced(clinic):
     old = outage.book("send", "visit", "old", ordered_by="patient-7")
     assert clinic.work_off() == []
     outage.is_over = True
-    outage.book("send", "visit", "new", ordered_by="patient-7")
+    explanation = str(clinic.app.why(outage.book("send", "visit", "new", ordered_by="patient-7").id))
+    assert "was replaced or cancelled by its key" in explanation
+    assert "partition skip" in explanation
     assert clinic.app.partition("default", old.info().partition).release()
     assert clinic.work_off() == ["new"]
 

@@ -3,7 +3,7 @@
 To replace is to give the key to a new task and to cancel the key's *holder*, atomically. No task is edited, so the
 rules of cancellation cover every state. A *replaceable* task is enqueued with the envelope's ``has_cancel_intent``, so
 that workers of any version check whether a caller's transaction has cancelled it (protocols/cancel_intents.py).
-A failed holder cannot be cancelled. It gets the value ``REPLACED``, which prevents its retry (_endings/replaced.py).
+The holder also gets the value ``REPLACED``, so that no failed part of its job is retried (_endings/replaced.py).
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ class KeyHolder(NamedTuple):
         return self.task is not None and not self.task.state.terminal
 
     @property
-    def may_be_retried(self) -> bool:
-        """Whether the task has failed, or can still fail before it is cancelled."""
+    def is_unfinished_or_failed(self) -> bool:
+        """Whether the task can still run, if necessary after an operator's retry."""
         return self.is_unfinished or (self.task is not None and self.task.state is TaskState.FAILED)
 
 

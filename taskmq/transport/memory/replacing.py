@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
 from taskmq._utils.envelope import is_replaceable
 from taskmq.message import Message
 from taskmq.transport.base import Publish, Receipt
 from taskmq.transport.common.replacing import (
+    REPLACED,
+    REPLACED_VALUE,
     KeyHolder,
     QueueKey,
     Replaced,
@@ -34,6 +36,7 @@ class MemoryReplacing(MemoryTransfer):
             except BaseException:
                 self._keys.update(old_entries)
                 raise
+            self._mark_replaced(replacement.holders.values())
             self.cancel(replacement.cancelled_ids)
             return replacement.result(receipts)
 
@@ -41,8 +44,14 @@ class MemoryReplacing(MemoryTransfer):
         with self._lock:
             holders = holders_to_cancel(self.holders_in_all_queues(key), queue, handlers)
             task_ids = [holder.task_id for holder in holders if holder.is_unfinished]
+            self._mark_replaced(holders)
             self.cancel(task_ids)
             return task_ids
+
+    def _mark_replaced(self, holders: Iterable[KeyHolder]) -> None:
+        for holder in holders:
+            if holder.is_unfinished_or_failed:
+                self._checkpoints.setdefault(holder.task_id, {})[REPLACED] = REPLACED_VALUE
 
     def key_holders(self, keys: Sequence[QueueKey]) -> list[KeyHolder]:
         with self._lock:

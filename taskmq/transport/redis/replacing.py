@@ -25,7 +25,7 @@ from taskmq.transport.common.replacing import (
     replaces,
 )
 from taskmq.transport.connections.reconnect import retry_while_unreachable
-from taskmq.transport.redis.inspect import RedisInspect
+from taskmq.transport.redis.inspect import CANCEL, RedisInspect
 from taskmq.transport.redis.records import ReplacingMessage
 
 T = TypeVar("T")
@@ -64,9 +64,9 @@ class RedisReplacing(RedisInspect):
     def cancel_key(self, key: str, queue: str, handlers: Collection[str], connection: Any = None) -> list[str]:
         # If a call replaces a holder after this read, that call counts as the later one.
         holders = holders_to_cancel(self._await_server(lambda: self.holders_in_all_queues(key)), queue, handlers)
-        task_ids = [holder.task_id for holder in holders if holder.is_unfinished]
-        self._await_server(lambda: self.cancel(task_ids))
-        return task_ids
+        if task_ids := [holder.task_id for holder in holders if holder.is_unfinished_or_failed]:
+            self._await_server(lambda: self._run_per_key_group(CANCEL, ("replaced",), task_ids, b""))
+        return [holder.task_id for holder in holders if holder.is_unfinished]
 
     def _await_server(self, work: Callable[[], T]) -> T:
         """Call ``work``, and wait for a server that is restarting as long as an enqueue does."""

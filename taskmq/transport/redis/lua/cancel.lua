@@ -1,12 +1,13 @@
 -- Cancel waiting tasks and ask running ones to stop.
 --
 -- ARGV   3 "" or an outcome (line 5 of a record) for the waiting tasks, then the ids. With an outcome, running
---        tasks are unaffected
+--        tasks are unaffected. "replaced" is like "", for the holders of a key
 -- reply  for each id, its new state letter (format.lua), or "" if there is no such task. With an outcome, 1 if
 --        the task was cancelled and 0 otherwise.
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
-local outcome, ids = ARGV[3] ~= '' and ARGV[3], load_batch(ARGV, 4)
+local is_replaced = ARGV[3] == 'replaced'
+local outcome, ids = not is_replaced and ARGV[3] ~= '' and ARGV[3], load_batch(ARGV, 4)
 
 local reply = {}
 for i = 1, #ids do
@@ -15,7 +16,7 @@ for i = 1, #ids do
     reply[i] = outcome and 0 or ''
   else
     local queue, state = load_queue(task.texts.queue), task.state
-    cancel_task(queue, task, outcome)
+    if is_replaced then cancel_replaced(queue, task) else cancel_task(queue, task, outcome) end
     reply[i] = not outcome and task.state or task.state ~= state and 1 or 0
     if task.deleted then tasks[task.id] = false end
   end

@@ -313,7 +313,7 @@ end
 
 for i = 1, #names do finish_operation(queues[names[i]]) end
 if replaced_tasks[1] then
-  for _, task in ipairs(replaced_tasks) do cancel_task(queues[task.texts.queue], task) end
+  for _, task in ipairs(replaced_tasks) do cancel_replaced(queues[task.texts.queue], task) end
   for i = 1, #queue_list do finish_operation(queue_list[i]) end
 end
 commit()

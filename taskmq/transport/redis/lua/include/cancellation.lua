@@ -1,6 +1,6 @@
 -- Cancel one task, for cancel.lua and for the replacements of publish.lua.
 --
--- @export cancel_task
+-- @export cancel_task cancel_replaced
 
 -- Cancel a waiting task, with `outcome` if that is set. Without an outcome, ask a running task to stop.
 local function cancel_task(queue, task, outcome)
@@ -19,4 +19,11 @@ local function cancel_task(queue, task, outcome)
     if in_partition then update_eligibility(queue, partition) end
     release_missed_slots(queue)
   end
+end
+
+-- Cancel the holder of a key, and store the value that prevents a retry (REPLACED in common/replacing.py).
+local function cancel_replaced(queue, task)
+  if match(task.state, '[SCE]') then return end
+  cancel_task(queue, task)
+  if not task.deleted then write('HSET', shared_prefix .. 'values:' .. task.id, 'task:replaced', '{"value":true}') end
 end
