@@ -1,7 +1,7 @@
 """Recognize the failed tasks that a call with ``replace=True`` or ``cancel_key`` has made obsolete (model.md §7).
 
 The store gives the key's task the value ``REPLACED``. If that task has failed, its retry would send an outdated
-reminder. So would the retry of a failed step or child, also if the call has cancelled the key's task.
+reminder. So would the retry of a failed step or child, whatever the state of the key's task.
 """
 
 from __future__ import annotations

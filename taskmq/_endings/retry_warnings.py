@@ -20,7 +20,7 @@ def rejection_of(store: Inspect, task: TaskInfo) -> str | None:
     if stopped_steps(store, [task.id]):
         return "is a step of a workflow that was cancelled or has expired: start a new workflow"
     if replaced_ids(store, [task]):
-        return "is not retried, because its job was replaced or cancelled by its key: you can delete its record"
+        return "is not retried, because it or an outer task was replaced or cancelled by its key"
     return f"is not retried, because {ABANDONED}" if abandoned_ids(store, [task]) else None
 
 

@@ -32,6 +32,7 @@ from taskmq._move.run import Move
 from taskmq.cli.main import cli
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Maintain
+from taskmq.transport.common.replacing import REPLACED
 from tests.stores import URLS
 from tests.support.waiting import until
 
@@ -167,24 +168,26 @@ def test_retry_leaves_out_a_failed_task_that_was_replaced(clinic, start_over, ca
     outage.change()
     clinic.app.tasks(state="FAILED").retry_all(start_over=start_over)
     assert not any(handle.retry() for handle in handles[:8])
-    assert "its job was replaced or cancelled by its key" in caplog.text
+    assert "an outer task was replaced or cancelled by its key" in caplog.text
     assert set(clinic.work_off()) == {"new", *(f"kept {shape}" for shape in Outage.SHAPES)}
     assert [handle.state() for handle in handles] == [TaskState.FAILED] * 8 + [TaskState.SUCCEEDED] * 4
 
 
-def test_failed_child_of_a_replaced_waiting_task_is_not_retried(clinic):
+@pytest.mark.parametrize("parent_waits", [False, True])
+def test_failed_child_of_a_replaced_task_is_not_retried(clinic, parent_waits):
     outage, app = Outage(clinic), clinic.app
 
-    @app.task(name="waiting")
-    def waiting(text):
+    @app.task(name="parent")
+    def parent(text):
         current().spawn("child", app.handlers["send"].message(text))
-        raise RetryLater("1h")
+        if parent_waits:
+            raise RetryLater("1h")
 
-    handles = [outage.book("waiting", key) for key in ("moved", "cancelled", "kept", "cancelled by id")]
+    handles = [outage.book("parent", key) for key in ("moved", "cancelled", "kept", "cancelled by id")]
     assert clinic.work_off() == []
     outage.is_over = True
     outage.book("send", "moved", "new")
-    waiting.cancel_key("cancelled")
+    parent.cancel_key("cancelled")
     handles[-1].cancel()
     assert app.tasks(state="FAILED").retry_all() == 2
     assert sorted(clinic.work_off()) == ["cancelled by id", "kept", "new"]
@@ -211,6 +214,20 @@ def test_release_continues_without_a_failed_task_that_was_replaced(clinic):
     assert "partition skip" in explanation
     assert clinic.app.partition("default", old.info().partition).release()
     assert clinic.work_off() == ["new"]
+
+
+def test_retention_deletes_the_mark_of_a_replaced_task(clinic):
+    sent = clinic.book("sent", retention="3s")
+    assert clinic.work_off() == ["sent"]
+    clinic.remind.cancel_key("visit")
+    store = clinic.app.store
+    assert list(store.load_checkpoints([sent.id])[0]) == [REPLACED]
+
+    def is_deleted():
+        store.maintain(Maintain())
+        return store.load_checkpoints([sent.id]) == [{}]
+
+    until(is_deleted)
 
 
 def test_ordinary_key_is_not_replaced(clinic):

@@ -38,11 +38,6 @@ class KeyHolder(NamedTuple):
         """Whether a cancellation can still change the task."""
         return self.task is not None and not self.task.state.terminal
 
-    @property
-    def is_unfinished_or_failed(self) -> bool:
-        """Whether the task can still run, if necessary after an operator's retry."""
-        return self.is_unfinished or (self.task is not None and self.task.state is TaskState.FAILED)
-
 
 class Replaced(NamedTuple):
     """A receipt for each message, and the ids of the tasks that were cancelled or asked to stop."""

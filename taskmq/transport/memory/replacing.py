@@ -50,7 +50,7 @@ class MemoryReplacing(MemoryTransfer):
 
     def _mark_replaced(self, holders: Iterable[KeyHolder]) -> None:
         for holder in holders:
-            if holder.is_unfinished_or_failed:
+            if holder.task is not None:
                 self._checkpoints.setdefault(holder.task_id, {})[REPLACED] = REPLACED_VALUE
 
     def key_holders(self, keys: Sequence[QueueKey]) -> list[KeyHolder]:

@@ -64,7 +64,7 @@ class RedisReplacing(RedisInspect):
     def cancel_key(self, key: str, queue: str, handlers: Collection[str], connection: Any = None) -> list[str]:
         # If a call replaces a holder after this read, that call counts as the later one.
         holders = holders_to_cancel(self._await_server(lambda: self.holders_in_all_queues(key)), queue, handlers)
-        if task_ids := [holder.task_id for holder in holders if holder.is_unfinished_or_failed]:
+        if task_ids := [holder.task_id for holder in holders if holder.task is not None]:
             self._await_server(lambda: self._run_per_key_group(CANCEL, ("replaced",), task_ids, b""))
         return [holder.task_id for holder in holders if holder.is_unfinished]
 

@@ -23,7 +23,6 @@ end
 
 -- Cancel the holder of a key, and store the value that prevents a retry (REPLACED in common/replacing.py).
 local function cancel_replaced(queue, task)
-  if match(task.state, '[SCE]') then return end
   cancel_task(queue, task)
   if not task.deleted then write('HSET', shared_prefix .. 'values:' .. task.id, 'task:replaced', '{"value":true}') end
 end
