@@ -207,6 +207,7 @@ each user as a customer. The slots give loads of 30, 50 and 75%. This command co
 
 ### Celery's integration tests
 
-Of 339 of Celery 5.7.0's integration tests, 299 pass on a worker in its own process. Five are skipped or expected to \
-fail, and 35 fail: 16 expect the worker in the test's process, 10 use protocol 1, 8 use rejected remote commands, \
-and one expects a duplicate message to run twice."""
+Of Celery 5.7.0's 409 integration tests, 357 pass on a worker in its own process. Eleven are skipped or expected to \
+fail, and 41 fail: 16 expect the worker in the test's process, 10 use protocol 1, 9 use rejected remote commands, \
+3 start `celery beat` or `celery worker`, one expects a duplicate message to run twice, and two count Redis's \
+subscriptions and pass only when they run alone."""
