@@ -21,7 +21,7 @@ TEXT = """\
 This page answers four common questions. In each measurement, the producers, the workers and the store
 shared two cores, so a real deployment can reach higher rates. Compare figures only within one table.
 
-[All results](../../bench/results.md) has the other tables, the ranges, the machines and the method.
+[All results](../../bench/results.md) has the other tables, the ranges, the machine and the method.
 
 ## Highest rates
 
@@ -30,8 +30,7 @@ row, each task belongs to one of 1,000 customers, and has an order and a limit.
 
 {highest}
 
-Redis is the fastest store. On the SQL stores, customers cost little, because their workers share claims.
-On PostgreSQL, the workers of plain tasks do not, so those can even be slower than ordered tasks.
+Redis is the fastest store. Customers, orders and a limit together lower a store's rate by up to about a quarter.
 For higher rates, enqueue in batches and [use several queues](../operation/capacity.md#many-customers-on-one-queue).
 
 ## Floods
@@ -52,9 +51,9 @@ The start latency is the median time from `enqueue()` to the handler, at 200 tas
 
 {realistic}
 
-On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, pgqueuer runs more and starts them
-sooner, although taskmq overtakes it across a slow network. Single enqueues are faster with pgqueuer and
-GroupMQ. On SQLite, they are faster with huey, and as fast with the unrelated taskmq-py if both flush to disk.
+On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, it runs more than pgqueuer, but
+pgqueuer starts them sooner and needs less CPU time, so it can be ahead on slower cores. Single enqueues are faster
+with pgqueuer. On SQLite, they are faster with huey, and as fast with the unrelated taskmq-py if both flush to disk.
 
 ## Ordered tasks
 

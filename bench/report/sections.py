@@ -53,8 +53,7 @@ REALISTIC = Section(
 HIGHEST = Section(
     "Highest rates",
     "Eight producers enqueue singly into one queue at rising rates, and four workers have 192 slots each. Each of "
-    "1,000 customers has orders and a limit. All processes and the store share two cores. On PostgreSQL, plain tasks "
-    "can be slower than those with a partition, because only workers with partitions or limits share their claims.",
+    "1,000 customers has orders and a limit. All processes and the store share two cores.",
     ["fleet postgresql mariadb redis highest 5000"],
 )
 FLEET = Section(
