@@ -58,7 +58,7 @@ def test_missing_queue_is_a_finding_unless_the_handler_may_have_moved(app, caplo
     assert ("have run without the queue" in findings) != is_older_than_worker
 
 
-@pytest.mark.parametrize("option", [option for option in OPTIONS if option != "queue"])
+@pytest.mark.parametrize("option", OPTIONS)
 def test_option_that_a_sender_by_name_omits_is_reported_once(app, caplog, option):
     declare(app, **{option: OPTIONS[option]})
     app.enqueue_many(app.ref("charge").message() for _ in range(2))
