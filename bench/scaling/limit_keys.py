@@ -10,8 +10,8 @@ from tempfile import TemporaryDirectory
 
 from bench.support.common import Median, alternate, duration, report, seconds
 from bench.support.stores import NAMES, each_store
-from taskmq.testing.conformance.kit import Kit
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.factories import STORES
 from tests.support.many_keys import SITUATIONS, prepare
 
 FEW_KEYS, CLAIM_SIZE, ROUNDS = 20, 8, 11

@@ -8,7 +8,7 @@ from taskmq import App
 from taskmq.testing.clock import FakeClock
 from taskmq.worker.execution.loop import LoopThread
 from tests.actions.shop import Shop
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 
 @pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])

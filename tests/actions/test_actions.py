@@ -22,7 +22,7 @@ CALLERS = {
     "purge": {"_endings/deletions.py", "testing/key_rollbacks.py"},
     "delete_queue": {"_endings/deletions.py"},
 }
-STORES_AND_THEIR_TESTS = ("transport/", "testing/conformance/", "testing/machine.py")
+STORES = "transport/"
 AMBIGUOUS = {"cancel", "withdraw", "replay", "skip_head", "purge", "delete_queue"}
 """Names that other objects have too, such as a handle or a timer."""
 
@@ -41,7 +41,7 @@ def test_only_the_actions_call_the_operations_that_end_retry_and_delete_tasks() 
     callers: dict[str, set[str]] = {name: set() for name in CALLERS}
     for path in PACKAGE.rglob("*.py"):
         module = path.relative_to(PACKAGE).as_posix()
-        if not module.startswith(STORES_AND_THEIR_TESTS):
+        if not module.startswith(STORES):
             for name in store_operations(path.read_text()):
                 callers[name].add(module)
     assert callers == CALLERS

@@ -11,7 +11,7 @@ from taskmq._scheduling.scheduler import read_all
 from taskmq.cli.main import cli
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Maintain
-from tests.stores import URLS
+from tests.stores.factories import URLS
 from tests.support.waiting import until
 
 HOUR = 3_600_000_000

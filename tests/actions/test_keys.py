@@ -33,7 +33,7 @@ from taskmq.cli.main import cli
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Maintain
 from taskmq.transport.common.replacing import REPLACED
-from tests.stores import URLS
+from tests.stores.factories import URLS
 from tests.support.waiting import until
 
 PAST, FUTURE = datetime.now(UTC) - timedelta(seconds=5), datetime.now(UTC) + timedelta(days=1)

@@ -21,7 +21,7 @@ from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.protocols.customer_settings import NO_RECORD, SLICE
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
-from tests.stores import URLS
+from tests.stores.factories import URLS
 
 on_shared_stores = pytest.mark.parametrize("url", [name for name in URLS if name != "memory"], indirect=True)
 

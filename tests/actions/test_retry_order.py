@@ -15,7 +15,7 @@ from taskmq.transport.protocols.checkpoints import stored_values
 from taskmq.web.actions import SELECTION_ACTIONS
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.selection import LATEST, Selection
-from tests.stores import STORES, rabbitmq, rabbitmq_with_state
+from tests.stores.factories import STORES, rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from taskmq import App, IdempotencyConflict, Retry
 from taskmq.testing.clock import FakeClock
 from tests.server.suite import SteeredStore, stop_server
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 POLICIES = [{}, {"retry": Retry(base="9s")}, {"retry": Retry(max_attempts=7, backoff="fixed", jitter=False)}]
 

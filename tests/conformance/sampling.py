@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from taskmq.testing.conformance import FAMILIES, scenarios
 from tests.sizes import CORE_SAMPLE, SAMPLE, every_nth, extended
+from tests.stores.conformance import FAMILIES, scenarios
 
 Tests = dict[str, Callable[..., None]]
 

@@ -15,11 +15,11 @@ from taskmq.message import Message
 from taskmq.policy import cron
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Definition, Interval, Schedule, Version
-from taskmq.testing.conformance import schedules as scenarios
 from taskmq.transport.base import Publish
 from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, WriteSchedule
 from tests.conformance.mutants import mutant, wrap
+from tests.stores.conformance import schedules as scenarios
 
 Writes = Sequence[WriteSchedule]
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.conformance import conformance
 from taskmq.transport.base import Store
 from taskmq.transport.registry import open_store
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive
+from tests.stores.conformance import conformance
 from tests.support.mariadb_server import mariadb_server
 from tests.support.mysqldb import need_mysqldb
 

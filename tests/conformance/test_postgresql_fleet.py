@@ -1,9 +1,9 @@
 """Run the conformance suite on PostgreSQL with appended tasks, and with claims that another store runs."""
 
-from taskmq.testing.conformance import conformance
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive, extended
-from tests.stores import STORES
+from tests.stores.conformance import conformance
+from tests.stores.factories import STORES
 from tests.transport.sql.fleet_kit import join_fleet
 
 pytestmark = extended

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq.testing.conformance import conformance
 from taskmq.transport.sql.postgresql import fast_statements, large_values, pipeline, statements
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive, extended
-from tests.stores import STORES
+from tests.stores.conformance import conformance
+from tests.stores.factories import STORES
 
 pytestmark = extended
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq.testing.conformance import conformance
 from taskmq.transport.sql.postgresql import old_snapshots
 from taskmq.transport.sql.postgresql.variants import Mode
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive, extended
-from tests.stores import STORES
+from tests.stores.conformance import conformance
+from tests.stores.factories import STORES
 from tests.transport.sql.bookmark_kit import use_mode
 
 pytestmark = extended

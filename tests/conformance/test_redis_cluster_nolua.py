@@ -1,10 +1,10 @@
 """Run the conformance families that depend on transactions on Redis Cluster with lua=off."""
 
-from taskmq.testing.conformance import conformance
 from taskmq.transport.redis.cluster.transport import RedisClusterTransport
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive
-from tests.stores import STORES
+from tests.stores.conformance import conformance
+from tests.stores.factories import STORES
 
 FAMILIES = (
     *("publish", "idempotency", "settle", "retries", "leases", "runs", "limits", "rates", "locks", "control", "watch"),

@@ -1,9 +1,9 @@
 """Run one conformance family for each script and include on Redis with EVALSHA instead of functions."""
 
-from taskmq.testing.conformance import conformance
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive
-from tests.stores import STORES
+from tests.stores.conformance import conformance
+from tests.stores.factories import STORES
 
 FAMILIES = (
     *("publish", "idempotency", "settle", "retries", "leases", "cancel", "hold", "dead_letters", "limits", "gates"),

@@ -1,9 +1,9 @@
 """Namespaces that share a SQLite file are as isolated as separate files."""
 
-from taskmq.testing.conformance import conformance
 from taskmq.transport.registry import open_store
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive
+from tests.stores.conformance import conformance
 
 FAMILIES = ("idempotency", "limits", "parking", "stats", "watch", "control", "locks", "workers", "lifecycle")
 tests = conformance(

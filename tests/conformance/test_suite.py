@@ -11,10 +11,9 @@ from pathlib import Path
 
 import pytest
 
-import taskmq.testing.conformance as package
+import tests.stores.conformance as package
 from taskmq.errors import TaskMQError
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.conformance import FAMILIES, conformance, run, scenarios
 from taskmq.transport.memory import MemoryTransport
 from tests.conformance import (  # noqa: F401
     budget_mutants,
@@ -31,6 +30,7 @@ from tests.conformance import (  # noqa: F401
 )
 from tests.conformance.mutants import MUTANTS
 from tests.sizes import extended
+from tests.stores.conformance import FAMILIES, conformance, run, scenarios
 
 
 def memory(clock: FakeClock, folder: Path) -> MemoryTransport:

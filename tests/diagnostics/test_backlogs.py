@@ -17,7 +17,7 @@ from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.protocols.backlogs import MAX_STARTABLE
 from taskmq.web.activity import read_activity
 from tests.sizes import extended
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.web.shop import worker
 
 SECOND, HOUR = 1_000_000, 3_600_000_000

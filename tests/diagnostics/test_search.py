@@ -15,7 +15,7 @@ from taskmq._diagnostics import search as search_module
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 LITERALS = ["50%", "a_b", "x*y", "it's", 'say "hi"', "C:\\dir", "[1]", "Žofie", "東京", '"', "\\"]
 

@@ -15,7 +15,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.transport.sql.networked.session import NetworkedSession
 from tests.simulation.shop import Shop
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.transport.sql.helpers import publish_all
 
 FLOOD_STORES = ["sqlite", "redis", "postgresql", "mariadb"]

@@ -31,7 +31,7 @@ from taskmq import (
     current,
 )
 from taskmq.testing import Sandbox
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 

@@ -7,7 +7,7 @@ import pytest
 from taskmq import App, TaskState
 from taskmq.testing.clock import FakeClock
 from tests.long_tasks.long_task_kit import cancel_during_a_step
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 
 @pytest.mark.parametrize("store", STORES)

@@ -14,7 +14,7 @@ from taskmq.outcome import Suspend
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
 from tests.sizes import extended
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated

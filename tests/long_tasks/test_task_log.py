@@ -17,7 +17,7 @@ from taskmq._utils.clock import SystemClock
 from taskmq.cli.main import cli
 from taskmq.logs import mark_records
 from taskmq.testing import Sandbox
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 log = logging.getLogger("shop.mail")
 

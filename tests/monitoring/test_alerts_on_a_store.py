@@ -14,7 +14,7 @@ from taskmq.outcome import Ack, Dead, Retry
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
 from tests.monitoring.promtool import MONITORING, promtool
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.web.shop import worker
 
 MINUTES, HOUR = 25, 3_600_000_000

@@ -12,7 +12,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve
 from taskmq.transport.crashes import Crash
 from tests.sizes import extended
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.support.waiting import until
 
 OTHER_STORES = ("sqlite", "postgresql", "mariadb", "redis", "redis-cluster")

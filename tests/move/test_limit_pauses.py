@@ -5,7 +5,7 @@ import pytest
 from taskmq import App, Limit
 from taskmq._move.run import Move
 from taskmq.message import DAY
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 
 @pytest.mark.parametrize("stores", [("sqlite", "redis"), ("redis", "postgresql"), ("postgresql", "sqlite")], ids=str)

@@ -14,7 +14,7 @@ from sqlalchemy import Engine, NullPool, create_engine
 from taskmq import App, TaskState
 from taskmq.testing.clock import FakeClock
 from tests.server.kit import Running, running
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.support.mariadb_server import mariadb_server
 from tests.support.rabbitmq_server import rabbitmq_server
 from tests.support.sql_servers import postgres_server

@@ -22,7 +22,7 @@ from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
 from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.support.deployments import YEAR, deploy
 from tests.support.waiting import until
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from taskmq import Limit
 from taskmq.outcome import Ack
-from taskmq.testing.conformance.kit import Kit
+from tests.stores.conformance.kit import Kit
 
 SITUATIONS = ("free slots", "unused turns", "new tokens")
 """The reasons for which all keys need a claim. With unused turns, a second handler waits behind each turn."""

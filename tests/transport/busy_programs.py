@@ -21,9 +21,9 @@ from hypothesis.stateful import initialize, invariant
 from taskmq.outcome import Ack, Outcome
 from taskmq.queue import QueueConfig
 from taskmq.state import TaskInfo
-from taskmq.testing.machine import CUSTOMER_CHANGES, ODDITIES, QUEUES, StoreMachine, configs, contents, outcomes
 from taskmq.transport.base import QueueStats, Reserved
-from tests.stores import STORES
+from tests.stores.factories import STORES
+from tests.stores.machine import CUSTOMER_CHANGES, ODDITIES, QUEUES, StoreMachine, configs, contents, outcomes
 from tests.support.recount import find_miscounts
 
 

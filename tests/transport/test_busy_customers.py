@@ -19,7 +19,7 @@ from taskmq.outcome import Ack, Retry
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 from tests.sizes import size
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 SECOND = 1_000_000
 SEEDS = range(int(os.environ.get("TASKMQ_EXAMPLES", size(2, 20))))

@@ -13,7 +13,7 @@ from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 
 @pytest.mark.parametrize("name", ["memory", "sqlite", "postgresql", "mariadb", "redis"])

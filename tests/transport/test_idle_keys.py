@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from taskmq import Limit, Partition, TaskState
-from taskmq.testing.conformance.kit import Kit
 from tests.sizes import sample, size
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.factories import STORES
 
 QUEUES = ("q", "r")
 PARTITIONS = (None, "a", "b", "capped", "!d", "!order")

@@ -6,9 +6,9 @@ import pytest
 
 from taskmq import Limit
 from taskmq.policy import key_line
-from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.sql.operations import reserve
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.factories import STORES
 from tests.support.many_keys import finish_tasks, park_tasks
 
 KEY = Limit("api", 3)

@@ -10,12 +10,12 @@ import pytest
 
 from taskmq import Limit
 from taskmq.policy.key_line import KeyLine
-from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.base import Reserve
 from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
 from tests.sizes import extended
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.factories import STORES
 from tests.support.many_keys import SITUATIONS, finish_tasks, park_tasks, prepare
 from tests.support.mariadb_server import mariadb_server
 from tests.support.servers import redis_server

@@ -21,7 +21,7 @@ from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.operations import many_queues
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.sizes import size
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 QUEUES = [f"q{number}" for number in range(14)]
 SECOND = 1_000_000

@@ -6,9 +6,9 @@ import pytest
 
 from taskmq import Limit, QueueConfig, QueueFull
 from taskmq.testing.clock import FakeClock
-from taskmq.testing.conformance.kit import Kit, occupy
 from taskmq.transport.base import Reserve
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit, occupy
+from tests.stores.factories import STORES
 from tests.transport.sql.helpers import message, publish_all
 
 STORE_NAMES = ("memory", "sqlite", "postgresql", "mariadb", "redis")

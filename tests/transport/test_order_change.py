@@ -11,9 +11,9 @@ import pytest
 from taskmq.policy import claim
 from taskmq.policy.order import sort_key
 from taskmq.queue import Limit, QueueConfig
-from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.protocols.queue_config import set_queues
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.factories import STORES
 
 both_ways = pytest.mark.parametrize(("old", "new"), [("strict", "aging"), ("aging", "strict")])
 FIRST = {"strict": ["urgent", "old"], "aging": ["old", "urgent"]}

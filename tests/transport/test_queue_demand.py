@@ -10,7 +10,7 @@ from taskmq.outcome import Ack
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
 from tests.sizes import extended
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 
 def read_demand(store):

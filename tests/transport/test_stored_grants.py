@@ -9,8 +9,8 @@ from contextlib import closing
 import pytest
 
 from taskmq import Limit
-from taskmq.testing.conformance.kit import Kit, occupy
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit, occupy
+from tests.stores.factories import STORES
 from tests.support.servers import redis_server
 from tests.transport.redis.helpers import admin
 

@@ -21,7 +21,7 @@ from taskmq.transport.base import Extend, Maintain, Renewal, Reserve, Settle, Se
 from taskmq.transport.common import external_ids
 from taskmq.worker.core.failure import after_shutdown
 from taskmq.worker.services.aborted import AbortedReporter
-from tests.stores import STORES, rabbitmq_with_state
+from tests.stores.factories import STORES, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 

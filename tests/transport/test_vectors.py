@@ -14,7 +14,7 @@ from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.operations import many_queues
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
 from tests.sizes import every_nth_case, size
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.transport.make_vectors import make_program
 from tests.transport.vector_program import Program
 

@@ -15,7 +15,7 @@ from taskmq.outcome import Ack, Dead, Defer
 from taskmq.outcome import Retry as RetryOutcome
 from taskmq.testing.clock import FakeClock
 from tests.sizes import extended
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.web.shop import EVIL, end, forms, links, opened, text
 
 HOUR = 3_600_000_000

@@ -21,7 +21,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish
 from taskmq.web.pages import tasks as tasks_page
 from tests.sizes import every_nth_case
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.web.shop import end, forms, links, opened, text
 
 OVERRIDE = "\N{RIGHT-TO-LEFT OVERRIDE}"

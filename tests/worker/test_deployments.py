@@ -13,7 +13,7 @@ import pytest
 from taskmq import App, Handle, TaskState
 from taskmq.transport.base import Reserve, Reserved, Store
 from taskmq.worker.core import unhandled
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated

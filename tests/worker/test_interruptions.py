@@ -18,7 +18,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.worker.execution.loop import LoopThread
 from taskmq.worker.lifecycle import process_exit
 from taskmq.worker.lifecycle.os_signals import SignalWaiter
-from tests.stores import STORES, rabbitmq
+from tests.stores.factories import STORES, rabbitmq
 from tests.support.rabbitmq_server import GROUP
 from tests.support.signals import Record
 

@@ -11,7 +11,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Extend, Maintain, Renewal, Reserve
 from taskmq.worker.services import outage_grace
 from taskmq.worker.services.outage_grace import CLOCK_MARGIN, OutageGrace
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 SECOND = 1_000_000
 START = 1_800_000_000 * SECOND

@@ -11,7 +11,7 @@ from taskmq import App, TaskState
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve
 from taskmq.worker.core.unhandled import UnhandledTasks
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 pytestmark = pytest.mark.simulated
 

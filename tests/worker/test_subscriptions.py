@@ -13,7 +13,7 @@ from taskmq import App, QueueConfig, TaskState, current
 from taskmq._utils.validation import check_queues, covers
 from taskmq.transport.protocols.queue_config import queue_names
 from taskmq.worker.claiming import subscription
-from tests.stores import STORES
+from tests.stores.factories import STORES
 
 pytestmark = pytest.mark.simulated
 

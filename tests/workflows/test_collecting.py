@@ -12,7 +12,7 @@ from taskmq.worker.core.failure import after_shutdown
 from taskmq.worker.execution import workflows
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.support.signals import TIMEOUT
 from tests.support.waiting import until
 

@@ -5,9 +5,9 @@ import pytest
 from taskmq import Limit, Rate, TaskState, current, ended, failed
 from taskmq._diagnostics.triggers import undecided_steps
 from taskmq.cli.formatters import replay_outcomes
-from taskmq.testing.conformance.kit import Kit
-from taskmq.testing.conformance.steps import _Shop
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.conformance.steps import _Shop
+from tests.stores.factories import STORES
 
 ORDER = {"order": 7}
 

@@ -9,10 +9,10 @@ import pytest
 
 from taskmq import TaskState, _workflow_builder, optional
 from taskmq.outcome import Ack, Dead
-from taskmq.testing.conformance.kit import Kit
-from taskmq.testing.conformance.steps import _Shop
 from taskmq.transport.base import Reserve, Settle, Settlement
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.conformance.steps import _Shop
+from tests.stores.factories import STORES
 
 
 @pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])

@@ -16,10 +16,10 @@ from taskmq import TaskState, TransportUnavailable
 from taskmq._utils.ids import workflow_of
 from taskmq._workflows.blockers import WorkflowView
 from taskmq.cli.workflow import _rows
-from taskmq.testing.conformance.kit import Kit
-from taskmq.testing.conformance.steps import _Shop
 from taskmq.worker.services.blocked_queues import BlockedQueueLog
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.conformance.steps import _Shop
+from tests.stores.factories import STORES
 
 DEPTH = 120
 

@@ -4,9 +4,9 @@ import pytest
 
 from taskmq import TaskState
 from taskmq.cli.formatters import replay_outcomes
-from taskmq.testing.conformance.kit import Kit
-from taskmq.testing.conformance.steps import _Shop
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.conformance.steps import _Shop
+from tests.stores.factories import STORES
 
 
 @pytest.fixture(params=["memory", "sqlite", "redis"])

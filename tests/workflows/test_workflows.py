@@ -15,7 +15,7 @@ from taskmq import App, QueueFull, Retry, TaskFailed, TaskState, current, ended,
 from taskmq._endings.workflow_recovery import recover_workflows
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
 from taskmq.transport.registry import open_store
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.support.signals import TIMEOUT
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from taskmq import App
-from tests.stores import rabbitmq
+from tests.stores.factories import rabbitmq
 from tests.support.mariadb_server import mariadb_server
 from tests.support.rabbitmq_server import rabbitmq_server
 from tests.support.sql_servers import postgres_server

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from taskmq.testing.conformance.kit import Factory, Kit
 from taskmq.transport.base import Store, Wait
-from tests.stores import rabbitmq
+from tests.stores.conformance.kit import Factory, Kit
+from tests.stores.factories import rabbitmq
 
 TIMEOUT = 20.0
 

@@ -8,7 +8,7 @@ import pytest
 
 from taskmq.errors import OutcomeUnknown
 from taskmq.outcome import Leave
-from tests.stores import rabbitmq_with_state
+from tests.stores.factories import rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 
 pytestmark = GROUP

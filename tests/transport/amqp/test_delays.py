@@ -9,9 +9,9 @@ import pytest
 from taskmq._utils.durations import Moment
 from taskmq.outcome import Retry
 from taskmq.state import TaskState
-from taskmq.testing.conformance.kit import SECOND, names, us
 from taskmq.transport.amqp import delay_queues
 from taskmq.transport.base import Find
+from tests.stores.conformance.kit import SECOND, names, us
 from tests.support.rabbitmq_server import GROUP
 from tests.transport.amqp.real_time import RealTime
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from taskmq.outcome import Defer, Retry, Yield
-from taskmq.testing.conformance.kit import names
+from tests.stores.conformance.kit import names
 from tests.support.rabbitmq_server import GROUP
 from tests.transport.amqp.real_time import RealTime
 

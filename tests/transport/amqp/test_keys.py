@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.stores import rabbitmq_with_state
+from tests.stores.factories import rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 from tests.transport.amqp.real_time import RealTime
 

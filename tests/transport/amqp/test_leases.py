@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
-from taskmq.testing.conformance.kit import us
 from taskmq.transport.base import Extend, Find, Renewal
+from tests.stores.conformance.kit import us
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime

@@ -19,7 +19,7 @@ from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Line, Wait
 from tests.sizes import extended
-from tests.stores import rabbitmq, rabbitmq_with_state
+from tests.stores.factories import rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime

@@ -19,7 +19,7 @@ from taskmq.transport.amqp.rpc import get_requests
 from taskmq.transport.base import Find, Wait
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case, extended
-from tests.stores import rabbitmq, rabbitmq_with_state
+from tests.stores.factories import rabbitmq, rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.servers import free_port
 from tests.support.waiting import until

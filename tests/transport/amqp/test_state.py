@@ -18,13 +18,13 @@ from taskmq import App, Retry, TaskState, outcome
 from taskmq.errors import ConfigError, OutcomeUnknown, TaskFailed, TransportUnavailable
 from taskmq.message import Delivery
 from taskmq.policy.schedule import HOUR
-from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.amqp.records import StoredTask, decode
 from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
 from taskmq.transport.amqp.tables import tasks
 from taskmq.transport.base import Extend, Renewal, Reserve, Settle, Settlement
 from taskmq.transport.registry import open_store
-from tests.stores import rabbitmq_with_state
+from tests.stores.conformance.kit import Kit
+from tests.stores.factories import rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server
 from tests.support.waiting import until
 

@@ -20,7 +20,7 @@ from taskmq.transport.amqp.stateful_transport import StatefulAmqpTransport
 from taskmq.transport.amqp.topology import ReadyList, shard_of
 from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Find, Publish, Reserve, Settle, Settlement, Wait
-from tests.stores import rabbitmq_with_state
+from tests.stores.factories import rabbitmq_with_state
 from tests.support.rabbitmq_server import GROUP
 from tests.support.waiting import until
 from tests.transport.amqp.real_time import RealTime

@@ -18,7 +18,7 @@ from taskmq.outcome import Ack, Outcome, Retry
 from taskmq.queue import QueueConfig
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.transport.redis.helpers import message
 
 SECOND = 1_000_000

@@ -17,7 +17,7 @@ from taskmq.transport.base import Maintain, Publish, Reserve, Settle, Settlement
 from taskmq.transport.redis.keys import Keys
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.support.servers import redis_server
 from tests.transport.redis.helpers import admin, message
 

@@ -10,10 +10,10 @@ from contextlib import closing, contextmanager
 import pytest
 
 from taskmq import Limit
-from taskmq.testing.conformance.kit import Kit
 from taskmq.transport.sql.rows.limits import LimitRow
 from tests.sizes import extended
-from tests.stores import STORES
+from tests.stores.conformance.kit import Kit
+from tests.stores.factories import STORES
 
 pytestmark = extended
 TIMEOUT = 30

@@ -9,7 +9,7 @@ from taskmq.outcome import Ack, Retry
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Settle, Settlement
 from tests.sizes import every_nth_case
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.transport.sql.helpers import acknowledge, claim, publish_all, work_off
 
 TASK = App("memory://").ref("h", queue="q")

@@ -19,7 +19,7 @@ from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Find, Settle, Settlement, Store
 from taskmq.transport.sql.operations import purge
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.transport.sql.helpers import claim, message, publish_all
 
 

@@ -20,7 +20,7 @@ from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Find
 from taskmq.transport.sql.operations import schedules
 from taskmq.transport.sql.session import Session
-from tests.stores import STORES
+from tests.stores.factories import STORES
 from tests.transport.sql.helpers import message
 
 TIMEOUT = 30.0
