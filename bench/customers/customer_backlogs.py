@@ -68,8 +68,8 @@ def time_request(app: App, request: Callable[[Dashboard], Response]) -> float:
 def measure(store: str, count: int) -> None:
     """Fill two stores, and alternate the requests between them."""
     with (
-        App(new_url(store), namespace="small", defaults="1.3") as small,
-        App(new_url(store), namespace="large", defaults="1.3") as large,
+        App(new_url(store), namespace="small") as small,
+        App(new_url(store), namespace="large") as large,
     ):
         prepare(small, SMALL)
         prepare(large, count)

@@ -33,13 +33,13 @@ DBOS = Peer("dbos", ("dbos",))
 
 def measure(store: str, sleeping: int) -> None:
     """Print the three rows of one store."""
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         enqueue, checkpoint = checkpoint_costs(app)
         report("one checkpoint, relative to one enqueue", NAMES[store], checkpoint, duration, checkpoint.over(enqueue))
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         start, resume = latencies(app)
         report("from send to the handler, relative to a lone task", NAMES[store], resume, duration, resume.over(start))
-    with App(new_url(store), defaults="1.3") as empty, App(new_url(store), defaults="1.3") as full:
+    with App(new_url(store)) as empty, App(new_url(store)) as full:
         put_to_sleep(full.store, sleeping)
         settle_down(store)
         alone, among = alternate([partial(claim_time, app.store) for app in (empty, full)], ROUNDS)
@@ -122,7 +122,7 @@ def compare_with_dbos(tasks: int) -> None:
 
 def own_rate(tasks: int) -> float:
     """Return the tasks per second from the first enqueue to the last result."""
-    with App(new_url("postgresql"), defaults="1.3") as app:
+    with App(new_url("postgresql")) as app:
 
         @app.task(name="steps")
         def steps(value: int) -> None:

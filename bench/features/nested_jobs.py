@@ -39,7 +39,7 @@ def measure(store: str, tasks: int) -> None:
     report("CPU time of that job in the worker", name, client, duration)
     if store in (*SQL, "redis"):
         report("CPU time of that job in the store", name, server, duration)
-        with closing(CountingProxy(new_url(store))) as proxy, App(proxy.url, defaults="1.3") as app:
+        with closing(CountingProxy(new_url(store))) as proxy, App(proxy.url) as app:
             run = add_payroll(app)
             with app.worker(concurrency=8):
                 round_trips = proxy.count(partial(run, departments))
@@ -58,7 +58,7 @@ def page_costs(store: str, link: str) -> tuple[float, float]:
     cpu_times: dict[int, float] = {}
     marks = [number + offset for number in (EARLY_PAGE, LATE_PAGE) for offset in (-WINDOW, WINDOW)]
     # The periodic checks of waiting parents depend on the elapsed time, and are not part of a page's cost.
-    with patch.object(children, "MIN_RECHECK", children.MAX_RECHECK), App(new_url(store), defaults="1.3") as app:
+    with patch.object(children, "MIN_RECHECK", children.MAX_RECHECK), App(new_url(store)) as app:
 
         @app.task(name="page")
         def page(number: int) -> Any:
@@ -110,7 +110,7 @@ def add_payroll(app: App) -> Any:
 
 def payroll_costs(store: str, departments: int) -> tuple[float, float, float]:
     """Return the seconds that a payroll takes, and the CPU seconds of the worker and of the store."""
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         run = add_payroll(app)
         with app.worker(concurrency=8):
             client, server = time.process_time(), server_cpu_time(store)

@@ -35,7 +35,7 @@ Publish = Callable[[App, int], None]
 
 def measure(store: str, tasks: int) -> None:
     """Report all three measurements."""
-    with App(new_url(store), defaults="1.3") as plain_app, App(new_url(store), defaults="1.3") as other:
+    with App(new_url(store)) as plain_app, App(new_url(store)) as other:
 
         def alone(app: App, publish: Publish) -> float:
             publish(app, tasks)
@@ -51,7 +51,7 @@ def measure(store: str, tasks: int) -> None:
                     [partial(run_tasks, plain_app, publish_plain), partial(run_tasks, other, start_batch)], ROUNDS
                 )
                 report(f"{name}, relative to plain tasks", NAMES[store], batch, ratio=batch.over(plain))
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         report("from the last of 100 steps to the callback", NAMES[store], Median(callback_delays(app)), duration)
 
 

@@ -10,7 +10,7 @@ from workload import SETTINGS, backlog, produce, record, run_processes, task_dur
 
 from taskmq import App, Limit
 
-app = App(SETTINGS["url"], defaults="1.3")
+app = App(SETTINGS["url"])
 logging.getLogger("taskmq.worker").addFilter(lambda entry: not entry.getMessage().startswith("no handler has a queue"))
 
 

@@ -34,7 +34,7 @@ class Shop:
 
     def __init__(self, url: str, log: str, size: int) -> None:
         self.url, self.size = url, size
-        self.app = App(url, defaults="1.3")
+        self.app = App(url)
         self._log = log
 
         @self.app.task(name="work")

@@ -73,7 +73,7 @@ def main() -> None:
         parser.error(f"unknown shape {', '.join(sorted(unknown))}: there are {', '.join(BUDGETS)}")
     server, costly_shapes = RedisServer(), []
     try:
-        with App(server.url(), defaults="1.3") as app:
+        with App(server.url()) as app:
             for shape in arguments.shapes or BUDGETS:
                 counts = count_bytecodes(build_enqueue(app, shape))
                 print(f"{shape:<10} {counts.total() / TASKS:6.0f} bytecodes  budget {BUDGETS[shape]}")

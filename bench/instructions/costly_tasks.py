@@ -19,7 +19,7 @@ ARGUMENT = "x" * 96
 
 def main(url: str) -> None:
     """Execute each command, and respond with an empty line."""
-    app = App(url, encryption_keys=["k" * 43 + "="], lease="1h", defaults="1.3")
+    app = App(url, encryption_keys=["k" * 43 + "="], lease="1h")
 
     def double(number: int) -> int:
         return 2 * number

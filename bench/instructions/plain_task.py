@@ -21,7 +21,7 @@ def main(url: str) -> None:
     """Execute each command, and respond with an empty line."""
     if url.startswith(("postgresql:", "mariadb:")):
         open_schema(url).up()
-    app = App(url, defaults="1.3")
+    app = App(url)
 
     @app.task(name="noop", queue="q")
     def noop(text: str) -> None:

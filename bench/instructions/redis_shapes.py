@@ -158,7 +158,7 @@ def measure(shape: str, *, forbids_functions: bool) -> bool:
         if forbids_functions:
             with redis.Redis(unix_socket_path=server.socket) as client:
                 client.execute_command("ACL", "SETUSER", "default", "-function", "-fcall")
-        app = stack.enter_context(App(server.url(socket_timeout="120"), defaults="1.3"))
+        app = stack.enter_context(App(server.url(socket_timeout="120")))
         meter = counter.meter(server.pid)
         for phase, count, run_phase in SHAPES[shape](app):
             meter()

@@ -10,7 +10,7 @@ import workload
 
 from taskmq import App, Retry, current
 
-app = App(workload.URL, defaults="1.3")
+app = App(workload.URL)
 
 
 def in_thread(number: int, enqueued: float, payload: str) -> None:

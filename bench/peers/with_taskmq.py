@@ -7,7 +7,7 @@ from peer import URL, mark, threads
 
 from taskmq import App
 
-app = App(URL, defaults="1.3")
+app = App(URL)
 
 
 @app.task(name="noop")

@@ -55,7 +55,7 @@ class Timed:
 
 def measure(store: str, tasks: int) -> None:
     """Fill the store, and request each page."""
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         fill_up(app.store, tasks)
         settle_down(store)
         timed: Any = Timed(app.store)

@@ -56,7 +56,7 @@ def longest_command() -> float:
 
 def measure(store: str, tasks: int) -> None:
     """Report the time of each filter's first page, and of complete searches."""
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         fill(app, tasks)
         settle_down(store)
         dashboard = Dashboard(app, access=lambda request: Access("bench", act=True))

@@ -10,7 +10,7 @@ import time
 
 from taskmq import App
 
-app = App(os.environ["URL"], defaults="1.3")
+app = App(os.environ["URL"])
 EVERY = int(os.environ["EVERY"])
 
 

@@ -108,7 +108,7 @@ def work(
 
     ``partitions`` is the number of ordered partitions, or 0 for none. ``max_running`` is the queue's ``max_running``.
     """
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         task = app.ref("anoop" if "asyncio" in options else "noop", queue="q")
         for start in range(0, tasks, 1000):
             numbers = range(start, min(start + 1000, tasks))

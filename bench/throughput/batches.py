@@ -37,7 +37,7 @@ def rate(store: str, tasks: int, *, batched: bool) -> float:
         for number in numbers:
             note(number)
 
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         task = app.batch(size=SIZE, ordered_by="x")(note_all) if batched else app.task(ordered_by="x")(note)
         app.enqueue_many([task.message(number) for number in range(tasks)])
         with app.worker():

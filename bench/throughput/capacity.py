@@ -36,7 +36,7 @@ class Workload:
     """An app whose customers are divided among queues, by the recipe in docs/operation/redis.md."""
 
     def __init__(self, url: str, queues: Sequence[str]) -> None:
-        self.app = App(url, defaults="1.3", queues=dict.fromkeys(queues, QueueConfig(partition_max_running=4)))
+        self.app = App(url, queues=dict.fromkeys(queues, QueueConfig(partition_max_running=4)))
         self.queues = queues
         self._finished_count = 0
 

@@ -49,7 +49,7 @@ def report_masters(cluster: RedisCluster, tasks: int) -> None:
 
     queues = [f"sync{number}" for number in range(1, 7)]
     plans = dict.fromkeys(queues, QueueConfig(partition_max_running=2))
-    with App(cluster.url("customers:"), defaults="1.3", queues=plans) as app, ExitStack() as workers:
+    with App(cluster.url("customers:"), queues=plans) as app, ExitStack() as workers:
         sync, handles = app.task(name="sync")(lambda: None), []
         for queue in queues:
             workers.enter_context(app.worker(queues=[queue]))

@@ -63,7 +63,7 @@ def _report_cpu_times(store: str, tasks: int) -> None:
         for (process, clock), start in zip(clocks.items(), before, strict=True):
             report(f"{process} CPU, {name}", NAMES[store], Median([(clock() - start) / count]), duration)
 
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         task, singles = app.ref("noop", queue="other"), tasks // 10
         task.enqueue(ARGUMENT)
         step(

@@ -33,7 +33,7 @@ def spin() -> tuple[float, float]:
 
 def measure(url: str, threads: int) -> str:
     """Describe the throughput of the best round, and the share of all handler time spent blocked."""
-    with App(url, namespace=f"bench-{uuid.uuid4().hex[:8]}", defaults="1.3") as app:
+    with App(url, namespace=f"bench-{uuid.uuid4().hex[:8]}") as app:
         task = app.task(spin)
         durations, results = [], []
         with app.worker(concurrency=threads):

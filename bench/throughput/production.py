@@ -73,7 +73,7 @@ def _rate(store: Store, count: int) -> float:
 
 
 def _work(url: str, ready: Barrier, stop: Event) -> None:
-    with App(url, defaults="1.3") as app:
+    with App(url) as app:
         app.task(name="h", queue="q")(lambda argument: time.sleep(0.005))
         ready.wait()
         with app.worker(concurrency=32):
@@ -81,7 +81,7 @@ def _work(url: str, ready: Barrier, stop: Event) -> None:
 
 
 def _produce(url: str, ready: Barrier, stop: Event) -> None:
-    with App(url, defaults="1.3") as app:
+    with App(url) as app:
         task, number = app.ref("h", queue="q"), 0
         task.enqueue()
         ready.wait()
@@ -120,7 +120,7 @@ def producers(tasks: int) -> None:
 def commits(tasks: int) -> None:
     """Report how long concurrent commits take on a slow disk with a task each, relative to commits without."""
     with (
-        App(url := new_url("postgresql"), defaults="1.3") as app,
+        App(url := new_url("postgresql")) as app,
         ThreadPoolExecutor(TRANSACTIONS) as threads,
         ExitStack() as stack,
     ):

@@ -43,7 +43,7 @@ def concurrent_rate(call: Callable[[], object], count: int) -> float:
 
 def measure(store: str, tasks: int) -> None:
     """Measure single calls with and without a new idempotency key, and five times as many tasks in batches."""
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         task, numbers = app.ref("noop", queue="q"), itertools.count()
 
         def without_key() -> None:

@@ -39,7 +39,7 @@ def claim_latency(app: App) -> float:
 def measure(store: str, tasks: int) -> None:
     """Enqueue at a steady rate, with a bounded backlog."""
     rate = RATE_LIMITS.get(store, DEFAULT_RATE_LIMIT)
-    with App(new_url(store), defaults="1.3") as app, Workers(app, every=2) as worker:
+    with App(new_url(store)) as app, Workers(app, every=2) as worker:
         task = app.ref("noop", queue="q", retention=RETENTION)
         began = time.monotonic()
         for tenth in range(1, 11):

@@ -30,7 +30,7 @@ FLOOD, LONG = (0.05, *[0.0001] * 19), (0.1,)
 def measure(store: str, tasks: int) -> None:
     """Report the start latency of an idle and of a busy worker, and an idle worker's CPU use."""
     name = NAMES[store]
-    with App(new_url(store), defaults="1.3") as app, Workers(app) as workers:
+    with App(new_url(store)) as app, Workers(app) as workers:
         task = app.ref("noop", queue="q")
         task.enqueue(0)
         workers.note()
@@ -58,7 +58,7 @@ def _urgent(store: str, tasks: int, lengths: Sequence[float], threads: int, back
     """Return the start latency of each urgent task, behind a backlog of tasks that have these durations."""
     rng = random.Random(7)
     pause = max(REST, 3 * statistics.mean(lengths) / threads)
-    with App(new_url(store), defaults="1.3") as app:
+    with App(new_url(store)) as app:
         busy, urgent = app.ref("busy", queue="q", priority=5), app.ref("noop", queue="q", priority=9)
         for _ in range(0, backlog, 1000):
             app.enqueue_many([busy.message(rng.choice(lengths)) for _ in range(1000)])

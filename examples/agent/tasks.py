@@ -8,7 +8,7 @@ import os
 from examples.agent.services import CarrierError, ToolCall, call_tool, complete
 from taskmq import App, Retry, current
 
-app = App(os.environ.get("TASKMQ_URL", "sqlite:///agent.db"), defaults="1.6")
+app = App(os.environ.get("TASKMQ_URL", "sqlite:///agent.db"))
 
 MAX_TURNS, MAX_REMINDERS = 10, 3
 DAY = os.environ.get("AGENT_DAY", "1d")

@@ -5,7 +5,7 @@ import time
 
 from taskmq import App, Retry
 
-app = App(defaults="1.6")
+app = App()
 
 LARGE_CUSTOMER, FLOOD_SIZE = "giant", 150
 SMALL_CUSTOMERS = ("acme", "bolt", "cask")

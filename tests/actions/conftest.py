@@ -14,7 +14,7 @@ from tests.stores.factories import STORES
 @pytest.fixture(params=["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
 def shop(request, tmp_path_factory):
     clock, loop = FakeClock(), LoopThread()
-    with closing(App("memory://", defaults="1.3", lease="1h")) as app:
+    with closing(App("memory://", lease="1h")) as app:
         app._store = STORES[request.param](clock, tmp_path_factory.mktemp("families"))
         yield Shop(app, clock, loop)
     loop.stop(10)

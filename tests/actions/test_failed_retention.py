@@ -31,7 +31,7 @@ def outage():
 
 @pytest.fixture
 def app(url, outage):
-    with App(url, defaults="1.6") as app:
+    with App(url) as app:
 
         @app.task(name="send", **OPTIONS)
         def send(invoice):
@@ -104,7 +104,7 @@ def test_schedule_follows_its_handler_unless_its_call_names_a_retention(app, url
     app.schedule("inherited", send.message(1), every="1d")
     app.schedule("named", send.using(failed_retention="1h").message(1), every="1d")
     app.schedule("named", send.using(failed_retention="2h").message(1), every="1d")
-    with App(url, defaults="1.6") as next_release:
+    with App(url) as next_release:
         next_release.task(name="send", retention=0, failed_retention="9h")(lambda invoice: None)
         follow_handlers(next_release.store, next_release.handlers)
     assert stored_hours() == {"inherited": 9, "named": 2}
@@ -116,7 +116,7 @@ def test_move_keeps_it(app, url, tmp_path):
     other_url = f"sqlite:///{tmp_path}/other.db"
     result = CliRunner().invoke(cli, ["move", "--from", url, "--to", other_url])
     assert result.exit_code == 0, result.output
-    with App(other_url, defaults="1.6") as target:
+    with App(other_url) as target:
         target.task(name="send")(app.handlers["send"].function)
         target.run_worker(burst=True)
         assert failed_hours(target) == [("send", 5)]
@@ -144,7 +144,7 @@ def test_bad_values_and_steps_are_rejected(app):
 
 
 def test_store_that_would_ignore_it_rejects_the_call():
-    with App("amqp://localhost", defaults="1.6") as app, Sandbox(app):
+    with App("amqp://localhost") as app, Sandbox(app):
         send = app.task(name="send", **OPTIONS)(lambda: None)
         for call in (send.enqueue, lambda: app.schedule("daily", send.message(), every="1d")):
             with pytest.raises(InvalidArgument, match="does not support failed_retention: pass only a retention"):

@@ -47,7 +47,7 @@ on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 
 class Clinic:
     def __init__(self, url):
-        self.url, self.app, self.sent = url, App(url, defaults="1.3"), []
+        self.url, self.app, self.sent = url, App(url), []
         self.remind = self.app.task(name="remind")(lambda text: self.sent.append(text))
 
     def book(self, text, key="visit", run_after=PAST, **options):

@@ -33,7 +33,7 @@ def url(request, tmp_path):
 
 @pytest.fixture
 def app(url):
-    with App(url, defaults="1.3") as app:
+    with App(url) as app:
         app.queue("default").configure(weight=2)
         yield app
 

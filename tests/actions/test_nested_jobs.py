@@ -51,7 +51,7 @@ def fail_job(shop, links):
 @pytest.fixture
 def served_shop(tmp_path_factory):
     clock, loop = FakeClock(), LoopThread()
-    with closing(App("memory://", defaults="1.3")) as app:
+    with closing(App("memory://")) as app:
         app._store = SteeredStore(clock, tmp_path_factory.mktemp("jobs"))
         yield Shop(app, clock, loop)
     loop.stop(10)
@@ -245,7 +245,7 @@ def test_dashboard_cancels_an_order_of_mixed_priorities_without_starting_a_task(
 
 @pytest.mark.simulated
 def test_burst_worker_runs_the_task_behind_a_cancelled_job():
-    with closing(App("memory://", defaults="1.3")) as app:
+    with closing(App("memory://")) as app:
         handles = []
 
         @app.task(name="part")
@@ -332,7 +332,7 @@ def test_turn_of_a_retried_parent_ends_the_delays_of_its_children(shop):
 
 @pytest.mark.parametrize(("retry_after", "duration", "result"), [("2h", 1800, "paid"), ("40m", 1800, "timed out")])
 def test_retry_of_a_failed_wait_gets_a_new_timeout_only_if_the_first_has_passed(retry_after, duration, result):
-    app, is_fixed = App("memory://", defaults="1.3"), False
+    app, is_fixed = App("memory://"), False
 
     @app.task
     def pay() -> None:

@@ -46,7 +46,7 @@ def app(request, tmp_path, monkeypatch):
         file.chmod(0o600)
         monkeypatch.setenv("TASKMQ_CREDENTIALS_FILE", str(file))
     monkeypatch.setenv("TASKMQ_URL", server.url if request.param == "server" else URLS[request.param](tmp_path))
-    with App(defaults="1.3", queues=QUEUES) as app:
+    with App(queues=QUEUES) as app:
         _ = app.store
         yield app
 

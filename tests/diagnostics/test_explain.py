@@ -364,7 +364,7 @@ def test_queue_status_explains_what_blocks_it(queue: QueueStats, expected_text: 
 
 @pytest.mark.parametrize("paused", ["customer", "queue", "limit"])
 def test_expired_task_names_the_pause_that_still_applies(paused):
-    with App("memory://", defaults="1.3") as app, Sandbox(app) as sandbox:
+    with App("memory://") as app, Sandbox(app) as sandbox:
         remind = app.task(name="remind", partition="acme", ordered_by="7", limit=Limit("sms", 5))(lambda: None)
         control = {"customer": app.customer("acme"), "queue": app.queue("default"), "limit": app.limit("sms")}[paused]
         control.pause()

@@ -19,7 +19,7 @@ def read_gauge(metrics, name):
 
 @pytest.mark.parametrize("has_held_order", [False, True])
 def test_only_a_held_order_and_the_failing_customer_are_reported(has_held_order):
-    app, successes = App("memory://", defaults="1.3", queues={"default": QueueConfig(on_dead="hold")}), []
+    app, successes = App("memory://", queues={"default": QueueConfig(on_dead="hold")}), []
 
     @app.task(name="deliver")
     def deliver(seconds, is_down=False):

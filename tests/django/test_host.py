@@ -36,7 +36,7 @@ from reports import LoggingIntegration, start_sentry
 SECRET_KEY = "not secret"
 INSTALLED_APPS = ["taskmq.django", "shop"]
 DATABASES = {"default": json.loads(os.environ["DATABASE"])}
-TASKS = {"default": {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": {"defaults": "1.3"}}}
+TASKS = {"default": {"BACKEND": "taskmq.django.TaskmqBackend"}}
 ADMINS = [("Ada", "ada@example.org")]
 EMAIL_BACKEND, EMAIL_FILE_PATH = "django.core.mail.backends.filebased.EmailBackend", "mail"
 LOGGING = {

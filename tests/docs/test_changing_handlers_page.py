@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[2]
 OLD_SHOP = """
 from taskmq import App
 
-app = App(defaults="1.3")
+app = App()
 
 
 @app.task
@@ -34,7 +34,7 @@ def resize(photo: str, width: int) -> str:
 NEW_SHOP = """
 from taskmq import App
 
-app = App(defaults="1.3")
+app = App()
 
 
 @app.task(aliases=["shop.send"])

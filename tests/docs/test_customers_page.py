@@ -145,7 +145,7 @@ def test_other_tasks_start_between_the_commits_of_a_large_enqueue(tmp_path):
 
 @pytest.mark.parametrize(("min_delay", "sent_count"), [(0, 0), (60, 10)])
 def test_longer_deferral_keeps_a_short_429_from_using_up_the_plan(min_delay, sent_count):
-    app, sent = App("memory://", defaults="1.3", queues={"default": QueueConfig(partition_rate="100/d")}), []
+    app, sent = App("memory://", queues={"default": QueueConfig(partition_rate="100/d")}), []
 
     @app.task(partition="acme", limit=Limit("sms", 5, rate="9/s"))
     def send(number: int) -> None:

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.simulated
 
 @pytest.fixture
 def app():
-    with App("memory://", defaults="1.3") as app:
+    with App("memory://") as app:
         yield app
 
 

@@ -101,7 +101,7 @@ def test_storm_of_retries_is_one_early_event_without_encrypted_values(
     events: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
     secret = Fernet.generate_key().decode()
-    with App("memory://", defaults="1.3", encryption_keys=[Fernet.generate_key().decode()]) as app:
+    with App("memory://", encryption_keys=[Fernet.generate_key().decode()]) as app:
         instrument(app)
 
         @app.task

@@ -219,7 +219,7 @@ class Scenario:
         settings = {name: value for feature in self.active for name, value in feature.app_settings.items()}
         if any(feature.needs_few_attempts for feature in self.features):
             settings["retry"] = Retry()
-        self.app = app = self._release_stack.enter_context(self.backend.open_app(defaults="1.3", **settings))
+        self.app = app = self._release_stack.enter_context(self.backend.open_app(**settings))
         self._define_handlers(app)
         for feature in self.active:
             feature.register(app)

@@ -36,7 +36,7 @@ def test_server_of_the_last_release_accepts_and_dispatches_tasks(tmp_path):
         )
     with (
         server(tmp_path, package_folder=release_folder) as (_, url),
-        App(url, credentials=credentials, defaults="1.3") as app,
+        App(url, credentials=credentials) as app,
     ):
         double = app.task(name="double", queue="initial")(lambda number: 2 * number)
         handles = [double.using(**options).enqueue(number) for number, options in enumerate(OPTIONS)]

@@ -20,7 +20,7 @@ def plan(app, name, seconds):
 
 @pytest.fixture
 def app(tmp_path):
-    with App(f"sqlite:///{tmp_path}/tasks.db?synchronous=off", defaults="1.3") as app:
+    with App(f"sqlite:///{tmp_path}/tasks.db?synchronous=off") as app:
         app.task(name="remind", partition="acme", priority=5)(lambda: None)
         yield app
 
@@ -29,7 +29,7 @@ def test_deployment_rewrites_only_the_schedules_that_will_still_run(app):
     sent, coming = plan(app, "sent", 1), plan(app, "coming", 3600)
     with app.worker():
         time.sleep(5)
-    with App(app.config.url, defaults="1.3") as new_app:
+    with App(app.config.url) as new_app:
         new_app.task(name="remind", partition="acme", priority=7)(lambda: None)
         with new_app.worker():
             time.sleep(5)

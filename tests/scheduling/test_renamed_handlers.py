@@ -17,7 +17,7 @@ def release(tmp_path):
     apps, ticks = [], []
 
     def make_app(name, /, *aliases, **schedule_options):
-        apps.append(app := App(f"sqlite:///{tmp_path}/tasks.db?synchronous=off", defaults="1.3"))
+        apps.append(app := App(f"sqlite:///{tmp_path}/tasks.db?synchronous=off"))
         handler = app.task(name=name, aliases=list(aliases))(lambda: ticks.append(current().tick))
         app.every(10, **schedule_options)(handler)
         return app

@@ -12,7 +12,7 @@ from taskmq.testing import Sandbox
 
 
 def monthly_statements(*, returns_steps, late_count=3, queue=None, **schedule_options):
-    app, counts = App("memory://", defaults="1.3", queues={"default": queue or QueueConfig()}), Counter()
+    app, counts = App("memory://", queues={"default": queue or QueueConfig()}), Counter()
 
     @app.task(name="statement", partition=lambda customer: customer)
     def statement(customer: str) -> None:

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.simulated
 @pytest.mark.parametrize("seed", range(4))
 def test_only_current_reminders_are_sent_after_an_outage(seed, tmp_path):
     choices, sent, is_down = random.Random(seed), [], True
-    app = App(f"sqlite:///{tmp_path}/tasks.db" if seed % 2 else "memory://", defaults="1.6")
+    app = App(f"sqlite:///{tmp_path}/tasks.db" if seed % 2 else "memory://")
 
     @app.task(name="send", retry=Retry(max_attempts=2))
     def send(number):

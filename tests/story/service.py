@@ -42,7 +42,7 @@ class Service:
     def open(self) -> App:
         """Create a new app, as a restarted process does."""
         credentials = {"credentials": self.location.credentials} if self.location.credentials else {}
-        self.app = app = App(self.location.url, defaults="1.3", **credentials)
+        self.app = app = App(self.location.url, **credentials)
 
         @app.task(name="job", retry=Retry(max_attempts=3))
         def job(label: str) -> int:

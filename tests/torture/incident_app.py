@@ -12,9 +12,7 @@ from taskmq import App, QueueConfig, current
 
 FOLDER = Path(os.environ["INCIDENT_FOLDER"])
 
-app = App(
-    queues={name: QueueConfig(max_running=3) for name in os.environ.get("INCIDENT_LIMITED", "").split()}, defaults="1.3"
-)
+app = App(queues={name: QueueConfig(max_running=3) for name in os.environ.get("INCIDENT_LIMITED", "").split()})
 
 
 def record(*values: object) -> None:

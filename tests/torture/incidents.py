@@ -43,7 +43,7 @@ class Deployment:
         self.code = folder / "code"
         self.code.mkdir()
         shutil.copy(Path(__file__).with_name("incident_app.py"), self.code)
-        self.app = App(place.url, credentials=place.credentials, defaults="1.3")
+        self.app = App(place.url, credentials=place.credentials)
         self.workers: list[GuardedProcess] = []
 
     def start_worker(self, *options: str, **variables: str) -> GuardedProcess:

@@ -178,7 +178,7 @@ def main(url: str, folder: str, clock: str, version: str) -> None:
     clocks.follow(Path(clock))
     from taskmq import App  # now, because it is to see the clock that can jump
 
-    with App(url, defaults="1.3") as app:
+    with App(url) as app:
         journal = Journal(Path(folder), f"producer-{os.getpid()}")
         producer = Producer(app, journal, Scene(Path(folder)), version)
         signal.signal(signal.SIGTERM, producer.stop)

@@ -114,7 +114,7 @@ class Rig:
 
     def app(self) -> App:
         """The place as anybody finds it."""
-        return App(self.place.url, credentials=self.place.credentials, defaults="1.3")
+        return App(self.place.url, credentials=self.place.credentials)
 
     def start_worker(self) -> None:
         """One more worker."""

@@ -61,7 +61,7 @@ def main(url: str, folder: str, clock: str, lease: str) -> int:
     from taskmq import App, Dead, Retry, current  # now, because it is to see the clock that can jump
 
     journal = Journal(Path(folder), f"worker-{os.getpid()}")
-    app = App(url, lease=float(lease), defaults="1.3")
+    app = App(url, lease=float(lease))
     app._store = cast("Store", Witness(app.store, journal))
 
     def work(ref: str, *results: Any) -> None:

@@ -163,7 +163,7 @@ def test_repeated_call_is_a_duplicate_after_its_task_was_started_early(app, has_
 
 @pytest.mark.parametrize("options", [{}, {"ordered_by": "1001"}])
 def test_inherited_customer_counts_like_a_named_one_for_an_external_id(app, options):
-    with App("memory://", defaults="1.3") as shop:
+    with App("memory://") as shop:
         shop._store = app.store
         mail = shop.ref("mail", queue="mail", external_id="invoice-1001", delay="1h", **options)
 

@@ -13,7 +13,7 @@ HOUR = 3_600_000_000
 
 
 def make_app(**settings):
-    return App("memory://", defaults="1.3", **settings)
+    return App("memory://", **settings)
 
 
 def fail():

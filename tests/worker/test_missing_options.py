@@ -25,7 +25,7 @@ OPTIONS = {
 
 @pytest.fixture(params=["memory", "sqlite"])
 def app(request, tmp_path):
-    with App("memory://" if request.param == "memory" else f"sqlite:///{tmp_path}/tasks.db", defaults="1.3") as app:
+    with App("memory://" if request.param == "memory" else f"sqlite:///{tmp_path}/tasks.db") as app:
         yield app
 
 

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.simulated
 def app(monkeypatch):
     monkeypatch.setattr(step_pages, "MAX_STEPS_WITHOUT_LEASE", 2)
     monkeypatch.setattr(step_pages, "PAGE", 2)
-    with App("memory://", defaults="1.3") as app:
+    with App("memory://") as app:
         yield app
 
 

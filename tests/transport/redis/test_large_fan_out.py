@@ -9,7 +9,7 @@ CLAIM = Reserve(queues=["default"], limit=1, worker="w", runs=False)
 
 
 def test_claim_returns_before_all_steps_are_open():
-    with App(redis_server().url("fan-out:"), defaults="1.3") as app:
+    with App(redis_server().url("fan-out:")) as app:
         work = app.task(name="work")(lambda *arguments: None)
         first = work.step()
         app.start([work.step(first) for _ in range(1500)])

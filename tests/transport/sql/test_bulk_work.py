@@ -23,7 +23,7 @@ class Killed(BaseException):
 
 @pytest.fixture
 def app(open_process):
-    app = App("memory://", defaults="1.3")
+    app = App("memory://")
     app._store = open_process()
     return app
 

@@ -20,7 +20,7 @@ def test_cost_of_inheriting_a_customer_does_not_grow_with_its_backlog(tmp_path, 
         return connection
 
     def measure(backlog):
-        with App(f"sqlite:///{tmp_path}/{backlog}.db?synchronous=off", defaults="1.3") as app:
+        with App(f"sqlite:///{tmp_path}/{backlog}.db?synchronous=off") as app:
             wait = app.task(name="wait")(lambda: None)
 
             @app.task(name="first", partition="acme", priority=9)

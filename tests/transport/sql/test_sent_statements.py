@@ -63,7 +63,7 @@ def record_calls(options):
     """Return the round trips of the usual enqueue, and of the usual call that settles a task and claims the next."""
     server, claim = postgres_server(), Reserve(queues=["default"], limit=1, worker="w", runs=False)
     enqueues, claims, settlements = [], [], []
-    with App(server.url(server.place(uuid.uuid4().hex)), defaults="1.3") as app, pytest.MonkeyPatch.context() as patch:
+    with App(server.url(server.place(uuid.uuid4().hex))) as app, pytest.MonkeyPatch.context() as patch:
         add_live_worker(app.store)
         first_second = math.ceil(time.monotonic())
         for second in range(first_second, first_second + 9):
