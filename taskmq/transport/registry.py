@@ -18,7 +18,7 @@ BROKERS = ("amqp", "amqps")
 SERVERS = ("http", "https")
 """Schemes of the taskmq server, which needs credentials."""
 _STORES = {
-    "memory": "taskmq.transport.memory:open_url",
+    "memory": "taskmq.transport.sql.sqlite.memory:open_url",
     "sqlite": "taskmq.transport.sql.sqlite.connection:open_url",
     "postgresql": "taskmq.transport.sql.postgresql.connection:open_url",
     **dict.fromkeys(_MYSQL, "taskmq.transport.sql.mysql.connection:open_url"),

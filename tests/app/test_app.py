@@ -302,7 +302,7 @@ def test_public_names_are_sorted_and_importable() -> None:
 
 def test_importing_taskmq_imports_no_heavy_module() -> None:
     """Who only publishes pays neither for asyncio nor for any store or command line."""
-    heavy = ("asyncio", "sqlalchemy", "sqlite3", "click", "rich", "taskmq.worker.worker", "taskmq.transport.memory")
+    heavy = ("asyncio", "sqlalchemy", "sqlite3", "click", "rich", "taskmq.worker.worker", "taskmq.transport.sql")
     code = f"import sys, taskmq; print([name for name in {heavy} if name in sys.modules])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "[]"

@@ -16,8 +16,8 @@ from taskmq._config.app_config import Config
 from taskmq._doctor import checks, examine, facts
 from taskmq._doctor.facts import Facts
 from taskmq.transport.base import Finding, PartitionInfo, QueueStats, WorkerInfo
-from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.sql.sqlite import diagnostics as checkup
+from taskmq.transport.sql.sqlite.memory import MemoryTransport
 
 NOW = 1_700_000_000_000_000
 SECOND = 1_000_000

@@ -20,8 +20,8 @@ from taskmq._scheduling.scheduler import change, decide_due, declare, read_all
 from taskmq.policy.schedule import Cron, Definition, define
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import PUBLISH_BATCH, Reserve
-from taskmq.transport.memory import MemoryTransport
 from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
+from taskmq.transport.sql.sqlite.memory import MemoryTransport
 
 TIMEOUT = 30.0
 NOON = datetime(2027, 3, 15, 12, tzinfo=UTC)
@@ -220,7 +220,7 @@ def test_duplicate_schedule_name_is_rejected(app: App) -> None:
 
 def test_store_without_schedule_support_rejects_schedules(monkeypatch: pytest.MonkeyPatch) -> None:
     for operation in ("write_schedules", "schedules", "due_schedules"):
-        monkeypatch.delattr(MemoryTransport, operation)
+        monkeypatch.setattr(MemoryTransport, operation, None)
     app = App("memory://")
     task = app.task(name="h")(lambda: None)
     with app.worker(concurrency=1) as worker:
@@ -235,8 +235,10 @@ def test_store_without_schedule_support_rejects_schedules(monkeypatch: pytest.Mo
 
 
 def damage(app: App, name: str) -> None:
-    stored_rows = cast(MemoryTransport, app.store)._schedules
-    stored_rows[name] = replace(stored_rows[name], state="[")
+    store = cast(MemoryTransport, app.store)
+    (row,) = store.schedules([name])
+    write = WriteSchedule(name=name, seen=row.revision, queue=row.queue, row=replace(row, state="["))
+    assert store.write_schedules([write]) == [True]
 
 
 def test_a_damaged_schedule_stops_no_others(app: App, clock: FakeClock, caplog: pytest.LogCaptureFixture) -> None:

@@ -13,7 +13,6 @@ SIZES = {
     "_workflows.blockers": ["FIRST_PAGE_SIZE", "PAGE_SIZE"],
     "_workflows.runtime": ["PAGE"],
     "transport.base": ["PUBLISH_BATCH"],
-    "transport.memory.records": ["BATCH"],
     "transport.redis.listing": ["FIRST_CHUNK", "MAX_CHUNK"],
     "transport.redis.purge": ["BATCH"],
     "transport.redis.scan": ["PARTITIONS_PER_BATCH"],

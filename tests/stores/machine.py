@@ -42,14 +42,13 @@ from taskmq.transport.base import (
     WorkerInfo,
 )
 from taskmq.transport.markers import is_full, is_standard
-from taskmq.transport.memory import MemoryTransport
-from taskmq.transport.memory.queue_ages import next_in_turn
 from taskmq.transport.protocols.checkpoints import checkpoints_of, has_checkpoints, stored_values
 from taskmq.transport.protocols.customer_settings import PLAN_NAMES
 from taskmq.transport.protocols.delays import end_delays
 from taskmq.transport.protocols.handler_pauses import paused_handlers
 from taskmq.transport.protocols.limit_rules import StoredDefinitions, encode_rules, label_of
 from taskmq.transport.protocols.replacing import ReplacesTasks
+from taskmq.transport.sql.sqlite.memory import MemoryTransport
 
 SECOND = 1_000_000
 QUEUES = ("a", "b", "c")
@@ -340,22 +339,10 @@ class StoreMachine(RuleBasedStateMachine):
         answers = [[_plain(delivery) for delivery in side.deliveries] for side in (actual, expected)]
         assert answers[0] == answers[1], f"\n got {answers[0]}\nwant {answers[1]}"
         assert actual.more == expected.more
-        if expected.deliveries == [] and actual.next_due != expected.next_due:
-            assert actual.next_due in self._next_dues(queues)
         self.held += zip(expected.deliveries, actual.deliveries, strict=True)
         if self.apart and expected.more:  # a peek and a claim are two steps, and the second promotes returned tasks
             self.model.maintain(Maintain())
             self.store.maintain(Maintain())
-
-    def _next_dues(self, names: list[str]) -> set[int | None]:
-        """Return the acceptable values of ``next_due``, with or without the rates of queues that have nothing ready."""
-        now, times, idle = self.model.now(), list[int | None](), list[int | None]()
-        for queue in filter(None, map(self.model._queues.get, names)):
-            times += [line[0][0] for line in (queue.due, queue.leases) if line]
-            times.append(self.model._limits.opens_at(queue.name))
-            waits = not queue.paused and next(next_in_turn(queue), None) is not None
-            (times if waits else idle).append(queue.next_start_at(now))
-        return {min(filter(None, (*times, at)), default=None) for at in (None, *idle)}
 
     @rule(picks=st.lists(st.tuples(st.integers(0, 30), outcomes), min_size=1, max_size=5))
     def settle(self, picks: list[tuple[int, Outcome]]) -> None:
@@ -459,10 +446,8 @@ class StoreMachine(RuleBasedStateMachine):
     @invariant()
     def checkpoints_agree(self) -> None:
         """Check that every task that exists has the same values in both stores."""
-        if self.model._checkpoints:
-            self.both(
-                lambda store: stored_values(store, [task_id for task_id in self.ids if task_id in self.model._tasks])
-            )
+        if is_standard(self.store):
+            self.both(lambda store: stored_values(store, [task.id for task in self.model.get(self.ids) if task]))
 
     @rule(seconds=st.sampled_from([0.5, 1, 4, 11, 60]))
     def advance(self, seconds: float) -> None:

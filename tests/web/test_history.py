@@ -12,7 +12,7 @@ import pytest
 from taskmq import App
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Totals
-from taskmq.transport.memory import MemoryTransport
+from taskmq.transport.sql.sqlite.memory import MemoryTransport
 from taskmq.web.charts import path
 from taskmq.web.history import HOURS, WEEK, History, Point, Sample, sample, series
 from taskmq.web.snapshot import Shared, Snapshot

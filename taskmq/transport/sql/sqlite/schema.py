@@ -9,7 +9,6 @@ from typing import Any
 
 from taskmq.transport.sql.schema.migrations import Fill, Migrator, missing_names, others_tasks
 from taskmq.transport.sql.schema.plan import store_plan
-from taskmq.transport.sql.sqlite.writer import Turnstile
 
 
 class SqliteBackend:
@@ -17,7 +16,7 @@ class SqliteBackend:
 
     engine = "sqlite"
 
-    def __init__(self, connection: sqlite3.Connection, begin: Callable[[sqlite3.Connection], None]) -> None:
+    def __init__(self, connection: sqlite3.Connection, begin: Callable[[sqlite3.Connection], object]) -> None:
         self._connection = connection
         self._begin = begin
 
@@ -50,12 +49,12 @@ class SqliteBackend:
         self.together([fill.statement])
 
 
-def make_tables(connection: sqlite3.Connection, turnstile: Turnstile) -> None:
-    """Create the store's tables on an open connection."""
+def make_tables(connection: sqlite3.Connection, begin: Callable[[sqlite3.Connection], object]) -> None:
+    """Create the store's tables on an open connection. ``begin`` starts the transaction."""
 
     @contextmanager
     def backend() -> Iterator[SqliteBackend]:
         with connection:  # commits
-            yield SqliteBackend(connection, turnstile.begin)
+            yield SqliteBackend(connection, begin)
 
     Migrator(backend, store_plan("sqlite")).up()
