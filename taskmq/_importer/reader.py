@@ -1,13 +1,12 @@
 """Decode a file and read its rows one at a time, so that every error has a line number.
 
-The encoding is UTF-8, or UTF-16 if a byte-order mark or zero bytes indicate that. Any other encoding must be specified.
+The encoding is UTF-8 unless the user specifies another.
 Unix, Windows and classic Mac line endings are accepted, and blank lines are skipped.
 """
 
 from __future__ import annotations
 
 import io
-import re
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import IO, Literal, NamedTuple
@@ -21,11 +20,11 @@ Format = Literal["csv", "json", "jsonl"]
 
 _WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")  # .xlsx and .ods, .xls
 _PIECE = 1 << 16
-_UNDECODED = re.compile("[\udc80-\udcff]")
+_ENCODING_ADVICE = "specify the encoding, e.g. --encoding utf-16, or --encoding cp1252 for Western European Windows"
 
 
 class Reading(NamedTuple):
-    """The user's options for reading a file. None means that the value is detected."""
+    """The user's options for reading a file. None means UTF-8 for the encoding, and otherwise a detected value."""
 
     form: Format
     encoding: str | None = None
@@ -55,31 +54,23 @@ def _decode_lines(source: IO[bytes], reading: Reading) -> Iterator[str]:
     start = buffered.peek(4)[:4]
     if start in _WORKBOOKS:
         raise RowError(1, "this is a workbook, not text; save the sheet as CSV (UTF-8) in Excel or LibreOffice")
-    encoding = reading.encoding or _detect_encoding(start)
-    errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
-    text = io.TextIOWrapper(buffered, encoding, errors, newline="")
+    encoding = reading.encoding or "utf-8-sig"
+    encoding_name = encoding.removesuffix("-sig").upper()
+    if encoding == "utf-8-sig" and 0 in start:  # UTF-16 without a byte-order mark can be valid UTF-8
+        raise RowError(1, f"not UTF-8 text (zero byte); {_ENCODING_ADVICE}")
+    text = io.TextIOWrapper(buffered, encoding, newline="")
     array = reading.form != "csv" and buffered.peek().decode(encoding, "ignore").lstrip().startswith("[")
-    number, before = 1, 0
+    number = 1
     try:
         while line := text.readline(_PIECE if array else -1):
-            if not line.isascii() and (stray := _UNDECODED.search(line)):
-                at = before + len(line[: stray.start()].encode()) + 1
-                raise RowError(
-                    number,
-                    f"not UTF-8 (byte {at}); specify the encoding, e.g. --encoding cp1252 for Western European Windows",
-                )
             yield line
-            number, before = (number + 1, 0) if line[-1] in "\r\n" else (number, before + len(line.encode()))
+            number += line[-1] in "\r\n"
     except UnicodeError as error:
-        raise RowError(number, f"not {encoding}: {error}; specify the encoding with --encoding") from error
+        if isinstance(error, UnicodeDecodeError):  # the decoder reads ahead
+            number += error.object[: error.start].decode(encoding, "ignore").count("\n")
+        raise RowError(
+            number, f"not {encoding_name} ({getattr(error, 'reason', error)}); {_ENCODING_ADVICE}"
+        ) from error
     finally:
         with suppress(ValueError):  # closed already
             text.detach().detach()
-
-
-def _detect_encoding(start: bytes) -> str:
-    if start[:2] in (b"\xff\xfe", b"\xfe\xff"):
-        return "utf-16"
-    if len(start) > 1 and start.count(0):
-        return "utf-16-be" if start[0] == 0 else "utf-16-le"
-    return "utf-8-sig"

@@ -356,6 +356,11 @@ P = "--priority-column=p"
         ("p.csv", "to,p\na,high\n", (P,), "line 2: priority 'high'"),
         ("p.csv", "to,p\na,\n", ("--partition-column=p",), "line 2: p is ''"),
         ("p.csv", b"to,n\na,1\n\xff\xfe,2\n", (), "line 3: not UTF-8"),
+        ("p.csv", "to,n\na,1\n".encode("utf-16"), (), "--encoding utf-16"),
+        ("p.csv", "to,n\na,1\n".encode("utf-16-le"), (), "--encoding utf-16"),
+        pytest.param(
+            "p.csv", b"to,n\n" + b"a,1\n" * 20_000 + b"\xe9,2\n", (), "line 20,002: not UTF-8", id="late byte"
+        ),
         ("p.csv", PEOPLE + "c\n", (), "line 4: 1 cell, "),
         ("p.csv", PEOPLE, ("--encoding=hex",), "try utf-8, utf-16, cp1252 or cp1250"),
         ("p.jsonl", '{"to": "a"}\n{"to": \n', (), "line 2: not JSON"),

@@ -57,10 +57,11 @@ def test_json_is_read_object_by_object(data: bytes, expected: list[tuple[int, di
         ("csv", b"a,b\n1,2,3\n", "line 2: 3 cells, but the header has 2; a value that contains the separator"),
         ("csv", b"a\n1,2\n", "line 2: 2 cells, but the header has 1"),
         ("csv", b'a\n"x\ny\n', "line 2: not CSV: unexpected end of data"),
-        ("csv", b"a\n1\n\xff\n", "line 3: not UTF-8 (byte 1)"),
+        ("csv", b"a\n1\n\xff\n", "line 3: not UTF-8 (invalid start byte); specify the encoding"),
         ("csv", b'a\n"x\n\xff"\n', "line 3: not UTF-8"),
         ("csv", b"PK\x03\x04\x14\x00", "line 1: this is a workbook, not text; save the sheet as CSV"),
-        ("csv", b"a\xff\n", "line 1: not UTF-8 (byte 2)"),
+        ("csv", b"a\xff\n", "line 1: not UTF-8"),
+        pytest.param("csv", b"a\r\n" + b"1\r\n" * 50_000 + b"\xff", "line 50,002: not UTF-8", id="late byte"),
         ("jsonl", b'{"a": 1}\n{"a": \n', "line 2: not JSON"),
         ("jsonl", b"[[1]]\n", "line 1: not a JSON object but an array"),
         ("json", b'[\n{"a": 1},\n{"a" 2}]', "line 3: not JSON"),
@@ -88,7 +89,7 @@ def test_single_line_array_parses_at_any_chunk_boundary(monkeypatch: pytest.Monk
         assert rows(data, "json") == [(1, value) for value in values]
         with pytest.raises(RowError, match="data after the end"):
             rows(data + b"\n\n" + data, "json")
-        with pytest.raises(RowError, match=rf"line 1: not UTF-8 \(byte {len(data)}\)"):
+        with pytest.raises(RowError, match="line 1: not UTF-8"):
             rows(data[:-1] + b"\xff", "json")
 
 
@@ -106,8 +107,8 @@ TABLE = [{"a": "1", "b": "x y"}, {"a": "2", "b": "ż"}]
     "data",
     [
         "a;b\n1;x y\n2;ż\n".encode(),
-        "a\tb\r\n1\tx y\r\n2\tż\r\n".encode("utf-16"),
-        "a|b\n1|x y\n2|ż\n".encode("utf-16-be"),
+        "a\tb\r\n1\tx y\r\n2\tż\r\n".encode("utf-8-sig"),
+        "a|b\n1|x y\n2|ż\n".encode(),
         "a,b\r1,x y\r2,ż\r".encode(),
         'a, b\n1, "x y"\n2, ż\n'.encode(),
         " a ,b,\n1,x y,\n  \n,,\n2,ż,\n".encode(),
@@ -115,8 +116,16 @@ TABLE = [{"a": "1", "b": "x y"}, {"a": "2", "b": "ż"}]
     ],
 )
 def test_a_table_is_the_same_however_it_is_saved(data: bytes) -> None:
-    """Separators, encodings, line ends, blanks, empty columns at the right and empty lines change no value."""
+    """Separators, a BOM, line ends, blanks, empty columns at the right and empty lines change no value."""
     assert [row.values for row in rows(data)] == TABLE
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1250"])
+def test_other_encoding_must_be_specified(encoding: str) -> None:
+    data = "a,b\r\n1,x y\r\n2,ż\r\n".encode(encoding)
+    with pytest.raises(RowError, match=r"not UTF-8 .*--encoding"):
+        rows(data)
+    assert [row.values for row in read_rows(io.BytesIO(data), Reading("csv", encoding))[1]] == TABLE
 
 
 def test_ambiguous_separator_is_rejected() -> None:
