@@ -144,11 +144,28 @@ def test_only_json_data_can_shift_position() -> None:
     [logged(save), retried(save), measured(save), Counted(save), functools.lru_cache(save), retried(logged(save))],
     ids=["log", "retry", "lambda", "object", "cache", "two"],
 )
-def test_passthrough_decorator_keeps_argument_checks(function: Any) -> None:
+def test_decorated_handler_rejects_extra_arguments(function: Any) -> None:
     signature = Signature("m.save", function)
-    for args, kwargs in (((DAY,), {}), ((), {"session": "s"}), ((DAY, "s", 1), {}), ((DAY, "s"), {"x": 1})):
+    for args, kwargs in (((DAY, "s", 1), {}), ((DAY, "s"), {"x": 1}), ((DAY,), {"day": DAY})):
         with pytest.raises(InvalidArgument, match="cannot be called this way"):
             signature.encode(args, kwargs)
+
+
+def test_builtin_wrapper_supplies_no_arguments() -> None:
+    with pytest.raises(InvalidArgument, match="missing a required argument: 'session'"):
+        Signature("m.save", functools.lru_cache(save)).encode((DAY,), {})
+
+
+@pytest.mark.parametrize("decorate", [lambda function: function, logged], ids=["outermost", "below another"])
+def test_wrapper_with_named_parameters_decides(decorate: Any) -> None:
+    @functools.wraps(save)
+    def save_as(*, user: str) -> tuple[date, str]:
+        return save(DAY, user)
+
+    signature = Signature("m.save", decorate(save_as))
+    assert signature.decode(*signature.encode((), {"user": "kim"})) == ([], {"user": "kim"})
+    with pytest.raises(InvalidArgument, match="cannot be called this way"):
+        signature.encode((), {"day": DAY})
 
 
 def test_schedule_can_omit_injected_arguments() -> None:
