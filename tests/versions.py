@@ -68,7 +68,7 @@ _TOOLS = (
 """The test dependencies, without the linters of the extra ``dev``, which require newer libraries than taskmq does."""
 _LIBRARIES = (
     *("tests/transport/redis/test_app.py", "tests/transport/redis/test_watch.py", _ACCESS),
-    *("tests/transport/redis/test_sentinel.py", "tests/transport/test_server_probe.py"),
+    *("tests/transport/redis/test_sentinel.py", "tests/transport/test_wrong_server.py"),
     *(
         "tests/transport/sql/test_open_errors.py",
         "tests/transport/sql/test_mariadb_tls.py",

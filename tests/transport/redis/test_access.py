@@ -129,16 +129,10 @@ def test_rejected_connection_error_suggests_fix(doors: Doors, pattern: str, expe
     store.close()
 
 
-@pytest.mark.parametrize(
-    ("pattern", "expected_error"),
-    [
-        ("redis://:default-pw@{tls}", "a server with TLS answers at 127.0.0.1"),
-        ("rediss://:default-pw@{tcp}", "without TLS answers at 127.0.0.1"),
-    ],
-)
-def test_tls_mismatch_is_reported(doors: Doors, pattern: str, expected_error: str) -> None:
+@pytest.mark.parametrize("pattern", ["redis://:default-pw@{tls}", "rediss://:default-pw@{tcp}"])
+def test_tls_mismatch_is_reported(doors: Doors, pattern: str) -> None:
     store = open_store(doors.url(pattern) + "?socket_connect_timeout=0.2")
-    with pytest.raises(ConfigError, match=expected_error):
+    with pytest.raises(TransportUnavailable, match=r"rediss?://:\*+@127\.0\.0\.1"):
         publish(store)
     store.close()
 

@@ -58,8 +58,6 @@ class Sentinels:
         for failure in failures:
             if isinstance(failure, ConfigError):
                 raise failure
-        if not self._has_responded:
-            self._settings.reject_wrong_server()
         kind = ServerUnreachable if self._has_responded else TransportUnavailable
         raise kind(f"{redacted_url}: no sentinel answers: {'; '.join(map(str, failures))}")
 

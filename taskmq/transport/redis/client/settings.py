@@ -14,7 +14,6 @@ from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport.connections.passwords import PASSWORD_OPTIONS, password_source
 from taskmq.transport.connections.reconnect import keep_alive
-from taskmq.transport.connections.server_probe import REDIS, TLS, reject_wrong_server
 from taskmq.transport.redis.keys import DEFAULT_PREFIX
 
 CONNECT_TIMEOUT = 3.0
@@ -177,12 +176,6 @@ class Settings:
         settings.kwargs = {**self.kwargs, "host": host, "port": port}
         settings.redacted_url = f"node {host}:{port} of {self.redacted_url}"
         return settings
-
-    def reject_wrong_server(self) -> None:
-        """Raise ConfigError if the unreachable server is of another type, or if only one side uses TLS."""
-        addresses = [(self.kwargs["host"], self.kwargs["port"])] if "host" in self.kwargs else self.nodes
-        kind = TLS if issubclass(self.connection_class, redis.SSLConnection) else REDIS
-        reject_wrong_server(self.redacted_url, kind, [] if "path" in self.kwargs else addresses)
 
     def _switch(self, options: dict[str, str], name: str, values: dict[str, bool], default: bool) -> bool:
         if name not in options:

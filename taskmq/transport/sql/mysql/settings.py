@@ -9,7 +9,6 @@ from taskmq._utils import system
 from taskmq._utils.urls import check_files, without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport.connections.passwords import PASSWORD_OPTIONS, password_source
-from taskmq.transport.connections.server_probe import MYSQL, ServerProbe
 from taskmq.transport.sql.mysql import tls
 from taskmq.transport.sql.mysql.drivers import MysqlClient, driver_of
 from taskmq.transport.sql.networked.timeouts import CONNECT_TIMEOUT, OPTIONS, READ_TIMEOUT
@@ -75,5 +74,3 @@ class Settings:
             self.parameters["host"] = "LOCALHOST"  # for "localhost", the library would use its default socket
         location = options.get("unix_socket") or f"{parts.hostname or 'localhost'}:{self.parameters['port']}"
         self.server_name = f"database {self.database} on {location}"
-        address = (self.parameters["host"], self.parameters["port"])
-        self.probe = ServerProbe(self.server_name, MYSQL, [] if "unix_socket" in options else [address])

@@ -12,7 +12,6 @@ from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport.connections import reconnect
 from taskmq.transport.connections.passwords import PASSWORD_OPTIONS, password_source
-from taskmq.transport.connections.server_probe import POSTGRESQL, ServerProbe
 from taskmq.transport.sql.networked.timeouts import (
     CONNECT_TIMEOUT,
     OPTIONS,
@@ -114,11 +113,6 @@ class Settings:
         if port and not host.startswith("/"):
             self.server_name += f":{port}"
         self._addresses_to_try = _addresses(host.split(","), port.split(","))
-        self.probe = ServerProbe(
-            self.server_name,
-            POSTGRESQL,
-            [address for address in self._addresses_to_try if not address[0].startswith(("/", "@"))],
-        )
 
     def prefer(self, host: str, port: int) -> None:
         """Try this host first from now on, because the others may be unresponsive."""
