@@ -9,7 +9,7 @@ twice     A function that has returned is not called again, unless the worker di
 undone    A step does not start after the compensation or fallback for it, and no run takes both sides of a decision.
 policy    A step's function is not called after it has failed ``max_attempts`` times, until an operator retries.
 late      After a request to cancel, the handler starts no step once it has seen the result of a step that ran later.
-early     A timer that allows enough time for its steps does not expire.
+early     A timeout that allows enough time for its steps does not expire.
 slow      Steps behind a semaphore take no longer than they would in sequence.
 value     A step or a topic gives every run the same value, and no post is read twice.
 """
@@ -133,7 +133,7 @@ def generate(seed, *, is_async=None, has_senders=True):
 
 @cache
 def generate_timed(seed):
-    """Return a program with concurrent and nested timers. A timer may expire immediately, or never."""
+    """Return a program with concurrent and nested timeouts of steps. A timeout may expire immediately, or never."""
     random, numbers = Random(seed), count()
     scale = random.choice([1, 1, 1, 60])  # 60 exceeds the time for which a replay waits for a branch
 
@@ -147,15 +147,13 @@ def generate_timed(seed):
         return node("step", failure_count, duration(), 0)
 
     def part():
-        kind = random.choice(["timeout", "timeout", "wait_for", "wait_for", "cancel", "group"])
+        kind = random.choice(["limit"] * 5 + ["group"])
         if kind == "group":
             return node("saga", [node("group", [step()], [step(99)])], [], "go")
-        if kind == "cancel":
-            return node("time_limit", [step()], kind, 0)
         branches = node(random.choice(["gather", "group"]), [step()], [step()])
-        inner_limit = node("time_limit", [step()], random.choice(["timeout", "wait_for"]), duration())
+        inner_limit = node("time_limit", [step()], duration())
         body = [*(step() for _ in range(random.choice([0, 0, 1, 2]))), random.choice([step(), branches, inner_limit])]
-        return node("time_limit", body, kind, len(body) * duration() * (random.random() < 0.85))
+        return node("time_limit", body, len(body) * duration() if random.random() < 0.85 else 0.001)
 
     blocks = [[*[step()] * random.randrange(2), part()] for _ in range(random.choice([2, 3, 4]))]
     return Program([node("gather", *blocks), step(), ["sleep", "end", 2], step()], is_async=True, catches=True)
@@ -163,7 +161,7 @@ def generate_timed(seed):
 
 @cache
 def generate_uncaught(seed):
-    """Return a program that catches nothing, with a listener, steps behind a semaphore and a generous timer."""
+    """Return a program that catches nothing, with a listener, steps behind a semaphore and a generous timeout."""
     random, numbers = Random(seed), count()
 
     def node(kind, *arguments):
@@ -181,7 +179,7 @@ def generate_uncaught(seed):
 
 @cache
 def generate_safe(seed):
-    """Return a program with only the safe forms: steps with timeouts, ``wait_first``, ``gather`` and a semaphore."""
+    """Return a program with steps with timeouts, ``wait_first``, ``gather`` and a semaphore."""
     random, numbers, is_async = Random(seed), count(), seed % 3 > 0
 
     def node(kind, *arguments):
@@ -556,11 +554,9 @@ class Run:
             self.observer.fault("slow", name)
 
     async def in_time(self, scope, name, body):
-        try:
-            await asyncio.wait_for(self.block(scope, body), 2)
-        except TimeoutError:
-            if not self.observer.has_new_code:
-                self.observer.fault("early", name)
+        value = await self.observe(scope, name, self.checkpoint(scope, name, inner=body, limit=2))
+        if value is None and not self.observer.has_new_code:
+            self.observer.fault("early", name)
 
     async def hang(self, scope, name):
         """Exceed the task's timeout once, and clean up after a cancellation."""
@@ -588,38 +584,22 @@ class Run:
         if is_awaited:
             await branch
 
-    async def race(self, scope, name, first, second, cancels_loser):
-        racers = {self.branch(self.block(scope, [node])): node[1] for node in (first, second)}
-        done, _ = await asyncio.wait(racers, return_when=asyncio.FIRST_COMPLETED)
-        self.raise_glitch(done)
-        losers = [racer for racer in racers if racer not in done and cancels_loser]
-        for racer in losers:
-            racer.cancel()
-        await self.step(scope, f"{name}={next(iter(racers)) in done}", bars=[racers[racer] for racer in losers])
+    async def race(self, scope, name, first, second, awaits_loser):
+        """Decide by ``as_completed``, which taskmq cannot detect. The order of the outcomes keeps the winner."""
+        racers = [self.branch(self.block(scope, [node])) for node in (first, second)]
+        with suppress(*FAILURES):
+            await next(asyncio.as_completed(racers))
+        self.raise_glitch(racers)
+        await self.step(scope, f"{name}={racers[0].done()}")
+        if awaits_loser:
+            await asyncio.gather(*racers)
 
     async def timeout(self, scope, name, node):
-        try:
-            await asyncio.wait_for(self.block(scope, [node]), 0.1)
-        except TimeoutError:
-            await self.step(scope, f"undo {name}", bars=[node[1]])
+        await self.limited(scope, node[1], node[3])
 
-    async def time_limit(self, scope, name, body, kind, seconds):
-        is_late = False
-        try:
-            if kind == "timeout":
-                async with asyncio.timeout(seconds):
-                    await self.block(scope, body)
-            elif kind == "wait_for":
-                await asyncio.wait_for(self.block(scope, body), seconds)
-            else:
-                await asyncio.wait([branch := self.branch(self.block(scope, body))], timeout=seconds)
-                self.raise_glitch([branch])
-                is_late = branch.cancel()
-        except TimeoutError:
-            is_late = True
-            if seconds and body[0][0] == "step":
-                self.see(scope, name, "timeout")
-        await self.step(scope, f"{name}={is_late}", bars=[node[1] for node in nodes_of(body)])
+    async def time_limit(self, scope, name, body, seconds):
+        value = await self.observe(scope, name, self.checkpoint(scope, name, inner=body, limit=seconds))
+        await self.step(scope, f"{name}={value is None}", bars=[name, *(node[1] for node in nodes_of(body))])
 
     async def approval(self, scope, name):
         async def ask():

@@ -1,4 +1,4 @@
-"""An asyncio timeout cannot end the wait of a suspended task, which a warning reports."""
+"""An asyncio timeout cannot end the wait of a suspended task, so it fails the task."""
 
 from __future__ import annotations
 
@@ -6,9 +6,8 @@ import asyncio
 
 import pytest
 
-from taskmq import TaskState, current
+from taskmq import TaskFailed, current
 from taskmq.testing import Sandbox
-from tests.support.waiting import until
 
 
 async def with_timeout(awaitable, seconds):
@@ -24,25 +23,24 @@ async def around_gather(awaitable, seconds):
     return (await with_timeout(asyncio.gather(awaitable), seconds))[0]
 
 
-WARNING = "an asyncio timeout surrounds"
+ERROR = "an asyncio timeout surrounds"
 
 
 @pytest.mark.parametrize("limit", [asyncio.wait_for, with_timeout, in_branch, around_gather])
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
-def test_timeout_around_an_endless_wait_is_reported(app, caplog, limit, pool):
+def test_timeout_around_an_endless_wait_fails_the_task(app, limit, pool):
     @app.task
     async def handler():
         return await limit(current().areceive("approval"), 3600)
 
     with app.worker(pool=pool):
         handle = handler.enqueue()
-        until(lambda: handle.state() is TaskState.RETRYING)
-        assert f"{WARNING} receive 'approval'" in caplog.text
-        handle.send("approval", "yes")
-        assert handle.result(timeout=30) == "yes"
+        with pytest.raises(TaskFailed, match=f"{ERROR} receive 'approval'"):
+            handle.result(timeout=30)
+        assert handle.info().attempt == 1
 
 
-def test_timeout_around_the_whole_handler_limits_only_each_run(app):
+def test_timeout_around_the_whole_handler_fails_the_task(app):
     @app.task
     async def handler():
         async with asyncio.timeout(600):
@@ -50,9 +48,8 @@ def test_timeout_around_the_whole_handler_limits_only_each_run(app):
 
     with Sandbox(app) as tasks:
         handle = handler.enqueue()
-        tasks.run("3d")
-        handle.send("approval", "yes")
-        assert handle.result() == "yes"
+        tasks.run(raise_errors=False)
+        assert (handle.state(), ERROR in handle.info().error) == ("FAILED", True)
 
 
 def test_other_timeouts_are_not_reported(app, caplog):
@@ -70,4 +67,4 @@ def test_other_timeouts_are_not_reported(app, caplog):
             tasks.run("1d")
             handle.send(name, name)
         assert handle.result() == ["first", "second", False]
-    assert WARNING not in caplog.text
+    assert ERROR not in caplog.text

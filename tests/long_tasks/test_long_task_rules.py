@@ -51,8 +51,8 @@ class OutOfStock(Exception):
         (OutOfStock("lathe", {"left": 0}), True),
         (FileNotFoundError(2, "missing", "a.txt"), True),
         (KeyError("key"), True),
-        (OutOfStock("lathe", (Decimal("1.10"), TaskState.FAILED)), False),
-        (ValueError(b"bytes"), False),
+        (OutOfStock("lathe", (Decimal("1.10"), TaskState.FAILED)), True),
+        (ValueError(b"bytes"), True),
         (ValueError(object()), False),
     ],
 )
@@ -74,7 +74,7 @@ def test_caught_failure_is_raised_again_in_later_runs(app, error, is_exact):
         tasks.run("1h")
         assert (handle.result(), calls) == ("refunded", [0])
         assert [item.kind for item in handle.checkpoints()] == ["failure", "sleep"]
-    assert isinstance(caught[1], StepFailed) is not is_exact
+    assert [isinstance(failure, StepFailed) for failure in caught] == [not is_exact] * 2
     assert str(error) in str(caught[1])
     if is_exact:
         assert (type(caught[1]), vars(caught[1]), caught[1].args) == (type(error), vars(error), error.args)
@@ -103,8 +103,9 @@ def test_retry_loop_continues_after_the_failures_of_earlier_runs(app):
         assert (handle.result(), len(calls)) == (["a", "b"], 3)
 
 
+@pytest.mark.parametrize("is_followed", [False, True])
 @pytest.mark.parametrize("ending", ["same", "wrapped", "retry later"])
-def test_attempt_that_ends_with_the_exception_runs_the_step_again(app, ending):
+def test_retry_runs_the_failed_step_again_unless_another_has_followed(app, ending, is_followed):
     function = failing([OSError("down")], [])
 
     @app.task
@@ -112,15 +113,16 @@ def test_attempt_that_ends_with_the_exception_runs_the_step_again(app, ending):
         try:
             return current().checkpoint("call", function)
         except OSError as error:
-            current().checkpoint("alert", int)
+            if is_followed:
+                current().checkpoint("alert", int)
             if ending == "same":
                 raise
             raise (RuntimeError() if ending == "wrapped" else RetryLater(1)) from error
 
     with Sandbox(app) as tasks:
         handle = handler.enqueue()
-        tasks.run("1h", raise_errors=False)
-        assert handle.result() == "done"
+        tasks.run("1d", raise_errors=False)
+        assert handle.state() is (TaskState.FAILED if is_followed else TaskState.SUCCEEDED)
 
 
 def test_failed_compensation_does_not_run_the_failed_step_again(app):
@@ -376,9 +378,8 @@ def test_failed_step_does_not_discard_its_running_siblings(app, style):
         assert (handle.state(), calls) == (TaskState.SUCCEEDED, ["pay"])
 
 
-@pytest.mark.parametrize("cancels_losers", [False, True])
 @pytest.mark.parametrize("winner", ["approved", "rejected", "deadline"])
-def test_race_of_waits_has_the_same_winner_in_every_run(app, winner, cancels_losers):
+def test_race_of_waits_has_the_same_winner_in_every_run(app, winner):
     winners = []
 
     @app.task
@@ -386,10 +387,8 @@ def test_race_of_waits_has_the_same_winner_in_every_run(app, winner, cancels_los
         task = current()
         waits = [asyncio.create_task(task.areceive(name), name=name) for name in ("approved", "rejected")]
         waits.append(asyncio.create_task(task.asleep("deadline", "1h"), name="deadline"))
-        done, losers = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        winners.extend(wait.get_name() for wait in done)
-        for loser in losers if cancels_losers else ():
-            loser.cancel()
+        await next(asyncio.as_completed(waits))
+        winners.extend(wait.get_name() for wait in waits if wait.done())
         await task.asleep("later", "1d")
 
     with Sandbox(app) as tasks:
@@ -438,11 +437,11 @@ def test_gather_does_not_return_a_suspension_as_a_value(app):
     assert seen == [[5, 1]]
 
 
-def test_timeout_around_a_step_still_interrupts_its_coroutine(app):
+def test_timeout_of_a_step_interrupts_its_coroutine(app):
     @app.task
     async def handler():
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(current().acheckpoint("slow", asyncio.sleep, 3600), 0.01)
+            await current().using(timeout=0.01).acheckpoint("slow", asyncio.sleep, 3600)
         return await current().acheckpoint("slow", int, "1")
 
     assert handler.apply() == 1
@@ -539,7 +538,7 @@ def test_cursor_keeps_the_types_of_its_items(app, default, position):
 def test_progress_renews_the_retry_budget(app, kind, makes_progress, state):
     runs = []
 
-    @app.task
+    @app.task(retry=Retry(max_attempts=3))
     def handler():
         runs.append(1)
         number = len(runs) if makes_progress else 0

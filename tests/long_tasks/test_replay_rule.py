@@ -61,12 +61,12 @@ def test_interrupted_handler_follows_the_rule(store, seeds, part, tmp_path):
 @pytest.mark.parametrize(("write_time", "first_seed"), [(0.001, 0), (0.5, 1000)], ids=["quick writes", "slow writes"])
 def test_handler_with_safe_forms_follows_the_rule(write_time, first_seed, tmp_path):
     seeds = range(first_seed, first_seed + size(9, 100))
-    assert find_faults("memory", tmp_path, seeds, 1, generate_safe, defaults="1.3", write_time=write_time) is None
+    assert find_faults("memory", tmp_path, seeds, 1, generate_safe, write_time=write_time) is None
 
 
 @pytest.mark.timeout(size(300, 1800))
-def test_handler_with_concurrent_timers_follows_the_rule(tmp_path):
-    assert find_faults("memory", tmp_path, sorted({*range(size(60, 200)), 68, 139}), 0, generate_timed) is None
+def test_handler_with_concurrent_timeouts_follows_the_rule(tmp_path):
+    assert find_faults("memory", tmp_path, range(size(60, 200)), 0, generate_timed) is None
     assert find_faults("memory", tmp_path, range(size(5, 25)), 1, generate_timed) is None
 
 
@@ -82,9 +82,6 @@ def test_handler_that_catches_nothing_succeeds_without_delay(tmp_path):
         pytest.param("memory", 79, "retry", 20, id="branch fails before its stored step"),
         pytest.param("memory", 274, "operator", 26, id="operator retries after a branch has failed early"),
         pytest.param("sqlite", 220, None, 0, id="event between two cursors"),
-        pytest.param("memory", 362, "retry", 11, id="retry after the loser of a race is cancelled"),
-        pytest.param("memory", 362, "timeout", 15, id="timeout after the loser of a race is cancelled"),
-        pytest.param("memory", 377, "crash", 16, id="crash after a step is cancelled in its backoff"),
         pytest.param("memory", 424, "crash", 60, id="crash in the last attempt"),
         pytest.param("memory", 424, "timeout", 60, id="timeout in the last attempt"),
         pytest.param("memory", 508, "deploy", 73, id="removed step changes a decision after a plain await"),
@@ -107,15 +104,26 @@ def test_step_that_finishes_after_its_task_group_has_failed_follows_the_rule(is_
 
 
 @pytest.mark.parametrize(
-    ("owner", "name", "replacement"),
+    "sibling",
+    [["step", "slow", 0, 0.3, 0], ["step", "in backoff", 1, 0, 3], ["receive", "late", None, 5]],
+    ids=lambda node: node[1],
+)
+def test_call_that_a_task_group_has_cancelled_follows_the_rule(sibling, tmp_path):
+    group = ["group", "group", [sibling], [["step", "failing", 99, 0.1, 0]]]
+    body = [["saga", "saga", [group], [], "go"], ["sleep", "end", 2], ["step", "last", 1, 0, 0]]
+    assert find_faults("memory", tmp_path, [0], 5, lambda _: Program(body, is_async=True, catches=True)) is None
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "replacement", "generate"),
     [
-        (replay.Replay, "_make_final", lambda *_: None),
-        (replay.Replay, "cancel", lambda *_: None),
-        (replay.Order, "is_due", lambda *_: True),
-        (supervisor, "is_busy", lambda *_: False),
+        (replay.Replay, "_make_final", lambda *_: None, generate),
+        (replay.Replay, "cancel", lambda *_: None, generate_timed),
+        (replay.Order, "is_due", lambda *_: True, generate),
+        (supervisor, "is_busy", lambda *_: False, generate),
     ],
     ids=["no failure is final", "cancellations are forgotten", "any order", "a plain await counts as waiting"],
 )
-def test_weaker_rule_is_noticed(owner, name, replacement, monkeypatch, tmp_path):
+def test_weaker_rule_is_noticed(owner, name, replacement, generate, monkeypatch, tmp_path):
     monkeypatch.setattr(owner, name, replacement)
-    assert find_faults("memory", tmp_path, range(400), 0) is not None
+    assert find_faults("memory", tmp_path, range(400), 0, generate) is not None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -15,6 +16,13 @@ async def finish(gate=None, error=None):
         await gate.wait()
     if error is not None:
         raise error
+
+
+async def name_of_first(branches):
+    """Decide a race with ``as_completed``, which taskmq does not reject, unlike ``asyncio.wait``."""
+    with suppress(OSError, ValueError):
+        await next(asyncio.as_completed(branches))
+    return next(branch.get_name() for branch in branches if branch.done())
 
 
 @pytest.mark.parametrize("replay", [False, True])
@@ -35,8 +43,7 @@ def test_race_with_a_step_has_the_same_winner_in_every_run(app, winner, loser_fa
         slow_call = task.acheckpoint("slow", finish, gate, ValueError() if loser_fails else None)
         branches = [asyncio.create_task(slow_call, name="slow"), asyncio.create_task(fast_call, name="fast")]
         outcomes = asyncio.gather(*branches, return_exceptions=True)  # also retrieves errors after a hand-back
-        done, _ = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
-        name = done.pop().get_name()
+        name = await name_of_first(branches)
         await task.acheckpoint(f"pay-{name}", payments.append, name)
         gate.set()
         await outcomes
@@ -86,8 +93,7 @@ def test_step_that_was_stored_first_wins_after_a_hand_back(app):
             asyncio.create_task(task.acheckpoint("slow", slow), name="slow"),
             asyncio.create_task(task.acheckpoint("fast", finish, slow_started), name="fast"),
         ]
-        done, _ = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
-        return done.pop().get_name()
+        return await name_of_first(branches)
 
     with Sandbox(app, replay=True):
         assert handler.enqueue().result() == "fast"

@@ -92,7 +92,7 @@ def _run_job(run: Run, app: App, job: Job) -> None:
 
     def enqueue(version: int) -> Any:
         handler = run.inspector.handlers["member"].using(ordered_by=job.name, tags=[f"{job.name}-{version}-level-0"])
-        handler = handler.using(partition=job.name) if run.scenario.defaults else handler
+        handler = handler.using(partition=job.name)
         return handler.enqueue(job.name, version, [], job.links, version == 1 and job.route in RETRIES)
 
     def records() -> list[TaskInfo]:
