@@ -17,9 +17,9 @@ def check_encrypted_upgrade(store: str, package_folder: Path, folder: Path) -> N
     url, variables = STORES[store](folder), {"TASKMQ_ENCRYPTION_KEYS": "k" * 43 + "="}
     old = Deployment("old", package_folder, url, folder, **variables)
     new = Deployment("new", ROOT, url, folder, **variables)
-    _migrate(old, store, url)
+    old.migrate()
     task_id = old.run("long_program", "start")
-    _migrate(new, store, url)
+    new.migrate()
     _finish_long_task(new, task_id, is_encrypted=True)
     assert (folder / "ledger").read_text().splitlines() == _long_task_calls("old", "new")
 
@@ -28,7 +28,7 @@ def check_rollback(store: str, package_folder: Path, folder: Path) -> None:
     """Raise AssertionError unless the release finishes the tasks of this checkout, and needs no migration."""
     url = STORES[store](folder)
     old, new = deploy_both(package_folder, url, folder)
-    _migrate(new, store, url)
+    new.migrate()
     task_id = new.run("long_program", "start")
     assert new.run("program", "enqueue", "0") == old.run("program", "enqueue", "1")  # the producers go back first
     _finish_long_task(old, task_id, is_encrypted=False)
@@ -37,11 +37,6 @@ def check_rollback(store: str, package_folder: Path, folder: Path) -> None:
     with old.worker():
         until(lambda: ledger.read_text().count("\n") >= len(expected_calls), f"tasks are left; see {folder}", TIMEOUT)
     assert Counter(ledger.read_text().splitlines()) == Counter(expected_calls)
-
-
-def _migrate(deployment: Deployment, store: str, url: str) -> None:
-    if store == "postgresql":
-        deployment.run("taskmq", "migrate", "up", "--database", url)
 
 
 def _long_task_calls(first: str, second: str) -> list[str]:

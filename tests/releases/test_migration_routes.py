@@ -14,7 +14,7 @@ import taskmq.alembic
 from taskmq import App
 from taskmq.server.database import migrations
 from taskmq.transport.registry import open_schema
-from tests.releases.upgrade import ROLLBACK_RELEASES, TIMEOUT, Upgrade, extract
+from tests.releases.upgrade import TIMEOUT, Upgrade, extract
 from tests.sizes import extended
 from tests.support.databases import Database
 from tests.support.waiting import until
@@ -65,7 +65,7 @@ def django(upgrade, database, folder):
     assert manage("taskmq", "migrate", "status").returncode == 0
 
 
-@pytest.fixture(scope="module", params=ROLLBACK_RELEASES)
+@pytest.fixture(scope="module", params=["1.5"])  # the last release that lacks some of the tables
 def package_folder(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("release")
     try:
@@ -80,7 +80,7 @@ def package_folder(request, tmp_path_factory):
 def test_upgrade_alongside_a_running_worker(route, driver, package_folder, tmp_path):
     database = Database(driver, tmp_path)
     upgrade = Upgrade(database.url, package_folder, tmp_path)
-    upgrade.migrate(upgrade.old)
+    upgrade.old.migrate()
     assert migrations.status(database.url).pending == 1
     with upgrade.old.worker(), ThreadPoolExecutor(1) as pool:
         producer = pool.submit(upgrade.enqueue, upgrade.old)

@@ -1,4 +1,4 @@
-"""An upgrade from the last two releases. ``make test-releases`` also upgrades from the earlier ones."""
+"""An upgrade from the last release. ``python -m tests.releases older`` opens the data of the earlier ones."""
 
 from __future__ import annotations
 
@@ -35,10 +35,6 @@ def test_values_that_the_release_has_encrypted_are_read(package_folder, tmp_path
     check_encrypted_upgrade("sqlite", package_folder, tmp_path)
 
 
-@pytest.mark.parametrize(
-    ("package_folder", "store"),
-    [(ROLLBACK_RELEASES[0], "sqlite"), *((ROLLBACK_RELEASES[-1], store) for store in STORES)],
-    indirect=["package_folder"],
-)
+@pytest.mark.parametrize("store", STORES)
 def test_rollback_loses_and_repeats_no_task_or_step(store, package_folder, tmp_path):
     check_rollback(store, package_folder, tmp_path)
