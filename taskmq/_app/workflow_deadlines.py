@@ -48,6 +48,6 @@ def _mean_retry_seconds(policy: Retry) -> float:
 def _warn_once(handler: str, failing_handler: str, retry_seconds: int) -> None:
     log.warning(
         "the step %s runs after failed(%s), but that step is retried for about %d s, and the workflow's deadline comes "
-        "first. An expired workflow runs no step: give %s a short policy such as retry=Retry(), or its own deadline",
+        "first. An expired workflow runs no step: give %s retry=Retry(max_attempts=3), or its own deadline",
         *(handler, failing_handler, retry_seconds, failing_handler),
     )

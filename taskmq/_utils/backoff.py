@@ -8,7 +8,7 @@ from typing import Final
 DEFAULT_BACKOFF: Final = "exponential"
 DEFAULT_BASE = 1.0
 DEFAULT_CAP = 300.0
-"""The first and the longest delay, in seconds."""
+"""The first and the longest delay of a stored or submitted policy that omits them, in seconds."""
 
 _MAX_DOUBLINGS = 60  # 2**60 microseconds is 36,000 years, far above any cap
 

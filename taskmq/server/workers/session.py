@@ -170,7 +170,6 @@ def until_of(lasts: int) -> float:
 
 def policy_of(wire: RetryWire | None) -> Retry:
     """Return a task's retry policy."""
-    if wire is None:
-        return Retry()
+    wire = wire or RetryWire()
     fields = msgspec.structs.asdict(wire)
     return Retry(backoff=fields["backoff"], base=wire.base, cap=wire.cap, jitter=wire.jitter)
