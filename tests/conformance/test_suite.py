@@ -15,6 +15,19 @@ import tests.stores.conformance as package
 from taskmq.errors import TaskMQError
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.sql.sqlite.memory import MemoryTransport
+from tests.conformance import (  # noqa: F401
+    budget_mutants,
+    checkpoint_mutants,
+    claim_mutants,
+    debounce_mutants,
+    ending_mutants,
+    inspection_mutants,
+    limit_mutants,
+    queue_limit_mutants,
+    schedule_mutants,
+    settle_mutants,
+    workflow_mutants,
+)
 from tests.conformance.mutants import MUTANTS
 from tests.sizes import extended
 from tests.stores.conformance import FAMILIES, conformance, run, scenarios

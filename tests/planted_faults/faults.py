@@ -222,8 +222,8 @@ FAULTS = {
         jobs("runs_of_a_job_do_not_overlap"),
     ),
     "endings: the call of dead is lost in a crash": PlantedFault(
-        "transport/memory/core.py",
-        "if reports_death and state is TaskState.FAILED:",
+        "transport/sql/operations/ending_records.py",
+        "if task.reports_death:",
         "if False:",
         tests("actions/test_endings.py", "failed_attempt_reaches_the_hook_of_its_record and memory"),
     ),
@@ -233,7 +233,7 @@ FAULTS = {
         " and False:",
         tests("celery/test_fencing.py", "test_"),
     ),
-    # ── rules that the Python stores share ──
+    # ── rules in policy/ ──
     "policy: a retry has half its delay": PlantedFault(
         "policy/transitions.py",
         "due = now + outcome.delay if",
@@ -252,62 +252,61 @@ FAULTS = {
         "if (outcome.partition",
         seeds("an_ordered_partition_starts_in_order", "calm", "OrderedPartition,Retries"),
     ),
-    # ── memory ──
-    "memory: a stale worker can settle": PlantedFault(
-        "transport/memory/settle.py",
-        " and task.epoch == delivery.epoch",
-        "",
+    # ── SQL ──
+    "sql: a stale worker can settle": PlantedFault(
+        "transport/sql/operations/settle.py",
+        "(task.state, task.epoch, task.id) == (RUNNING, delivery.epoch, delivery.id)",
+        "(task.state, task.id) == (RUNNING, delivery.id)",
         seeds("one_delivery_succeeds", "crashes", "Results"),
     ),
-    "memory: a lost task of an order stays with its customer": PlantedFault(
-        "transport/memory/settle.py",
-        "task.queue.take_back(task)",
+    "sql: a lost task of an order stays with its customer": PlantedFault(
+        "transport/sql/operations/leases.py",
+        "settle_batch.take_back(task)",
         "pass",
         tests("conformance/test_memory.py", "sequence_after_a_lost_lease"),
     ),
-    "memory: a customer's backlog omits its orders": PlantedFault(
-        "transport/memory/backlogs.py",
-        "counts.get(code, 0) + is_in_order",
-        "0",
+    "sql: a customer's backlog omits its orders": PlantedFault(
+        "transport/sql/operations/backlogs.py",
+        'if not code.startswith("!"):',
+        "if False:",
         seeds("a_partition_s_backlog_is_that_of_its_tasks", "calm", "OrderedPartition,ParallelPartition"),
     ),
-    "memory: an order with a running task has room for another": PlantedFault(
-        "transport/memory/backlogs.py",
-        "len(partition.running) + (partition.lent is not None)",
-        "0",
+    "sql: an order with a running task has room for another": PlantedFault(
+        "transport/sql/operations/backlogs.py",
+        "ActivePartition.of(code, running,",
+        "ActivePartition.of(code, 0,",
         seeds("a_queue_s_age_and_demand_are_those_of_its_tasks", "calm", "OrderedPartition"),
     ),
-    "memory: a purge misses the head that an order has lent": PlantedFault(
-        "transport/memory/inspect.py",
-        "params.partition is None or params.partition in (task.code, task.customer))",
-        "params.partition is None or params.partition in (task.lane, task.customer) or not params.states)",
+    "sql: a purge misses the head that an order has lent": PlantedFault(
+        "transport/sql/operations/purge.py",
+        "yield from queries.query(_LENT, queue=queue, code=code, until=until)",
+        "pass",
         seeds("no_task_starts_after_its_purge", "calm"),
     ),
-    "memory: a limit's slot is never released": PlantedFault(
-        "transport/memory/settle.py",
-        "self._limits.release(task.limit)",
+    "sql: a limit's slot is never released": PlantedFault(
+        "transport/sql/operations/settle.py",
+        "queue_state.limits.change(limit).release()",
         "pass",
         seeds("every_task_finishes", "calm", "ConcurrencyLimit"),
     ),
-    "memory: a message does not wake its task": PlantedFault(
-        "transport/memory/checkpoints.py",
-        "if wakes(writes, values, task.epoch):",
-        "if False:",
+    "sql: a message does not wake its task": PlantedFault(
+        "transport/sql/operations/checkpoints.py",
+        'return Sent("stored"), wakes(writes, values, epoch)',
+        'return Sent("stored"), False',
         seeds("every_task_finishes", "calm", "Messages"),
     ),
-    "memory: an idempotency key is ignored": PlantedFault(
-        "transport/memory/transport.py",
-        "if queue_and_key not in self._keys:",
-        "if True:",
+    "sql: an idempotency key is ignored": PlantedFault(
+        "transport/sql/operations/idempotency.py",
+        "for row in rows if not _is_expired(row, now)}",
+        "for row in rows if False}",
         seeds("one_key_is_one_task", "calm", "IdempotencyKey"),
     ),
-    "memory: a queue's max_running is exceeded": PlantedFault(
-        "transport/memory/records.py",
-        "self.config.max_running - self.running)",
-        "self.config.max_running + 1 - self.running)",
+    "sql: a queue's max_running is exceeded": PlantedFault(
+        "transport/sql/operations/reserve.py",
+        "row.max_running - row.running)",
+        "row.max_running + 1 - row.running)",
         seeds("no_concurrency_limit_is_exceeded", "calm", "QueueConcurrency"),
     ),
-    # ── SQL ──
     "sqlite: a renewal does not mark the start": PlantedFault(
         "transport/sql/sqlite/session.py",
         "row.due_at, int(row.started),",
@@ -333,21 +332,21 @@ FAULTS = {
         seeds("a_paused_handler_starts_no_task", "calm", "PausedHandler", store="sqlite"),
     ),
     "a replaced task is not cancelled": PlantedFault(
-        "transport/memory/replacing.py",
-        "self.cancel(replacement.cancelled_ids)\n            return replacement.result(receipts)",
+        "transport/sql/operations/replacing.py",
+        "control.cancel(session, replacement.cancelled_ids)\n    return replacement.result(receipts)",
         "return replacement.result(receipts)._replace(cancelled_ids=[])",
         seeds("a_replaced_task_never_starts", "calm", "Replacing"),
     ),
     "a later queue inherits no pause": PlantedFault(
-        "transport/memory/customer_settings.py",
+        "transport/sql/operations/customer_settings.py",
         "partition.paused |= record.paused",
         "partition.paused |= False",
         seeds("a_later_queue_starts_no_paused_customer", "calm", "LaterQueue"),
     ),
     "a failed task has the retention of a success": PlantedFault(
-        "transport/memory/records.py",
-        "return self.message.failed_retention",
-        "return DEFAULT_RETENTION_OK",
+        "transport/sql/operations/settle.py",
+        "retention = task.failed_retention",
+        "retention = DEFAULT_RETENTION_OK",
         seeds("a_failed_task_has_its_own_retention", "calm", "FailedRetention,Retries"),
     ),
     "sqlite: a renewal does not report a cancel request": PlantedFault(
