@@ -39,14 +39,19 @@ def batches_ignored(patch: pytest.MonkeyPatch) -> None:
 
 @mutant("batches")
 def batch_exceeds_its_size(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, claim, "take_batches", lambda original, picks, _, spec_of: original(picks, lambda *_: 99, spec_of))
+    wrap(patch, claim, "take_batches", lambda original, picks, _, *args: original(picks, lambda *_: 99, *args))
 
 
 @mutant("batches")
 def batch_mixes_handlers(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, claim, "take_batches", lambda original, picks, size_of, _: original(picks, size_of, lambda *_: 0))
+    wrap(
+        patch,
+        claim,
+        "take_batches",
+        lambda original, picks, size_of, _, maximum: original(picks, size_of, lambda *_: 0, maximum),
+    )
 
 
 @mutant("batches")
 def batch_followers_unbounded(patch: pytest.MonkeyPatch) -> None:
-    wrap(patch, claim, "take_batches", lambda original, *args: original(*args, 1_000_000))
+    wrap(patch, claim, "take_batches", lambda original, *args: original(*args[:-1], 1_000_000))

@@ -1,4 +1,4 @@
-"""Memory stores with one injected fault each, which prove that the suite can fail.
+"""Faults in the SQL store and in the rules, which prove that the suite can fail.
 
 A mutant is a function that injects its fault with a monkeypatch. ``@mutant`` names the scenario families that must
 detect it. The mutants are in the ``*_mutants.py`` modules. A mutant that only crashes the store proves nothing, so its

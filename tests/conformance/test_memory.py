@@ -1,4 +1,4 @@
-"""Run the conformance suite on the memory store."""
+"""Run the conformance suite on SQLite in memory."""
 
 from taskmq.transport.registry import open_store
 from tests.stores.conformance import conformance

@@ -1,4 +1,4 @@
-"""Compare any store with the memory store on random sequences of operations.
+"""Compare any store with SQLite in memory on random sequences of operations.
 
 ``machine(open_store)`` returns a Hypothesis state machine. Each rule runs one operation on both stores, under one fake
 clock, and compares the results. After each step, every task, queue and partition must be identical in both. A store may
@@ -7,10 +7,11 @@ therefore implement the rules in SQL or Lua, as long as its behaviour is the sam
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
+from unittest import mock
 
 import msgspec
 from hypothesis import strategies as st
@@ -32,6 +33,7 @@ from taskmq.transport.base import (
     Extend,
     Find,
     Maintain,
+    Maintained,
     Publish,
     Renewal,
     Reserve,
@@ -48,6 +50,9 @@ from taskmq.transport.protocols.delays import end_delays
 from taskmq.transport.protocols.handler_pauses import paused_handlers
 from taskmq.transport.protocols.limit_rules import StoredDefinitions, encode_rules, label_of
 from taskmq.transport.protocols.replacing import ReplacesTasks
+from taskmq.transport.sql.engine import Writer
+from taskmq.transport.sql.operations import due
+from taskmq.transport.sql.operations.due import FEW_QUEUES
 from taskmq.transport.sql.sqlite.memory import MemoryTransport
 
 SECOND = 1_000_000
@@ -156,8 +161,21 @@ outcomes: st.SearchStrategy[Outcome] = st.one_of(
 )
 
 
+class Model(MemoryTransport):
+    """The store with which others are compared. It opens every queue, even if a test lowers the threshold for that."""
+
+    def _exchange_in_selected_queues(
+        self, items: Sequence[Settlement], claim: Reserve | None, write: Writer
+    ) -> tuple[list[bool], Reserved]:
+        return self._exchange_fast_or_locked(items, claim, write)
+
+    def maintain(self, params: Maintain) -> Maintained:
+        with mock.patch.object(due, "FEW_QUEUES", FEW_QUEUES):
+            return super().maintain(params)
+
+
 class StoreMachine(RuleBasedStateMachine):
-    """Runs each operation on the memory store and on the store under test, and compares the results."""
+    """Runs each operation on SQLite in memory and on the store under test, and compares the results."""
 
     open_store: Callable[[FakeClock], Store]
 
@@ -170,7 +188,7 @@ class StoreMachine(RuleBasedStateMachine):
         super().__init__()
         self.clock = FakeClock()
         self._started_at = self.clock.now()
-        self.model = MemoryTransport(self.clock)
+        self.model = Model(self.clock)
         self.store = type(self).open_store(self.clock)
         self.ids: list[str] = []
         self.held: list[tuple[Delivery, Delivery]] = []
@@ -339,6 +357,10 @@ class StoreMachine(RuleBasedStateMachine):
         answers = [[_plain(delivery) for delivery in side.deliveries] for side in (actual, expected)]
         assert answers[0] == answers[1], f"\n got {answers[0]}\nwant {answers[1]}"
         assert actual.more == expected.more
+        if not expected.deliveries and actual.next_due != expected.next_due:
+            # A store may also report the next token of a queue that has no ready task.
+            has_rate = any(stats.config.rate for stats in self.model.stats(queues))
+            assert has_rate, f"next_due: got {actual.next_due}, want {expected.next_due}"
         self.held += zip(expected.deliveries, actual.deliveries, strict=True)
         if self.apart and expected.more:  # a peek and a claim are two steps, and the second promotes returned tasks
             self.model.maintain(Maintain())
@@ -668,11 +690,11 @@ def _plain(delivery: Delivery) -> Delivery:
 
 
 def machine(opener: Callable[[FakeClock], Store], *, apart: bool = False) -> type[StoreMachine]:
-    """Return a Hypothesis state machine that compares a store with the memory store.
+    """Return a Hypothesis state machine that compares a store with SQLite in memory.
 
     Args:
         opener: Opens an empty store that uses the given clock.
         apart: Whether the store keeps queues separate, so that batches, limit keys and ``seq`` are per queue.
 
     """
-    return type("ComparedWithMemory", (StoreMachine,), {"open_store": staticmethod(opener), "apart": apart})
+    return type("ComparedWithSqlite", (StoreMachine,), {"open_store": staticmethod(opener), "apart": apart})

@@ -21,7 +21,7 @@ from tests.transport.vector_program import Program
 PROGRAMS = json.loads((Path(__file__).parent / "vectors.json").read_text())
 IN_PROCESS = ("memory", "sqlite")
 """One call a step; the others are told steps together, for an exchange with a server takes its time."""
-STRIDES = {"memory": 1, "sqlite": 1, "redis": 1, "postgresql": 4, "mariadb": 8, "redis-cluster": 4}
+STRIDES = {"memory": 1, "redis": 1, "postgresql": 4, "mariadb": 8, "redis-cluster": 4}
 """``make test`` runs every n-th program on a store. Neighbouring programs differ only in their seed."""
 CASES = [
     pytest.param(name, program, id=f"{name}-{program['name']}")
