@@ -65,7 +65,7 @@ local function reorder_partition(queue, partition)
   update_eligibility(queue, partition)
 end
 
--- Sort all tasks by the new order, and reset the turns of partitions. Port of memory/records.py. This is one call for a
+-- Sort all tasks by the new order, and reset the turns of partitions. This is one call for a
 -- queue of any length, because no script could read a queue with scores from both orders.
 local function reorder(queue, aging)
   load_all_partitions(queue)

@@ -1,4 +1,4 @@
--- Make a delayed task due now. Port of memory/checkpoints.py.
+-- Make a delayed task due now. Port of sql/operations/checkpoints.py.
 --
 -- ARGV   3 id
 -- reply  1, or 0 if the task was not delayed

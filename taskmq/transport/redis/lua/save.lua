@@ -1,4 +1,4 @@
--- Store values of a running task under its lease. Port of memory/checkpoints.py.
+-- Store values of a running task under its lease. Port of sql/operations/checkpoints.py.
 --
 -- values:<id>  HASH of a task's checkpoints and messages (policy/checkpoints.py)
 --

@@ -1,4 +1,4 @@
--- Store a message for a task, and make the task due if it is suspended on it. Port of memory/checkpoints.py.
+-- Store a message for a task, and make the task due if it is suspended on it. Port of sql/operations/checkpoints.py.
 --
 -- ARGV   3 id, 4 key, 5 value, 6 the key's companion, 7 the key of its quota, 8 the maximum number of messages,
 --        9 their maximum total size, 10 for a post the key of its message without the index, and otherwise ""

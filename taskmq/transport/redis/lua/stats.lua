@@ -68,7 +68,7 @@ for _, best in pairs(heads) do
   if head[1] then record_oldest(head[1]) end
 end
 
--- ── tasks that the next claim would make ready: QueueRecord.overdue in memory/records.py ──
+-- ── tasks that the next claim would make ready ──
 
 local function overdue(kind, maximum)
   return redis.call('ZRANGEBYSCORE', queue_key(kind, name), '-inf', until_now, 'WITHSCORES', 'LIMIT', 0, maximum)

@@ -1,5 +1,5 @@
 -- Copying the settings of customers into a new queue. protocols/customer_settings.py has the rules, and
--- memory/customer_settings.py is the reference.
+-- sql/operations/customer_settings.py is the reference.
 --
 -- customers      ZSET of "code\0paused;weight;max_running;rate", all with the score 0. A setting is "" unless it is
 --                set, and "0" for no maximum or no rate. In a cluster, the key has its own slot
