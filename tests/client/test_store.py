@@ -204,6 +204,14 @@ def test_delivery_token_cannot_be_forged_or_misused(tenant: Running, opened: Ope
     assert store.settle(ends) == [True]
 
 
+def test_worker_of_1_6_can_leave_a_task_with_guards(tenant: Running, opened: Opener) -> None:
+    store = opened(tenant)
+    store.publish(Publish(messages=[message(id=new_id(), body=encode(Envelope()))]))
+    (delivery,) = store.reserve(CLAIM).deliveries
+    left = Settlement(delivery, Leave("!", b'{"guards":["%s"]}' % new_id().encode()))
+    assert store.settle(Settle(items=[left])) == [True]
+
+
 def test_token_sees_only_permitted_tasks(tenant: Running, opened: Opener) -> None:
     store = opened(tenant)
     store.publish(Publish(messages=[message(id=(task_id := new_id()), partition=Partition("x"), limit=Limit("k", 1))]))
