@@ -41,8 +41,8 @@ end
 
 local last_conf, last_settings, last_state_text, last_state
 
--- Return a queue's settings and state, or nil if the queue does not exist or something in it is due. The last two
--- arguments also accept a queue that is not in `live`, and one that has tasks with limits.
+-- Return a queue's settings and state, or nil if the queue does not exist, has an unknown setting or has something
+-- due. The last two arguments also accept a queue that is not in `live`, and one that has tasks with limits.
 function fast_queue.parse(conf, state_text, accepts_empty, accepts_limits)
   if not state_text then return nil end
   if state_text ~= last_state_text then last_state_text, last_state = state_text, state_of(state_text) end
@@ -50,6 +50,7 @@ function fast_queue.parse(conf, state_text, accepts_empty, accepts_limits)
   local is_due = state.due and state.due <= now
   if is_due or (state.limited and not accepts_limits) or not (state.live or accepts_empty) then return nil end
   if conf ~= last_conf then last_conf, last_settings = conf, settings_of(conf or '') end
+  if last_settings.needs_general_path then return nil end
   return last_settings, state
 end
 

@@ -258,7 +258,7 @@ local function ack_as_text(id, epoch, ago, result)
   local text, lease, spec, deleted_at, texts = as_text.succeeded(id, record, epoch, ago, result)
   if not text or texts.partition or texts.limit or (slot_name and is_step(id)) then return false end
   local queue = load_queue(texts.queue)
-  if queue.share == 'time' and queue.flows > 0 then return false end
+  if queue.needs_general_path or (queue.share == 'time' and queue.flows > 0) then return false end
   if is_step(id) then steps.ended[#steps.ended + 1] = {id = id, succeeded = true} end
   raw[id] = text
   local length = #sets
