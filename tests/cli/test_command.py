@@ -6,15 +6,11 @@ import os
 import signal
 import subprocess
 import sys
-from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from taskmq.cli import main
-from taskmq.transport.base import WorkerInfo
-from taskmq.transport.registry import open_store
 from tests.cli.project import Taskmq, tasks
 from tests.sizes import every_nth_case
 
@@ -138,18 +134,6 @@ def test_migrate_uses_the_configured_app_unless_a_url_is_configured(
     assert taskmq("migrate", "status", "--database", "sqlite:///of-app.db").code == 0
     monkeypatch.setenv("TASKMQ_DATABASE_URL", "sqlite:///of-server.db")
     assert taskmq("migrate", "status").code == 1
-
-
-def test_migrate_up_names_the_old_workers_of_every_namespace(taskmq: Taskmq, project: Path) -> None:
-    url = f"sqlite:///{project}/shared.db"
-    old = WorkerInfo(id="old", host="h", pid=1, queues=[], pool="solo", concurrency=1, version="1.1.0", started_at=0)
-    with closing(open_store(url, namespace="shop")) as store:
-        store.heartbeat(old, 600_000_000)
-        store.heartbeat(replace(old, id="recent", version="1.2.0", fairness=True), 600_000_000)
-    ran = taskmq("migrate", "up", "--database", url)
-    assert (ran.code, ran.out) == (0, "applied=3 current=000003\n")
-    (warning,) = ran.err.splitlines()
-    assert warning.startswith("taskmq: worker old runs taskmq 1.1.0")
 
 
 def test_migrate_sql_ignores_the_configured_app(taskmq: Taskmq, project: Path) -> None:

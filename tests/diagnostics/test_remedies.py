@@ -38,7 +38,7 @@ def app(request, tmp_path, monkeypatch):
 def open_app(url, monkeypatch):
     monkeypatch.setenv("TASKMQ_URL", url)
     with App(queues=QUEUES) as app:
-        app.store.heartbeat(worker(queues=list(QUEUES), fairness=True), HOUR)
+        app.store.heartbeat(worker(queues=list(QUEUES)), HOUR)
         yield app
 
 

@@ -51,7 +51,7 @@ def test_only_an_incident_that_needs_an_operator_fires_an_alert(incident, alert,
         app._store = store = STORES["memory"](clock, tmp_path)
         app.queue("default").configure(on_dead="hold")
         for minute in range(MINUTES + 1):
-            store.heartbeat(worker(handlers=["deliver"], fairness=True), HOUR)
+            store.heartbeat(worker(handlers=["deliver"]), HOUR)
             run_minute(app, incident)
             findings = [finding for finding in app.doctor() if finding.check != "clock"]
             for metric in of_store([app.queue("default").stats()], store.workers(), findings, minute * 60_000_000):

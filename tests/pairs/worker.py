@@ -44,7 +44,6 @@ class SteppedWorker(InlineWorker):
         row = WorkerInfo(
             id=self.name,
             host="host",
-            _obeys_handler_pauses=True,
             pid=os.getpid(),
             queues=self.queues,
             pool="solo",

@@ -129,7 +129,7 @@ def test_search_and_retry_work_with_keyboard_only(browser: Browser, shop: tuple[
 
 def test_slow_customer_is_found_explained_and_released(browser: Browser, shop: tuple[App, str]) -> None:
     app, address = shop
-    app.store.heartbeat(worker(fairness=True), 600_000_000)
+    app.store.heartbeat(worker(), 600_000_000)
     app.queue("hooks").configure(on_dead="hold")
     deliver = app.ref("shop.deliver", queue="hooks", partition="acme", ordered_by="endpoint-1")
     app.enqueue_many(deliver.message() for _ in range(5))

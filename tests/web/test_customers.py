@@ -35,7 +35,7 @@ def app(request, tmp_path):
     urls = {"memory": "memory://", "sqlite": f"sqlite:///{tmp_path}/tasks.db"}
     with App(urls.get(request.param) or request.getfixturevalue("redis_server").url()) as app:
         app.store.flush()
-        app.store.heartbeat(worker(handlers=["ask", ROOT], fairness=True), 600_000_000)
+        app.store.heartbeat(worker(handlers=["ask", ROOT]), 600_000_000)
         yield app
 
 

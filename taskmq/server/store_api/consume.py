@@ -250,9 +250,7 @@ async def heartbeat(call: Call) -> Reply:
         foreign = {record.queue_id for record in records if not access.allows(CONSUME, record.queue_id)}
         queues = [queue for queue in as_stored(worker.queues, records) if queue not in foreign]
         # Declared schedules decide which version of a schedule fires, and cannot be declared through a server.
-        row = dataclasses.replace(
-            worker, id=owner(call, worker.id), queues=queues, schedules={}, _obeys_handler_pauses=True
-        )
+        row = dataclasses.replace(worker, id=owner(call, worker.id), queues=queues, schedules={})
         call.node.store_of(call.identity).heartbeat(row, call.body.ttl)
 
     await call.on_thread(work)

@@ -478,8 +478,6 @@ class Hub:
     def _worker_info(self, name: str, sessions: list[Session]) -> WorkerInfo:
         handlers = {handler for session in sessions for handler, _ in session.capabilities}
         return WorkerInfo(
-            fairness=True,
-            _obeys_handler_pauses=True,
             id=name,
             host=socket.gethostname(),
             pid=os.getpid(),

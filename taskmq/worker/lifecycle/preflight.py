@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -19,6 +20,27 @@ from taskmq.worker.core.options import Options, unenforced_timeouts
 from taskmq.worker.execution import soft_timeout
 
 log = logging.getLogger("taskmq.worker")
+
+_VERSION_BEFORE_1_6 = re.compile(r"0\.\d|1\.[0-5]\b")
+
+
+def reject_old_workers(store: Store) -> None:
+    """Raise ConfigError if the store lists a worker before 1.6, which needs writes that this version omits.
+
+    A server lists the workers of its own protocol under the server's version.
+    """
+    try:
+        workers = store.workers()
+    except TransportError as error:
+        log.warning("cannot check the versions of the other workers, because the store fails (%s)", error)
+        return
+    if old_workers := [worker for worker in workers if _VERSION_BEFORE_1_6.match(worker.version)]:
+        worker = old_workers[0]
+        others = f" (and {len(old_workers) - 1} more)" if old_workers[1:] else ""
+        raise ConfigError(
+            f"worker {worker.id} on {worker.host} runs taskmq {worker.version}{others}, which cannot run alongside "
+            "this version: stop all workers before 1.6 first. A killed worker stays listed until its lease expires"
+        )
 
 
 def configure_queues(

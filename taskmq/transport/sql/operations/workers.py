@@ -21,7 +21,6 @@ ON DUPLICATE KEY UPDATE info=VALUES(info), expires_at=VALUES(expires_at)
 """
 FORGET_WORKER = "DELETE FROM taskmq_workers WHERE id=:id AND namespace=:namespace"
 WORKERS = "SELECT info FROM taskmq_workers WHERE namespace=:namespace AND expires_at>:now ORDER BY id"
-ALL_WORKERS = "SELECT info FROM taskmq_workers WHERE expires_at>:now ORDER BY id"
 
 _decode_worker = msgspec.json.Decoder(WorkerInfo).decode
 
@@ -45,15 +44,8 @@ class SqlWorkers:
         self._engine.write(lambda session: session.execute(FORGET_WORKER, id=worker_id))
 
     def workers(self) -> list[WorkerInfo]:
-        return self._read_workers(WORKERS)
-
-    def workers_of_all_namespaces(self) -> list[WorkerInfo]:
-        """Return the live workers that use this database."""
-        return self._read_workers(ALL_WORKERS)
-
-    def _read_workers(self, statement: str) -> list[WorkerInfo]:
         workers = []
-        for (info,) in self._engine.read(lambda queries: queries.query(statement, now=self._engine.clock.now())):
+        for (info,) in self._engine.read(lambda queries: queries.query(WORKERS, now=self._engine.clock.now())):
             if info is not None:
                 with suppress(msgspec.DecodeError, ValueError):  # a corrupt row must not hide the others
                     workers.append(_decode_worker(info))
