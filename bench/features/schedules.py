@@ -26,8 +26,8 @@ from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Cron, Decision, Definition
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
 from taskmq.transport.registry import open_store
+from taskmq.transport.values.scheduling import WriteSchedule
 
 NOON = 1_800_014_400_000_000
 ROUNDS = 3
@@ -50,7 +50,7 @@ def make_due(store: Store, count: int) -> None:
     """Create this many schedules that are due."""
     all_writes = list(writes(count))
     for start in range(0, count, BATCH):
-        scheduling(store).write_schedules(all_writes[start : start + BATCH])
+        store.write_schedules(all_writes[start : start + BATCH])
 
 
 def decide_all(url: str) -> None:

@@ -46,7 +46,7 @@ def measure(store: str, tasks: int) -> None:
 
         ways = {"claiming and settling steps": alone, f"the same by {PROCESSES} processes at once": in_processes}
         for name, run_tasks in ways.items():
-            if run_tasks is alone or plain_app.store.capabilities.shared:
+            if run_tasks is alone or plain_app.store.is_shared:
                 plain, batch = alternate(
                     [partial(run_tasks, plain_app, publish_plain), partial(run_tasks, other, start_batch)], ROUNDS
                 )

@@ -10,7 +10,7 @@ from taskmq._utils.durations import Moment
 from taskmq._utils.ids import new_id
 from taskmq.message import Delivery, Message
 from taskmq.transport.base import Reserve
-from taskmq.transport.protocols.server_store import HandBack, ServingStore
+from taskmq.transport.common.server_store import HandBack, ServingStore
 
 FEW, BATCH, ROUNDS = 1000, 10, 5
 LATER = Moment(round(30 * 86_400e6), relative=True)

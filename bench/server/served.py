@@ -20,7 +20,7 @@ from taskmq.server.database import tenants
 from taskmq.server.database.engine import Database
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from taskmq.server.stores import Stores
-from taskmq.transport.protocols.server_store import ServingStore
+from taskmq.transport.common.server_store import ServingStore
 
 APPLICATION, ENVIRONMENT, QUEUE = "a", "e", "initial"
 """In these benchmarks, a namespace has the name of its application."""

@@ -51,7 +51,7 @@ class Workers:
     """Runs this many worker processes. The block starts when all of them are registered."""
 
     def __init__(self, app: App, *options: str, count: int = 1, every: int = 1) -> None:
-        assert app.store.capabilities.shared, "no other process sees this store"
+        assert app.store.is_shared, "no other process sees this store"
         command = [sys.executable, "-m", "taskmq", "worker", "bench.support.app", "--log-level", "error", *options]
         environment = {**os.environ, "URL": app.config.url, "EVERY": str(every), "PYTHONPATH": str(ROOT)}
         out, into = os.pipe()

@@ -13,7 +13,7 @@ from taskmq._utils.paging import pages_of
 from taskmq._workflows.blockers import in_ordered_partition
 from taskmq._workflows.runtime import PAGE
 from taskmq.state import TaskInfo
-from taskmq.transport.base import Inspect
+from taskmq.transport.base import Store
 
 
 class ErasedMembers:
@@ -22,7 +22,7 @@ class ErasedMembers:
     With a ``queue``, only the members in that queue count. ``foreign_ids`` are the members of other customers.
     """
 
-    def __init__(self, store: Inspect, customer: str, queue: str | None, pages: Iterable[Sequence[TaskInfo]]) -> None:
+    def __init__(self, store: Store, customer: str, queue: str | None, pages: Iterable[Sequence[TaskInfo]]) -> None:
         self._store = store
         self._member_ids: list[str] = []
         self._owner_ids: dict[str, str] = {}

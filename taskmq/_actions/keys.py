@@ -12,10 +12,9 @@ from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument, TransportError
 from taskmq.message import Message
 from taskmq.state import TaskInfo
-from taskmq.transport.base import Receipt, Store, Transactional
+from taskmq.transport.base import Receipt, Store
 from taskmq.transport.common.replacing import keys_to_replace, queue_key_of
-from taskmq.transport.markers import supports
-from taskmq.transport.protocols.replacing import replacing_store
+from taskmq.transport.common.requirements import require_replacing, require_transactions
 
 
 def check_replacing_message(message: Message, *, has_external_id: bool) -> None:
@@ -39,7 +38,7 @@ def check_replacing_message(message: Message, *, has_external_id: bool) -> None:
 
 def check_replacing_batch(store: Store, messages: Sequence[Message]) -> None:
     """Raise InvalidArgument if the store cannot replace tasks, or a message shares a key that is being replaced."""
-    replacing_store(store, "replace=True")
+    require_replacing(store, "replace=True")
     counts = Counter(queue_key_of(message) for message in messages if message.key is not None)
     for queue, key in keys_to_replace(messages):
         if counts[queue, key] > 1:
@@ -50,7 +49,7 @@ def check_replacing_batch(store: Store, messages: Sequence[Message]) -> None:
 
 def replace_tasks(store: Store, messages: Sequence[Message], connection: Any) -> list[Receipt]:
     """Store checked messages, and cancel the tasks that they replace, with their steps and children."""
-    result = replacing_store(store, "replace=True").replace_tasks(messages, _check_connection(store, connection))
+    result = require_replacing(store, "replace=True").replace_tasks(messages, _check_connection(store, connection))
     if connection is None:
         react_to_cancelled(store, result.cancelled_ids)
     return result.receipts
@@ -58,7 +57,7 @@ def replace_tasks(store: Store, messages: Sequence[Message], connection: Any) ->
 
 def cancel_key(store: Store, key: str, queue: str, handlers: Collection[str], connection: Any) -> None:
     """Cancel the key's task in this queue, and those of these handlers in other queues."""
-    task_ids = replacing_store(store, "cancel_key").cancel_key(
+    task_ids = require_replacing(store, "cancel_key").cancel_key(
         key, queue, handlers, _check_connection(store, connection)
     )
     if connection is None:
@@ -73,11 +72,11 @@ def react_to_cancelled(store: Store, task_ids: Sequence[str]) -> None:
 
 def tasks_by_key(store: Store, key: str) -> list[TaskInfo]:
     """Return the task that holds the key in each queue, in the order of the queues' names."""
-    holders = replacing_store(store, "finding a task by its key").holders_in_all_queues(key)
+    holders = require_replacing(store, "finding a task by its key").holders_in_all_queues(key)
     return sorted((holder.task for holder in holders if holder.task is not None), key=lambda task: task.queue)
 
 
 def _check_connection(store: Store, connection: Any) -> Any:
-    if connection is not None and not supports(store, Transactional):
-        raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
+    if connection is not None:
+        require_transactions(store)
     return connection

@@ -26,7 +26,9 @@ from taskmq._utils.escaping import sanitize
 from taskmq._utils.huge_text import cut_if_huge
 from taskmq.errors import TaskMQError
 from taskmq.message import BatchDelivery, Delivery
-from taskmq.transport.protocols.checkpoints import checkpoints_of, stored_values
+from taskmq.transport.base import Store
+from taskmq.transport.common.checkpoints import stored_values
+from taskmq.transport.common.requirements import require_checkpoints
 
 MAX_RUNS = 10
 MAX_LINES = 100
@@ -45,20 +47,20 @@ def collect(record: logging.LogRecord) -> None:
         records.append(record)
 
 
-def install(hooks: Hooks, store: Callable[[], object]) -> None:
+def install(hooks: Hooks, store: Callable[[], Store]) -> None:
     """Add the hooks that store the log of each attempt."""
     hooks.add("worker_start", partial(_open_early, store))
     hooks.add("before_run", lambda _: _records.set(deque(maxlen=MAX_LINES)))
     hooks.add("after_run", partial(_finish, store))
 
 
-def _open_early(store: Callable[[], object], _: object) -> None:
+def _open_early(store: Callable[[], Store], _: object) -> None:
     """Open the store before the first attempt, because in a child process that would count toward its timeout."""
     with suppress(TaskMQError):  # the first write reports the error
         store()
 
 
-def _finish(store: Callable[[], object], context: Context, _: object) -> Awaitable[None] | None:
+def _finish(store: Callable[[], Store], context: Context, _: object) -> Awaitable[None] | None:
     """Store the attempt's records. On an event loop, return an awaitable that stores them in a thread."""
     records = _records.get()
     _records.set(None)
@@ -103,7 +105,7 @@ def _message(record: logging.LogRecord) -> str:
 
 
 def _save(
-    store: Callable[[], object], delivery: Delivery, lines: list[tuple[int, str, str, str]], *, is_batch: bool
+    store: Callable[[], Store], delivery: Delivery, lines: list[tuple[int, str, str, str]], *, is_batch: bool
 ) -> None:
     key = f"{LOG}{delivery.epoch % MAX_RUNS}"
     if is_batch:  # a failed call is repeated with fewer items, within the same claim
@@ -113,7 +115,7 @@ def _save(
                 lines = _trim([*earlier_log.lines, *lines]) if earlier_log.epoch == delivery.epoch else lines
     entry = Entry(msgspec.Raw(msgspec.json.encode(AttemptLog(delivery.epoch, delivery.attempt, lines))))
     try:
-        checkpoints = checkpoints_of(store(), "task_log")
+        checkpoints = require_checkpoints(store(), "task_log")
         checkpoints.save_checkpoints(delivery, {key: entry.text()})
     except TaskMQError as error:
         log.warning("the log of task %s was not stored: %s", delivery.id, error)

@@ -12,7 +12,7 @@ from itertools import islice
 
 from taskmq.state import TaskState
 from taskmq.transport.base import LimitInfo, Line, Store
-from taskmq.transport.protocols.limit_rules import stored_rules
+from taskmq.transport.common.limit_rules import stored_rules
 
 MAX_QUEUES, MAX_TASKS = 20, 1000
 """The numbers of queues with RETRYING tasks, and of the next such tasks in each, that are read."""

@@ -27,7 +27,7 @@ from taskmq._utils.urls import mask_secrets
 from taskmq._utils.validation import check_id, check_key, short
 from taskmq.errors import InvalidArgument, TaskNotFound
 from taskmq.state import TaskInfo
-from taskmq.transport.base import Find, Found, Inspect
+from taskmq.transport.base import Find, Found, Store
 
 F = TypeVar("F", bound=Find)
 
@@ -111,7 +111,7 @@ class Scan(NamedTuple):
     examined: int
 
 
-def scan(store: Inspect, find: Find, selects: Callable[[TaskInfo], bool], seconds: float) -> Scan:
+def scan(store: Store, find: Find, selects: Callable[[TaskInfo], bool], seconds: float) -> Scan:
     """Scan until at least ``find.limit`` tasks are selected, the time has passed, or no task is left."""
     end, tasks, examined = time.monotonic() + seconds, list[TaskInfo](), 0
     find = dataclasses.replace(find, look=SCAN_SIZE)
@@ -160,7 +160,7 @@ def _search_range(read: Callable[[F], Found], find: F, selects: Callable[[TaskIn
         limit = min(8 * limit, max_limit)  # tasks that are not selected have filled the page before the range's end
 
 
-def full_id(store: Inspect, text: str) -> str:
+def full_id(store: Store, text: str) -> str:
     """Return the id of the only task whose id contains these digits. A part of an id requires a scan of all tasks.
 
     Raises:

@@ -15,9 +15,8 @@ from taskmq._doctor.checks import CHECKS, failing, handlers, partitions, without
 from taskmq._doctor.encryption import examine_keys
 from taskmq._doctor.facts import ExaminedApp, read, read_facts, read_queue_facts, unusable
 from taskmq.errors import TaskMQError
-from taskmq.transport.base import Finding, QuickCheckup, Store
+from taskmq.transport.base import Finding, Store
 from taskmq.transport.connections.reconnect import check_writable
-from taskmq.transport.markers import supports
 
 
 def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[Finding]:
@@ -31,7 +30,7 @@ def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[F
     except TaskMQError as error:
         return [unusable(error)]
     findings: list[Finding] = []
-    findings += read(store.quick_checkup if quick and supports(store, QuickCheckup) else store.checkup, findings)
+    findings += read(store.quick_checkup if quick else store.checkup, findings)
     if write:
         findings += _writable(store)
     facts = read_facts(app, store, findings, quick)

@@ -14,7 +14,7 @@ from taskmq._utils.paging import pages_of
 from taskmq._utils.text import counted
 from taskmq.schedules import ScheduleInfo
 from taskmq.transport.base import MAX_COUNTED, MAX_PAGE_SIZE, Find, Finding, Store
-from taskmq.transport.protocols.checkpoints import stored_values
+from taskmq.transport.common.checkpoints import stored_values
 
 VALUES_PAGE_SIZE = 50
 """The number of tasks whose checkpoints and messages are read together. Each task may have several megabytes."""
@@ -46,7 +46,7 @@ def _count_tasks(store: Store, keyring: Keyring) -> tuple[Counter[str], bool]:
     """Count the newest tasks by the keys of all their stored values. Also return whether all were counted."""
     counts: Counter[str] = Counter()
     cursor = None
-    for _ in range(MAX_COUNTED // MAX_PAGE_SIZE if store.capabilities.records else 0):
+    for _ in range(MAX_COUNTED // MAX_PAGE_SIZE if store.facts.records else 0):
         page = store.find(Find(after=cursor, limit=MAX_PAGE_SIZE))
         for tasks in pages_of(page.tasks, VALUES_PAGE_SIZE):
             for task, values in zip(tasks, stored_values(store, [task.id for task in tasks]), strict=True):

@@ -14,12 +14,12 @@ from taskmq._utils.ids import number_of, workflow_of
 from taskmq._workflows.blockers import WorkflowView
 from taskmq.errors import ConfigError
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
-from taskmq.transport.base import Inspect
+from taskmq.transport.base import Store
 
 ABANDONED = "its workflow was cancelled after it had failed, so the remaining steps can never run: start a new workflow"
 
 
-def is_abandoned(store: Inspect, root: TaskInfo) -> bool:
+def is_abandoned(store: Store, root: TaskInfo) -> bool:
     """Return whether a step that a task's value needs, at any depth, was cancelled after the workflow had failed."""
     unvisited = [root]
     while unvisited:
@@ -32,7 +32,7 @@ def is_abandoned(store: Inspect, root: TaskInfo) -> bool:
     return False
 
 
-def abandoned_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
+def abandoned_ids(store: Store, tasks: Iterable[TaskInfo]) -> set[str]:
     """Return the ids of the failed tasks whose retry could not complete their workflow.
 
     These are the roots of abandoned workflows, and the steps in them whose success a cancelled step needs. A refund
@@ -75,7 +75,7 @@ def abandoned_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
     return set()
 
 
-def _required_steps(store: Inspect, task: TaskInfo) -> Iterator[TaskInfo]:
+def _required_steps(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
     if task.returned is not None:
         steps = WorkflowView(store, task.returned.workflow, ()).read(task.returned.required())
         yield from (step for _, step in steps if step is not None)

@@ -11,12 +11,12 @@ from taskmq._workflows.blockers import awaits_turn
 from taskmq._workflows.runtime import PAGE, ROOT
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo
-from taskmq.transport.base import Inspect
+from taskmq.transport.base import Store
 
 _ROOTS_AND_WAITING_STEPS, _OTHER_TASKS, _MEMBERS = range(3)
 
 
-def in_cancel_sequence(store: Inspect, task_ids: Sequence[str]) -> list[str]:
+def in_cancel_sequence(store: Store, task_ids: Sequence[str]) -> list[str]:
     """Return the distinct ids in the sequence in which to cancel them.
 
     Roots come first, with the steps that the end of another step could start. The other tasks follow from the back of
@@ -47,7 +47,7 @@ def in_cancel_sequence(store: Inspect, task_ids: Sequence[str]) -> list[str]:
     return sorted(distinct_ids, key=keys.__getitem__)
 
 
-def _readable_records(store: Inspect, task_ids: Sequence[str]) -> list[TaskInfo]:
+def _readable_records(store: Store, task_ids: Sequence[str]) -> list[TaskInfo]:
     try:
         return [task for task in store.get(task_ids) if task is not None]
     except ConfigError:  # the store keeps no records, or a server's token may cancel tasks that it may not read

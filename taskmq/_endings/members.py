@@ -11,20 +11,15 @@ from taskmq._long_tasks.child_outcomes import child_ids_in, parse_failed_childre
 from taskmq._long_tasks.entries import FAILED_CHILDREN, parse_entry
 from taskmq._utils.ids import step_id
 from taskmq._utils.paging import pages_of
-from taskmq._workflows.blockers import WorkflowView
 from taskmq._workflows.runtime import PAGE
 from taskmq.policy.checkpoints import HAS_CHILDREN
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect
-from taskmq.transport.markers import supports
-from taskmq.transport.protocols.checkpoints import stored_values
-from taskmq.transport.protocols.large_workflows import CountsSteps
+from taskmq.transport.base import Store
+from taskmq.transport.common.checkpoints import stored_values
 
 
-def step_counts(store: Inspect, workflows: Sequence[str]) -> dict[str, int]:
+def step_counts(store: Store, workflows: Sequence[str]) -> dict[str, int]:
     """Return the number of steps of each workflow."""
-    if not supports(store, CountsSteps):
-        return {workflow: WorkflowView(store, workflow).step_count for workflow in workflows}
     counts = (count for page in pages_of(workflows, PAGE) for count in store.count_steps(page))
     return dict(zip(workflows, counts, strict=True))
 
@@ -34,13 +29,13 @@ def step_ids_of(workflow: str, count: int) -> list[str]:
     return [step_id(workflow, number) for number in range(1, count + 1)]
 
 
-def parents_among(store: object, task_ids: Sequence[str]) -> set[str]:
+def parents_among(store: Store, task_ids: Sequence[str]) -> set[str]:
     """Return the ids of the given tasks that have spawned a child."""
     pages = pages_of(task_ids, PAGE)
     return {task_id for page in pages for task_id in compress(page, stored_values(store, page, HAS_CHILDREN))}
 
 
-def child_ids_by_parent(store: object, task_ids: Sequence[str]) -> dict[str, list[str]]:
+def child_ids_by_parent(store: Store, task_ids: Sequence[str]) -> dict[str, list[str]]:
     """Return the ids of the children of each of these tasks that has spawned any."""
     parent_ids = parents_among(store, task_ids)
     return {
@@ -50,12 +45,12 @@ def child_ids_by_parent(store: object, task_ids: Sequence[str]) -> dict[str, lis
     }
 
 
-def children_of(store: object, task_ids: Sequence[str]) -> list[str]:
+def children_of(store: Store, task_ids: Sequence[str]) -> list[str]:
     """Return the ids of the children that these tasks have spawned."""
     return [child_id for child_ids in child_ids_by_parent(store, task_ids).values() for child_id in child_ids]
 
 
-def failed_children_of(store: Inspect, task_ids: Sequence[str]) -> list[TaskInfo]:
+def failed_children_of(store: Store, task_ids: Sequence[str]) -> list[TaskInfo]:
     """Return the failed children that have made these tasks fail, and in turn the children that made those fail."""
     children: dict[str, TaskInfo] = {}
     while task_ids:
@@ -66,12 +61,12 @@ def failed_children_of(store: Inspect, task_ids: Sequence[str]) -> list[TaskInfo
     return list(children.values())
 
 
-def unhandled_failed_children(store: Inspect, task: TaskInfo) -> list[TaskInfo]:
+def unhandled_failed_children(store: Store, task: TaskInfo) -> list[TaskInfo]:
     """Return the children whose failures have ended the task's last attempt, and that have not been retried since."""
     return _listed_children(store, _failed_child_lists(store, [task.id]), [task])
 
 
-def unretriable_children(store: Inspect, tasks: Sequence[TaskInfo]) -> dict[str, TaskInfo]:
+def unretriable_children(store: Store, tasks: Sequence[TaskInfo]) -> dict[str, TaskInfo]:
     """Return, by the id of its parent, a cancelled or expired child that has made the parent's last attempt fail."""
     lists = _failed_child_lists(store, [task.id for task in tasks]) if tasks else {}
     parent_ids = {child_id: task.id for task in tasks for child_id in _current_ids(lists, task)}
@@ -79,7 +74,7 @@ def unretriable_children(store: Inspect, tasks: Sequence[TaskInfo]) -> dict[str,
     return {parent_ids[child.id]: child for child in children if child.state in STOPPED}
 
 
-def _failed_child_lists(store: Inspect, task_ids: Sequence[str]) -> dict[str, tuple[int, list[str]]]:
+def _failed_child_lists(store: Store, task_ids: Sequence[str]) -> dict[str, tuple[int, list[str]]]:
     """Return the epoch and the children's ids for each task that a child's failure has interrupted."""
     return {
         task_id: parse_failed_children(parse_entry(text).value)
@@ -89,7 +84,7 @@ def _failed_child_lists(store: Inspect, task_ids: Sequence[str]) -> dict[str, tu
 
 
 def _listed_children(
-    store: Inspect, lists: Mapping[str, tuple[int, list[str]]], parents: Iterable[TaskInfo]
+    store: Store, lists: Mapping[str, tuple[int, list[str]]], parents: Iterable[TaskInfo]
 ) -> list[TaskInfo]:
     child_ids = list(chain.from_iterable(_current_ids(lists, task) for task in parents))
     return list(filter(_has_failed, store.get(child_ids) if child_ids else ()))

@@ -10,8 +10,9 @@ from collections.abc import Iterable
 from taskmq._long_tasks.entries import json_entry, parse_entry
 from taskmq._utils.clock import SECOND
 from taskmq.state import TaskInfo
-from taskmq.transport.base import Inspect
-from taskmq.transport.protocols.checkpoints import checkpoints_of, has_checkpoints, stored_values
+from taskmq.transport.base import Store
+from taskmq.transport.common.checkpoints import stored_values
+from taskmq.transport.common.requirements import require_checkpoints
 
 STOP_TIME = 60 * SECOND
 """How long members wait for an owner that was asked to stop. The owner may be blocked on the result of one of them."""
@@ -19,29 +20,29 @@ RETRY_PERIOD = 60 * SECOND
 """The announcement of a retry is valid in its own period and in the next, because its caller may die."""
 
 
-def stop_deadline(store: Inspect, owner: TaskInfo) -> int | None:
+def stop_deadline(store: Store, owner: TaskInfo) -> int | None:
     """Return until when members wait for an owner that was asked to stop, or None if none has begun to wait."""
     key = _stop_key(owner)
     text = stored_values(store, [owner.id], key)[0].get(key)
     return None if text is None else int(bytes(parse_entry(text).value))
 
 
-def begin_stop_wait(store: Inspect, owner: TaskInfo) -> int | None:
+def begin_stop_wait(store: Store, owner: TaskInfo) -> int | None:
     """Return the ``stop_deadline``, which the first call stores. Return None if the store cannot keep it."""
-    if (deadline := stop_deadline(store, owner)) is None and has_checkpoints(store):
+    if (deadline := stop_deadline(store, owner)) is None and store.offered.fairness:
         _mark(store, owner, _stop_key(owner), store.now() + STOP_TIME)
         return stop_deadline(store, owner)
     return deadline
 
 
-def announce_retries(store: Inspect, parents: Iterable[TaskInfo]) -> None:
+def announce_retries(store: Store, parents: Iterable[TaskInfo]) -> None:
     """Mark failed parents that are about to be retried after their children."""
     for parent in parents:
         now = store.now()
         _mark(store, parent, _retry_key(parent, now), now)
 
 
-def is_retry_announced(store: Inspect, parent: TaskInfo) -> bool:
+def is_retry_announced(store: Store, parent: TaskInfo) -> bool:
     """Return whether a failed parent is about to be retried."""
     now = store.now()
     return any(stored_values(store, [parent.id], _retry_key(parent, time))[0] for time in (now, now - RETRY_PERIOD))
@@ -55,5 +56,5 @@ def _retry_key(parent: TaskInfo, time: int) -> str:
     return f"task:retry-begun:{parent.replays}:{time // RETRY_PERIOD}"
 
 
-def _mark(store: Inspect, owner: TaskInfo, key: str, time: int) -> None:
-    checkpoints_of(store, "marking a task").send_message(owner.id, key, json_entry(time).text())
+def _mark(store: Store, owner: TaskInfo, key: str, time: int) -> None:
+    require_checkpoints(store, "marking a task").send_message(owner.id, key, json_entry(time).text())

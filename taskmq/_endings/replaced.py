@@ -12,12 +12,12 @@ from contextlib import suppress
 from taskmq._endings.owner_chains import OwnerChains, family_of
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect
+from taskmq.transport.base import Store
+from taskmq.transport.common.checkpoints import stored_values
 from taskmq.transport.common.replacing import REPLACED
-from taskmq.transport.protocols.checkpoints import stored_values
 
 
-def replaced_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
+def replaced_ids(store: Store, tasks: Iterable[TaskInfo]) -> set[str]:
     """Return the ids of the failed tasks that have been replaced, or that have a replaced owner."""
     failed_tasks = [task for task in tasks if task.state is TaskState.FAILED]
     members = {family: task for task in failed_tasks if (family := family_of(task.id, task.parent)) is not None}
@@ -35,7 +35,7 @@ def replaced_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
     return set()
 
 
-def _distinct_owners(store: Inspect, members: Iterable[TaskInfo]) -> list[TaskInfo]:
+def _distinct_owners(store: Store, members: Iterable[TaskInfo]) -> list[TaskInfo]:
     """Return the owners that a walk from these steps and children yields, and read each only once."""
     chains, owners = OwnerChains(), list[TaskInfo]()
     for member in members:
@@ -45,7 +45,7 @@ def _distinct_owners(store: Inspect, members: Iterable[TaskInfo]) -> list[TaskIn
     return owners
 
 
-def _marked_ids(store: Inspect, tasks: Iterable[TaskInfo]) -> set[str]:
+def _marked_ids(store: Store, tasks: Iterable[TaskInfo]) -> set[str]:
     task_ids = sorted({task.id for task in tasks if task.key is not None})
     marks = stored_values(store, task_ids, REPLACED) if task_ids else []
     return {task_id for task_id, values in zip(task_ids, marks, strict=True) if values}

@@ -10,10 +10,10 @@ from taskmq._endings.owners import stopped_steps
 from taskmq._endings.replaced import replaced_ids
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect
+from taskmq.transport.base import Store
 
 
-def rejection_of(store: Inspect, task: TaskInfo) -> str | None:
+def rejection_of(store: Store, task: TaskInfo) -> str | None:
     """Return why a failed task cannot be retried, as the predicate of a sentence about the task, or None."""
     if task.state is not TaskState.FAILED:
         return None
@@ -24,7 +24,7 @@ def rejection_of(store: Inspect, task: TaskInfo) -> str | None:
     return f"is not retried, because {ABANDONED}" if abandoned_ids(store, [task]) else None
 
 
-def failed_outer_task(store: Inspect, task: TaskInfo) -> TaskInfo | None:
+def failed_outer_task(store: Store, task: TaskInfo) -> TaskInfo | None:
     """Return the outermost task that stays FAILED after the retry of this one. A retry never reopens a parent."""
     outer_task = None
     with suppress(ConfigError):  # a server's token may not read the other tasks

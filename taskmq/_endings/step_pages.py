@@ -10,13 +10,12 @@ import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import cast
 
 from taskmq._utils.ids import new_id, step_id
 from taskmq._utils.paging import pages_of
 from taskmq._workflows.runtime import PAGE, workflows_in
 from taskmq.errors import TaskMQError
-from taskmq.transport.base import Inspect, Store
+from taskmq.transport.base import Store
 
 MAX_STEPS_WITHOUT_LEASE = 2000
 LEASE = 5_000_000
@@ -27,7 +26,7 @@ StepNumbers = Mapping[str, Sequence[int]]
 """The ascending numbers of some steps, by workflow."""
 
 
-def pages_to_cancel(store: Inspect, steps: StepNumbers) -> Generator[Sequence[str], None, None]:
+def pages_to_cancel(store: Store, steps: StepNumbers) -> Generator[Sequence[str], None, None]:
     """Yield the ids of these steps, from the last to the first in each workflow. Small workflows share pages."""
     shared_ids: list[str] = []
     for workflow, numbers in steps.items():
@@ -39,9 +38,9 @@ def pages_to_cancel(store: Inspect, steps: StepNumbers) -> Generator[Sequence[st
     yield from pages_of(shared_ids, PAGE)
 
 
-def _pages_with_lease(store: Inspect, workflow: str, step_ids: Iterator[str]) -> Iterator[Sequence[str]]:
+def _pages_with_lease(store: Store, workflow: str, step_ids: Iterator[str]) -> Iterator[Sequence[str]]:
     """Yield the ids in pages, unless another process cancels all steps."""
-    leases, name, owner, has_waited = cast(Store, store), f"cancel:{workflow}", new_id(), False
+    leases, name, owner, has_waited = store, f"cancel:{workflow}", new_id(), False
     try:
         while page := list(islice(step_ids, PAGE)):
             while not leases.lock(name, owner, LEASE):
@@ -56,5 +55,5 @@ def _pages_with_lease(store: Inspect, workflow: str, step_ids: Iterator[str]) ->
             leases.unlock(name, owner)
 
 
-def _has_unfinished_steps(store: Inspect, workflow: str) -> bool:
+def _has_unfinished_steps(store: Store, workflow: str) -> bool:
     return any(stage.waits and (stage.size or not stage.first) for stage in workflows_in(store).stages(workflow))

@@ -7,7 +7,7 @@ from typing import Any
 from taskmq._long_tasks.journal import Journal
 from taskmq.errors import InvalidArgument, LeaseLost
 from taskmq.policy.checkpoints import COMPLETED
-from taskmq.transport.protocols.checkpoints import joining_of
+from taskmq.transport.common.requirements import require_transactions
 
 
 def complete(journal: Journal, value: Any, connection: Any) -> None:
@@ -22,7 +22,7 @@ def complete(journal: Journal, value: Any, connection: Any) -> None:
         connection = transaction.connection
     earlier, journal.completion = journal.completion, result
     try:
-        is_held = joining_of(store, "complete()").complete_within(journal.delivery, result, connection)
+        is_held = require_transactions(store, "complete()").complete_within(journal.delivery, result, connection)
     except InvalidArgument:
         journal.completion = earlier
         raise

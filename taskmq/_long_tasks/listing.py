@@ -46,7 +46,8 @@ from taskmq.policy.checkpoints import (
     topic_of,
 )
 from taskmq.state import Checkpoint, Progress, TaskInfo, TaskState, TaskStatus
-from taskmq.transport.protocols.checkpoints import stored_values
+from taskmq.transport.base import Store
+from taskmq.transport.common.checkpoints import stored_values
 
 AWAITS_LIMIT = "waiting for a limit"
 AWAITS_MESSAGE = "waiting for a message"
@@ -54,7 +55,7 @@ RETRIES_CHECKPOINT = "retrying a checkpoint"
 _SUSPENDED_STATES = (TaskState.RETRYING, TaskState.SCHEDULED)
 
 
-def list_checkpoints(store: object, task: TaskInfo) -> list[Checkpoint]:
+def list_checkpoints(store: Store, task: TaskInfo) -> list[Checkpoint]:
     """Return a task's stored values in the order in which it reached them, then the messages it has not asked for."""
     return [checkpoint for checkpoint, _ in timed_checkpoints(task, stored_values(store, [task.id])[0])]
 
@@ -64,7 +65,7 @@ def timed_checkpoints(task: TaskInfo, values: Mapping[str, str]) -> list[tuple[C
     return _Listing(task, values).checkpoints()
 
 
-def status_of(store: object, task: TaskInfo) -> TaskStatus:
+def status_of(store: Store, task: TaskInfo) -> TaskStatus:
     """Return a task's status, with the names that it waits for and the progress of its earlier runs."""
     status = task.status()
     if task.progress is None and task.epoch > 1:
@@ -80,7 +81,7 @@ def last_progress(values: Mapping[str, str]) -> Progress | None:
     return None if text is None else msgspec.json.decode(parse_entry(text).value, type=Progress)
 
 
-def stored_warnings(store: object, tasks: Sequence[TaskInfo]) -> list[tuple[TaskInfo, str]]:
+def stored_warnings(store: Store, tasks: Sequence[TaskInfo]) -> list[tuple[TaskInfo, str]]:
     """Return the tasks whose latest run has stored a warning, each with the warning's text."""
     started_tasks = [task for task in tasks if task.epoch]
     all_values = stored_values(store, [task.id for task in started_tasks], WARNING) if started_tasks else []
@@ -93,7 +94,7 @@ def stored_warnings(store: object, tasks: Sequence[TaskInfo]) -> list[tuple[Task
     return warnings
 
 
-def activities(store: object, tasks: Sequence[TaskInfo]) -> dict[str, str]:
+def activities(store: Store, tasks: Sequence[TaskInfo]) -> dict[str, str]:
     """Return what each suspended or parked task is doing, such as "sleeping", by task id."""
     candidates = [task for task in tasks if task.state in _SUSPENDED_STATES and task.epoch]
     suspensions = stored_values(store, [task.id for task in candidates], SUSPENDED) if candidates else []

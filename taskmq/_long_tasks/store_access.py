@@ -13,7 +13,7 @@ from taskmq._utils.clock import SECOND
 from taskmq.errors import ConfigError, TransportError
 from taskmq.message import Delivery
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.checkpoints import Checkpoints, checkpoints_of
+from taskmq.transport.common.requirements import require_checkpoints
 
 T = TypeVar("T")
 
@@ -29,21 +29,21 @@ class StoreAccess:
         self.runtime = runtime
         self.delivery = delivery
         self._must_stop_waiting = must_stop
-        self._checked_store: Checkpoints | None = None
+        self._checked_store: Store | None = None
 
     def open_store(self) -> Store:
         """Return the store. A child process opens it here, and must then wait through an outage as other calls do."""
         return self.retrying(self.runtime.store)
 
-    def checkpoints(self) -> Checkpoints:
+    def checkpoints(self) -> Store:
         """Return the store, or raise a permanent ConfigError if it keeps no checkpoints."""
         try:
             store: Any = self.runtime.store() if self._checked_store else self.open_store()
             if store is not self._checked_store:  # in Django, it depends on the caller's transaction
-                self._checked_store = checkpoints_of(store, "a checkpoint, cursor, wait, child or event")
+                self._checked_store = require_checkpoints(store, "a checkpoint, cursor, wait, child or event")
         except ConfigError as error:
             raise permanent(error) from None
-        checkpoints: Checkpoints = store
+        checkpoints: Store = store
         return checkpoints
 
     def read(self, key: str | None) -> dict[str, str]:

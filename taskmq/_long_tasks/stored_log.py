@@ -8,7 +8,8 @@ import msgspec
 
 from taskmq._long_tasks.entries import LOG, parse_entry
 from taskmq.state import LogLine
-from taskmq.transport.protocols.checkpoints import stored_values
+from taskmq.transport.base import Store
+from taskmq.transport.common.checkpoints import stored_values
 
 
 class AttemptLog(msgspec.Struct, frozen=True):
@@ -19,7 +20,7 @@ class AttemptLog(msgspec.Struct, frozen=True):
     lines: list[tuple[int, str, str, str]]
 
 
-def read(store: object, task_id: str) -> list[LogLine]:
+def read(store: Store, task_id: str) -> list[LogLine]:
     """Return the stored lines of a task, oldest first."""
     runs = []
     for key, text in stored_values(store, [task_id])[0].items():

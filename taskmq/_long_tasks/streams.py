@@ -26,7 +26,7 @@ from taskmq._utils.envelope import decode_value
 from taskmq.errors import InvalidArgument
 from taskmq.policy.checkpoints import MAX_TOTAL_BYTES
 from taskmq.state import Event
-from taskmq.transport.protocols.checkpoints import Checkpoints
+from taskmq.transport.base import Store
 
 MAX_EVENTS = 100_000
 MAX_EVENT_BYTES = 64 * 1024
@@ -225,7 +225,7 @@ class StreamReader:
         self._after = after
         self._next_chunk: int | None = None
 
-    def read(self, store: Checkpoints) -> list[Event]:
+    def read(self, store: Store) -> list[Event]:
         """Return the next stored events. The list is empty only at the current end of the stream."""
         events: list[Event] = []
         while not events and (chunks := self._read_chunks(store)):
@@ -237,7 +237,7 @@ class StreamReader:
             ]
         return events
 
-    def _read_chunks(self, store: Checkpoints) -> list[Chunk]:
+    def _read_chunks(self, store: Store) -> list[Chunk]:
         if self._next_chunk is None:
             chunks = _stored_chunks(store.load_checkpoints([self._task_id])[0])
         else:

@@ -14,8 +14,7 @@ from taskmq._utils import envelope
 from taskmq._utils.ids import is_step
 from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect
-from taskmq.transport.protocols.checkpoints import has_checkpoints
+from taskmq.transport.base import Store
 
 log = logging.getLogger("taskmq.move")
 
@@ -25,7 +24,7 @@ MAX_NAMED = 20
 class Families:
     """The families of one store. ``can_move`` decides for a waiting task, without regard to its family."""
 
-    def __init__(self, store: Inspect, can_move: Callable[[TaskInfo], bool]) -> None:
+    def __init__(self, store: Store, can_move: Callable[[TaskInfo], bool]) -> None:
         self._store = store
         self._can_move = can_move
         self._obstacles: dict[str, TaskInfo | None] = {}
@@ -35,7 +34,7 @@ class Families:
     def must_stay(self, message: Message) -> bool:
         """Return whether a task belongs to a family of which another member stays in the store."""
         has_started = message.origin is not None and message.origin.epoch > 0
-        if not has_checkpoints(self._store) or not (has_started or envelope.has_parent(message.body)):
+        if not self._store.offered.fairness or not (has_started or envelope.has_parent(message.body)):
             return False
         if message.id not in self._obstacles:
             members = self._members(message.id)

@@ -17,7 +17,7 @@ from taskmq._utils.paging import pages_of
 from taskmq.errors import InvalidArgument
 from taskmq.policy.schedule import Moved, Schedule, same_times
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
+from taskmq.transport.values.scheduling import WriteSchedule
 
 _PAGE = 1000
 
@@ -27,7 +27,7 @@ def stop_schedules(source: Store, queues: Sequence[str]) -> None:
     while running := [stored for stored in _read(source, queues) if stored.schedule.state.moved is None]:
         for page in pages_of(running, _PAGE):  # a write that loses to a worker is repeated in the next round
             writes = [_mark(stored, Moved(was_paused=stored.schedule.state.paused)) for stored in page]
-            scheduling(source).write_schedules(writes)
+            source.write_schedules(writes)
 
 
 def count_schedules(source: Store, queues: Sequence[str]) -> int:
@@ -44,12 +44,12 @@ def transfer_schedules(source: Store, target: Store, queues: Sequence[str]) -> i
     for page in pages_of(stopped, _PAGE):
         now, resumed = target.now(), [_resume(stored.schedule) for stored in page]
         writes = [scheduler.build_write(None, schedule.name, schedule, now, ()) for schedule in resumed]
-        for schedule, is_new in zip(resumed, scheduling(target).write_schedules(writes), strict=True):
+        for schedule, is_new in zip(resumed, target.write_schedules(writes), strict=True):
             added += is_new or _merge_into(target, schedule)
         marks = [
             _mark(stored, Moved(new.state.paused, complete=True)) for stored, new in zip(page, resumed, strict=True)
         ]
-        scheduling(source).write_schedules(marks)
+        source.write_schedules(marks)
     return added
 
 

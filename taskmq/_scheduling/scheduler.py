@@ -32,18 +32,10 @@ from taskmq.state import TaskInfo
 from taskmq.transport.base import Store, WorkerInfo
 from taskmq.transport.common import batching
 from taskmq.transport.common.customers import keep_partition_settings, require_partition_features
+from taskmq.transport.common.named_leases import record_deletion
+from taskmq.transport.common.requirements import require_schedules, require_transactions
 from taskmq.transport.common.retention import require_failed_retention
-from taskmq.transport.markers import supports
-from taskmq.transport.protocols.named_leases import record_deletion
-from taskmq.transport.protocols.scheduling import (
-    LookForDue,
-    ScheduleRow,
-    ScheduleTable,
-    TransactionalSchedules,
-    WriteSchedule,
-    scheduling,
-)
-from taskmq.transport.traits import traits_of
+from taskmq.transport.values.scheduling import LookForDue, ScheduleRow, ScheduleTable, WriteSchedule
 
 log = logging.getLogger("taskmq.schedule")
 
@@ -149,10 +141,8 @@ Change = Callable[[policy.Schedule | None, int], policy.Schedule | None]
 def table_of(store: Store, connection: Any) -> ScheduleTable:
     """Return the store's schedules, as the transaction of ``connection`` sees them if there is one."""
     if connection is None:
-        return scheduling(store)
-    if supports(store, TransactionalSchedules):
-        return store.schedules_within(connection)
-    raise InvalidArgument(f"connection= requires a SQL store; {store.name} cannot join your transaction")
+        return require_schedules(store)
+    return require_transactions(store).schedules_within(connection)
 
 
 def change(store: Store, name: str, apply_change: Change, connection: Any = None) -> policy.Schedule | None:
@@ -193,7 +183,7 @@ def delete(store: Store, name: str, check: Callable[[ScheduleRow], None] | None 
 
 def declare(store: Store, definitions: Mapping[str, Definition]) -> None:
     """Store a worker's new declarations. Register the worker first, since only live declarations run."""
-    rows = {row.name: row for row in scheduling(store).schedules(list(definitions))}
+    rows = {row.name: row for row in store.schedules(list(definitions))}
     workers, began = store.workers(), store.now()
     declared = declared_by(workers)
     for name, definition in definitions.items():
@@ -259,9 +249,9 @@ def decide_due(store: Store, min_lateness: int = 0) -> PollResult:
 
     A batch in which every schedule is locked or unreadable stays due, so the search continues behind it.
     """
-    schedules, limit, skipped_names = scheduling(store), BATCH, set[str]()
+    limit, skipped_names = BATCH, set[str]()
     while True:
-        due = schedules.due_schedules(LookForDue(late=min_lateness, horizon=_HORIZON, limit=limit))
+        due = store.due_schedules(LookForDue(late=min_lateness, horizon=_HORIZON, limit=limit))
         task_counts = _fire_first_batch(store, [row for row in due.rows if row.name not in skipped_names], due.now)
         if task_counts or len(due.rows) < limit:
             break
@@ -296,7 +286,7 @@ def _decide_rows(
             writes.append((None, WriteSchedule(name=row.name, seen=row.revision, queue=row.queue, row=postponed_row)))
             continue
         size = max(len(version.definition.task.body) for version in stored.schedule.versions)
-        fitting = max(1, min(room, traits_of(store).max_batch_bytes // max(1, size)))
+        fitting = max(1, min(room, store.max_batch_bytes // max(1, size)))
         try:
             decided = _decide(stored.schedule, now, declared.get(row.name, ()), unfinished, workers, fitting)
         except InvalidArgument as error:  # not written, so it stays due for a machine that knows its zone
@@ -374,7 +364,7 @@ def _write_unless_locked(store: Store, writes: Sequence[WriteSchedule]) -> list[
 
     A schedule that a user's transaction has locked stays due for the next poll, so that it does not delay the others.
     """
-    results = scheduling(store).write_schedules([replace(write, skip_locked=True) for write in writes])
+    results = store.write_schedules([replace(write, skip_locked=True) for write in writes])
     return [len(write.messages) for write, is_applied in zip(writes, results, strict=True) if is_applied]
 
 

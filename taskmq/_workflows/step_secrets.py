@@ -10,7 +10,7 @@ from taskmq._handlers.encryption import Keyring, StepSecret, StepSecrets
 from taskmq._handlers.signature import Signature
 from taskmq._workflows.runtime import Source, value_of
 from taskmq.state import TaskInfo
-from taskmq.transport.base import Inspect
+from taskmq.transport.base import Store
 
 
 class HasSignature(Protocol):
@@ -37,7 +37,7 @@ def decrypt_sources(
     return StepSecrets(secrets, grants)
 
 
-def sources_of(store: Inspect, task: TaskInfo) -> list[Source]:
+def sources_of(store: Store, task: TaskInfo) -> list[Source]:
     """Return the steps whose results are part of a task's result, or no steps if that result has no ciphertext."""
     sources: list[Source] = []
     if task.returned is not None and next(find_tokens([task.result]), None):
@@ -45,7 +45,7 @@ def sources_of(store: Inspect, task: TaskInfo) -> list[Source]:
     return sources
 
 
-def step_digests(store: Inspect, task: TaskInfo) -> tuple[str, ...]:
+def step_digests(store: Store, task: TaskInfo) -> tuple[str, ...]:
     """Return the digests of the tokens that a task's steps have made for their own results. This needs no key."""
     return tuple(
         header.digest

@@ -18,8 +18,7 @@ from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
 from taskmq.server.errors import Conflict
 from taskmq.server.stores import Stores, apply
-from taskmq.transport.protocols.scheduling import scheduling
-from taskmq.transport.protocols.server_store import ServingStore
+from taskmq.transport.common.server_store import ServingStore
 
 
 class NotEmpty(Conflict):
@@ -48,7 +47,7 @@ def delete(database: Database, stores: Stores, environment_id: str, note: Callab
         for queue in living:
             store.close_queue(queue.queue_id)
         closed += living
-    for name in scheduling(store).schedule_names():
+    for name in store.schedule_names():
         scheduler.delete(store, name)
     return True
 

@@ -19,7 +19,7 @@ from taskmq.errors import (
     TransportError,
     TransportUnavailable,
 )
-from taskmq.transport.protocols.server_store import QuotaReached
+from taskmq.transport.common.server_store import QuotaReached
 
 
 class Conflict(TaskMQError):

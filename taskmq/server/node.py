@@ -28,7 +28,7 @@ from taskmq.server.submit_groups import SubmitGroups
 from taskmq.server.task_waiters import TaskWaiters
 from taskmq.server.workflows import Workflows
 from taskmq.transport.base import Maintain, Maintained
-from taskmq.transport.protocols.server_store import ServingStore
+from taskmq.transport.common.server_store import ServingStore
 
 log = logging.getLogger("taskmq.server")
 

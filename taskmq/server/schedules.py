@@ -11,7 +11,6 @@ from taskmq._scheduling.scheduler import PollResult
 from taskmq._utils.clock import monotonic
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.scheduling import scheduling
 from taskmq.worker.services.maintenance import MaintenanceLease
 from taskmq.worker.services.scheduler import POLL_INTERVAL, SchedulePoller
 
@@ -35,7 +34,7 @@ class Schedules:
         names_by_id = self._names.get(environment_id, {})
         if requested_id not in names_by_id:
             ids = {name: cached_id for cached_id, name in names_by_id.items()}
-            names = scheduling(self._stores.of(environment_id)).schedule_names()
+            names = self._stores.of(environment_id).schedule_names()
             names_by_id = {ids.get(name) or schedule_id(environment_id, name): name for name in names}
             self._names[environment_id] = names_by_id
         return names_by_id.get(requested_id)

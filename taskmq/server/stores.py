@@ -12,10 +12,9 @@ from taskmq.queue import QueueConfig
 from taskmq.server.database import queues as queue_rows
 from taskmq.server.database.engine import Database
 from taskmq.server.database.queues import QueueRecord
+from taskmq.transport.common.server_store import ServingStore
 from taskmq.transport.crashes import Crash
-from taskmq.transport.protocols.server_store import ServingStore
 from taskmq.transport.registry import open_store
-from taskmq.transport.traits import traits_of
 from taskmq.worker.services.outage_grace import OutageGrace
 
 DEFAULT_LEASE = 30.0
@@ -83,7 +82,7 @@ class Stores:
                     self._first = self._first or self._connect(environment_id)
                     store = self._first.for_namespace(environment_id)
                     store.enforce_quotas(heeded)
-                    if (crash_reporter := traits_of(store)._crash_reporter) is not None:
+                    if (crash_reporter := store.crash_reporter) is not None:
                         crash_reporter.count = self.count_crash
                     if monotonic() < self._start_grace_ends and any(queue.running for queue in store.stats()):
                         self._running_at_start.add(environment_id)

@@ -5,12 +5,15 @@ from __future__ import annotations
 import importlib
 from collections.abc import Callable
 from typing import Any, cast
+from urllib.parse import parse_qs
 
 from taskmq._utils.clock import Clock
 from taskmq._utils.extras import how_to_install
 from taskmq._utils.urls import check_url, scheme_of, with_own_scheme, without_secrets
 from taskmq.errors import ConfigError
-from taskmq.transport.base import Schema, Store
+from taskmq.transport import facts
+from taskmq.transport.base import Store
+from taskmq.transport.values.schema import Schema
 
 _MYSQL = ("mysql", "mariadb", "mysql+mysqldb", "mariadb+mysqldb")
 _REDIS = ("redis", "rediss", "unix", "valkey", "redis+sentinel", "rediss+sentinel")
@@ -39,7 +42,6 @@ _EXTRAS = {
     **dict.fromkeys(SERVERS, "client"),
 }
 """The package extra that installs the driver for each scheme."""
-ENTRY_POINTS = "taskmq.transports"
 
 
 def open_store(url: str, *, namespace: str = "default", clock: Clock | None = None, credentials: Any = None) -> Store:
@@ -49,12 +51,14 @@ def open_store(url: str, *, namespace: str = "default", clock: Clock | None = No
     for an unknown scheme, a malformed URL or a missing extra, and TransportError if the store cannot be opened.
     """
     scheme = scheme_of(url) if isinstance(url, str) else ""
-    factory = _STORES.get(scheme) or _entry_point(scheme)
+    factory = _STORES.get(scheme)
     if factory is None:
-        schemes = ", ".join(f"{name}://" for name in sorted(_STORES) if "+mysqldb" not in name)
-        raise ConfigError(f"no store for the URL {without_secrets(str(url))!r}: the scheme must be one of {schemes}")
-    if scheme in _STORES:  # a third-party store defines its own URL syntax
-        check_url(url)
+        raise ConfigError(
+            f"no store for the URL {without_secrets(str(url))!r}: the scheme must be one of sqlite://, postgresql://, "
+            "mysql://, redis://, amqp://, https:// and memory://. For a third-party store, move its tasks to one of "
+            "these with taskmq move of version 1.6"
+        )
+    check_url(url)
     extra_arguments = {"credentials": credentials} if scheme in SERVERS else {}
     return cast(
         Store,
@@ -62,8 +66,20 @@ def open_store(url: str, *, namespace: str = "default", clock: Clock | None = No
     )
 
 
+def describe_store(url: str) -> tuple[str, facts.Facts] | None:
+    """Return the name and facts of the store at ``url`` without opening it, or None for a SQL store."""
+    scheme = scheme_of(url)
+    if scheme in _REDIS:
+        return "redis", facts.REDIS
+    if scheme in SERVERS:
+        return "server", facts.SERVER
+    if scheme in BROKERS:
+        return "amqp", facts.BROKER_WITH_STATE if "state" in parse_qs(url.partition("?")[2]) else facts.BROKER
+    return None
+
+
 def import_driver(url: str) -> None:
-    """Import the modules of a built-in store without opening it, so that forked processes share them."""
+    """Import the modules of a store without opening it, so that forked processes share them."""
     scheme = scheme_of(url)
     if scheme in _STORES:
         _import_factory(scheme, _STORES[scheme])
@@ -118,15 +134,4 @@ def _import_factory(scheme: str, name: str) -> Callable[..., Any]:
         ) from error
 
 
-def _entry_point(scheme: str) -> str | None:
-    """Return the factory that the entry-point group ``taskmq.transports`` has for a scheme, or None."""
-    if not scheme:
-        return None
-    from importlib.metadata import entry_points
-
-    for entry in entry_points(group=ENTRY_POINTS, name=scheme):
-        return entry.value
-    return None
-
-
-__all__ = ["ENTRY_POINTS", "open_broker_migrator", "open_database", "open_schema", "open_store"]
+__all__ = ["describe_store", "open_broker_migrator", "open_database", "open_schema", "open_store"]

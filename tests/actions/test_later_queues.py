@@ -18,9 +18,9 @@ from taskmq.cli.main import cli
 from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.transport.protocols.customer_settings import NO_RECORD, SLICE
 from taskmq.transport.redis.transport import RedisTransport
 from taskmq.transport.sql.statements.queue_ranking import QueueRanker
+from taskmq.transport.values.customer_settings import NO_RECORD, SLICE
 from tests.stores.factories import URLS
 
 on_shared_stores = pytest.mark.parametrize("url", [name for name in URLS if name != "memory"], indirect=True)

@@ -11,7 +11,7 @@ from taskmq import App, Dead, InvalidArgument, TaskState, control, current, outc
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.transport.protocols.checkpoints import stored_values
+from taskmq.transport.common.checkpoints import stored_values
 from taskmq.web.actions import SELECTION_ACTIONS
 from taskmq.web.bulk import BULK_ACTIONS
 from taskmq.web.selection import LATEST, Selection

@@ -14,7 +14,8 @@ import pytest
 from taskmq import App, Handle, InvalidArgument, ResultTimeout, TaskFailed, TaskInfo, TaskNotFound, TaskState, handle
 from taskmq.errors import OutcomeUnknown, TransportError, TransportUnavailable
 from taskmq.outcome import Ack, Dead
-from taskmq.transport.base import Capabilities, Reserve, Settle, Settlement
+from taskmq.transport.base import Reserve, Settle, Settlement, Store
+from taskmq.transport.facts import Facts
 
 ID = "0" * 32
 
@@ -22,7 +23,9 @@ ID = "0" * 32
 class Script:
     """A store whose task is in one state after another; an error among them is raised."""
 
-    capabilities = Capabilities(durable=False, shared=False)
+    facts = offered = Facts(records=True, fairness=True)
+    assumes_commit = False
+    awatch, load_checkpoints = Store.awatch, Store.load_checkpoints
 
     def __init__(self, *states: TaskState | Exception, **last: Any) -> None:
         self.states = list(states)

@@ -21,7 +21,7 @@ from taskmq.client import AsyncClient, AsyncWorker, Client, Dead, Execution, Inv
 from taskmq.client import connection as links
 from taskmq.errors import TransportUnavailable
 from taskmq.server.permissions import Grant
-from taskmq.transport.protocols.server_store import FinishTask
+from taskmq.transport.common.server_store import FinishTask
 from tests.server.kit import LOOPBACK, Running, Socket, running
 
 

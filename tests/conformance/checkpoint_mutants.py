@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from taskmq.transport.protocols.checkpoints import Sent
 from taskmq.transport.sql.sqlite.memory import MemoryTransport
+from taskmq.transport.values.checkpoints import Sent
 from tests.conformance.mutants import mutant, wrap
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq.transport.protocols import aborted
+from taskmq.transport.common import aborted
 from tests.conformance.mutants import mutant
 
 

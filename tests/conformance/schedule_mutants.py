@@ -16,8 +16,8 @@ from taskmq.policy import cron
 from taskmq.policy import schedule as policy
 from taskmq.policy.schedule import Definition, Interval, Schedule, Version
 from taskmq.transport.base import Publish
-from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, WriteSchedule
 from taskmq.transport.sql.sqlite.memory import MemoryTransport
+from taskmq.transport.values.scheduling import DueSchedules, LookForDue, WriteSchedule
 from tests.conformance.mutants import mutant, wrap
 from tests.stores.conformance import schedules as scenarios
 

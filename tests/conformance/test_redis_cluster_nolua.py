@@ -1,14 +1,14 @@
 """Run the conformance families that depend on transactions on Redis Cluster with lua=off."""
 
-from taskmq.transport.redis.cluster.transport import RedisClusterTransport
 from tests.conformance.sampling import sample_each_family
 from tests.sizes import exhaustive
 from tests.stores.conformance import conformance
 from tests.stores.factories import STORES
+from tests.stores.limitations.cluster import LIMITATIONS
 
 FAMILIES = (
     *("publish", "idempotency", "settle", "retries", "leases", "runs", "limits", "rates", "locks", "control", "watch"),
     *("workflows", "steps", "schedules"),
 )
-tests = conformance(STORES["redis-cluster-nolua"], FAMILIES, limited=RedisClusterTransport.limitations)
+tests = conformance(STORES["redis-cluster-nolua"], FAMILIES, limited=LIMITATIONS)
 globals().update(sample_each_family(tests, 6, others=exhaustive))

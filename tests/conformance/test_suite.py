@@ -6,7 +6,6 @@ import inspect
 import pkgutil
 import re
 import tomllib
-from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
@@ -37,14 +36,6 @@ def memory(clock: FakeClock, folder: Path) -> MemoryTransport:
     return MemoryTransport(clock)
 
 
-def limited(limitations: Mapping[str, str]) -> Callable[[FakeClock, Path], MemoryTransport]:
-    class Limited(MemoryTransport):
-        pass
-
-    Limited.limitations = limitations
-    return lambda clock, folder: Limited(clock)
-
-
 @pytest.mark.parametrize("name", MUTANTS)
 @extended
 def test_a_faulty_store_is_caught(name: str, tmp_path: Path) -> None:
@@ -68,18 +59,9 @@ def test_a_faulty_store_is_caught(name: str, tmp_path: Path) -> None:
     pytest.fail(f"no scenario of {families} notices that {name}")
 
 
-def test_a_limitation_is_skipped_with_its_reason(tmp_path: Path) -> None:
-    factory = limited({"reserve_waits_for_the_due_time": "no delays over 2^31 ms"})
-    test = conformance(factory)["test_reserve_waits_for_the_due_time"]
-    with pytest.raises(pytest.skip.Exception, match=re.escape("no delays over 2^31 ms")):
-        test(tmp_path)
-
-
-@pytest.mark.parametrize("limitations", [{"reserve_is_fast": "never was"}, {"reserve_waits_for_the_due_time": " "}])
-def test_a_limitation_must_name_a_scenario_and_a_reason(limitations: Mapping[str, str], tmp_path: Path) -> None:
-    test = conformance(limited(limitations))["test_limitations_name_scenarios_that_exist"]
-    with pytest.raises(AssertionError):
-        test(tmp_path)
+def test_a_limitation_must_name_a_scenario() -> None:
+    with pytest.raises(ValueError, match="reserve_is_fast"):
+        conformance(memory, limited={"reserve_is_fast": "never was"})
 
 
 def test_a_store_that_is_not_shared_is_not_opened_twice(tmp_path: Path) -> None:
@@ -111,10 +93,7 @@ def test_each_test_gets_own_directory(tmp_path: Path) -> None:
 def test_supports_chooses_families() -> None:
     tests = conformance(memory, supports=["order", "locks"])
     expected_names = {f"test_{name}" for name in scenarios(["order", "locks"])}
-    assert set(tests) == expected_names | {
-        "test_limitations_name_scenarios_that_exist",
-        "test_capabilities_are_as_declared",
-    }
+    assert set(tests) == expected_names | {"test_store_lacks_only_what_is_declared"}
     with pytest.raises(ValueError, match="unknown scenario family: odrer"):
         conformance(memory, supports=["odrer"])
 

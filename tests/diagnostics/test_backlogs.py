@@ -14,7 +14,7 @@ from taskmq.metrics import of_store
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.transport.protocols.backlogs import MAX_STARTABLE
+from taskmq.transport.values.backlogs import MAX_STARTABLE
 from taskmq.web.activity import read_activity
 from tests.sizes import extended
 from tests.stores.factories import STORES

@@ -34,7 +34,7 @@ def test_store_reports_a_final_crash_once(store, queues, tmp_path, caplog):
     clock, crashes = FakeClock(), []
     with closing(App("memory://")) as app:
         app._store = STORES[store](clock, tmp_path)
-        app.store._crash_reporter.count = crashes.append
+        app.store.crash_reporter.count = crashes.append
         task_id = crash(app, clock)
         for _ in range(3):
             app.store.reserve(Reserve(queues=queues, limit=2, worker="w")) if queues else app.store.maintain(Maintain())

@@ -17,7 +17,6 @@ from taskmq._workflows.runtime import ROOT
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.testing.inline import InlineWorker
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, WorkerInfo
-from taskmq.transport.protocols.scheduling import keeps_schedules
 from taskmq.worker.services.aborted import AbortedReporter, require_support
 
 SLOTS = 20
@@ -61,7 +60,7 @@ class SteppedWorker(InlineWorker):
             pass
         react_to_all_pending(store)
         recover_workflows(store)
-        if keeps_schedules(store):
+        if store.facts.schedules:
             decide_due(store)
         if self.app.hooks.aborted:
             reporter = AbortedReporter(store, self.name, lambda: self.queues, self._fire_aborted)

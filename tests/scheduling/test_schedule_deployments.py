@@ -21,7 +21,7 @@ from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Reserve, Settle, Settlement, Store
-from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
+from taskmq.transport.values.scheduling import WriteSchedule
 from tests.stores.factories import STORES
 from tests.support.deployments import YEAR, deploy
 from tests.support.waiting import until
@@ -197,7 +197,7 @@ def test_doctor_reports_schedule_call_removed_from_module(tmp_path: Path) -> Non
         spec.loader.exec_module(module)
         exec('app.schedule("at-run-time", poll.message(), every="1h")', {"app": old, "poll": poll})
         with old.worker(concurrency=1):
-            until(lambda: '"created_on_import"' in scheduling(old.store).schedules(["poll-de"])[0].state)
+            until(lambda: '"created_on_import"' in old.store.schedules(["poll-de"])[0].state)
             assert findings(old) == []
         with new.worker(concurrency=1):
             until(new.store.workers)
@@ -207,7 +207,7 @@ def test_doctor_reports_schedule_call_removed_from_module(tmp_path: Path) -> Non
 
 def test_state_written_by_earlier_release_is_read(store: Store, clock: FakeClock) -> None:
     deploy(store)
-    keeper = scheduling(store)
+    keeper = store
     (row,) = keeper.schedules()
     earlier = msgspec.structs.replace(row, state=f'{{"at":{clock.now()},"version":1,"declared":true}}')
     assert keeper.write_schedules([WriteSchedule(name=row.name, seen=row.revision, row=earlier)]) == [True]

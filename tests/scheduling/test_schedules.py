@@ -20,8 +20,8 @@ from taskmq._scheduling.scheduler import change, decide_due, declare, read_all
 from taskmq.policy.schedule import Cron, Definition, define
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import PUBLISH_BATCH, Reserve
-from taskmq.transport.protocols.scheduling import WriteSchedule, scheduling
 from taskmq.transport.sql.sqlite.memory import MemoryTransport
+from taskmq.transport.values.scheduling import WriteSchedule
 
 TIMEOUT = 30.0
 NOON = datetime(2027, 3, 15, 12, tzinfo=UTC)
@@ -227,10 +227,10 @@ def test_store_without_schedule_support_rejects_schedules(monkeypatch: pytest.Mo
         task.enqueue()
         assert worker.drain(TIMEOUT)
     assert app.doctor() is not None
-    with pytest.raises(ConfigError, match="the store memory keeps no schedules"):
+    with pytest.raises(ConfigError, match="the store memory does not support schedules"):
         app.schedule("x", task.message(), every="1h")
     app.every("1h")(task)
-    with pytest.raises(ConfigError, match="the store memory keeps no schedules"):
+    with pytest.raises(ConfigError, match="the store memory does not support schedules"):
         app.worker(concurrency=1).start()
 
 
@@ -291,12 +291,12 @@ def test_missing_time_zone_does_not_block_other_schedules(
     lost = Definition(task=replace(ready(app), id=""), trigger=Cron("* * * * *", "Mars/Phobos"))
     change(app.store, "lost", lambda schedule, now: define(schedule, "lost", lost, now))
     clock.advance(60)
-    (row,) = scheduling(app.store).schedules(["lost"])
+    (row,) = app.store.schedules(["lost"])
     with caplog.at_level(logging.ERROR):
         for _ in range(3):
             decide_due(app.store)
     assert [task.tags for task in app.tasks()] == [["schedule:good"]]
-    assert scheduling(app.store).schedules(["lost"]) == [row]
+    assert app.store.schedules(["lost"]) == [row]
     assert [record.getMessage()[:46] for record in caplog.records] == ["schedule lost does not run on this machine: th"]
     assert "no time zone 'Mars/Phobos'" in app.schedule("lost").info().why
     assert app.schedule("lost", ready(app), every="1m").info().next_at is not None
@@ -378,7 +378,7 @@ def test_seeded_application_gets_a_new_revision_for_each_write(app: App) -> None
             random.seed(1)
             app.schedule("billing", app.ref("bill").message(amount), every="1h")
             assert random.random() == random.Random(1).random()
-            revisions |= {row.revision for row in scheduling(app.store).schedules()}
+            revisions |= {row.revision for row in app.store.schedules()}
     finally:
         random.setstate(original_state)
     assert len(revisions) == 3

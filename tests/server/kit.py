@@ -24,7 +24,7 @@ from taskmq.server.database.engine import Database
 from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from taskmq.server.run import bind, uvicorn_config
 from taskmq.server.settings import Settings
-from taskmq.transport.protocols.server_store import ServingStore
+from taskmq.transport.common.server_store import ServingStore
 from tests.server import documents
 
 LOOPBACK = "127.0.0.1"

@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 from typing import cast
 
 from taskmq.transport.base import Maintain, Store
-from taskmq.transport.protocols.server_store import ServingStore
+from taskmq.transport.common.server_store import ServingStore
 from taskmq.transport.sql.sqlite.connection import Settings as Url
 from tests.server.kit import Running
 from tests.support.faulty import Faulty

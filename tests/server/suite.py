@@ -24,7 +24,7 @@ from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
 from taskmq.server.settings import Settings
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Maintain, Maintained
-from taskmq.transport.protocols.server_store import ServingStore
+from taskmq.transport.common.server_store import ServingStore
 from taskmq.transport.registry import open_store
 from tests.server.kit import LOOPBACK, Running
 

@@ -26,8 +26,8 @@ from taskmq.server.database import tables, tenants
 from taskmq.server.http.endpoint import Route
 from taskmq.server.permissions import ADMIN, MATRIX, SCOPES, WORKER, Grant
 from taskmq.server.workers.messages import KINDS
-from taskmq.transport.protocols.checkpoints import stored_values
-from taskmq.transport.protocols.server_store import Search
+from taskmq.transport.common.checkpoints import stored_values
+from taskmq.transport.common.server_store import Search
 from tests.server.kit import Running, Socket, running
 from tests.server.targets import IN_A_YEAR, MESSAGES, REQUESTS, Target, encoded, message, worker_row
 from tests.sizes import TEST_ALL

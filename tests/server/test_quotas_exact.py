@@ -20,7 +20,7 @@ from taskmq.server.database.quotas import Quotas
 from taskmq.server.quotas import KnownQuotas
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Publish, Reserve
-from taskmq.transport.protocols.server_store import FinishTask, QuotaReached, StartTask
+from taskmq.transport.common.server_store import FinishTask, QuotaReached, StartTask
 from tests.server.databases import KINDS, database
 from tests.sizes import every_nth_case
 

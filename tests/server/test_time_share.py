@@ -13,7 +13,7 @@ from taskmq.outcome import Ack, Dead
 from taskmq.server.database import migrations
 from taskmq.server.stores import Stores
 from taskmq.transport.base import Publish, Reserve
-from taskmq.transport.protocols.server_store import FinishTask, StartTask
+from taskmq.transport.common.server_store import FinishTask, StartTask
 
 LEASE = 30_000_000
 DURATIONS = {"slow": 10, "quick": 1}

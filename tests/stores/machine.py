@@ -43,17 +43,14 @@ from taskmq.transport.base import (
     Store,
     WorkerInfo,
 )
-from taskmq.transport.markers import is_full, is_standard
-from taskmq.transport.protocols.checkpoints import checkpoints_of, has_checkpoints, stored_values
-from taskmq.transport.protocols.customer_settings import PLAN_NAMES
-from taskmq.transport.protocols.delays import end_delays
-from taskmq.transport.protocols.handler_pauses import paused_handlers
-from taskmq.transport.protocols.limit_rules import StoredDefinitions, encode_rules, label_of
-from taskmq.transport.protocols.replacing import ReplacesTasks
+from taskmq.transport.common.checkpoints import stored_values
+from taskmq.transport.common.limit_rules import encode_rules, label_of
 from taskmq.transport.sql.engine import Writer
 from taskmq.transport.sql.operations import due
 from taskmq.transport.sql.operations.due import FEW_QUEUES
 from taskmq.transport.sql.sqlite.memory import MemoryTransport
+from taskmq.transport.values.customer_settings import PLAN_NAMES
+from taskmq.transport.values.settings import StoredDefinitions
 
 SECOND = 1_000_000
 QUEUES = ("a", "b", "c")
@@ -208,12 +205,12 @@ class StoreMachine(RuleBasedStateMachine):
         self.both(lambda store: store.configure_queues(self._supported(settings)))
 
     def _supported(self, settings: dict[str, QueueConfig]) -> dict[str, QueueConfig]:
-        if not self.store.capabilities.standard:
+        if not self.store.facts.fairness:
             settings = {
                 name: replace(config, partition_max_running=None, partition_rate=None)
                 for name, config in settings.items()
             }
-        if self.store.capabilities.standard:
+        if self.store.facts.fairness:
             return settings
         return {name: replace(config, share=None) for name, config in settings.items()}
 
@@ -258,16 +255,16 @@ class StoreMachine(RuleBasedStateMachine):
         self._change_by_key(lambda store: store.cancel_key(key, queue, [handler]))
         self._change_by_key(lambda store: [holder[:4] for holder in store.holders_in_all_queues(key)])
 
-    def _change_by_key(self, change: Callable[[ReplacesTasks], Any]) -> None:
+    def _change_by_key(self, change: Callable[[Store], Any]) -> None:
         def operation(store: Store) -> Any:
             try:
-                return change(store) if is_full(store) else None
+                return change(store) if store.facts.complete else None
             except IdempotencyConflict as conflict:
                 return (conflict.key, conflict.task_id)
             except QueueFull as full:
                 return (full.queue, full.max_queued, full.queued)
 
-        if is_full(self.store):
+        if self.store.facts.complete:
             self.both(operation)
 
     def _message(self, content: dict[str, Any]) -> Message:
@@ -275,16 +272,16 @@ class StoreMachine(RuleBasedStateMachine):
         odd = values.pop("odd")
         if self.plain and not odd:
             values |= dict.fromkeys(ODDITIES)
-        if values["limit"] and values["limit"].budget and not self.store.capabilities.full:
+        if values["limit"] and values["limit"].budget and not self.store.facts.complete:
             values["limit"] = None
-        if not self.store.capabilities.standard:
+        if not self.store.facts.fairness:
             values["failed_retention"] = None
         if self.apart and values["limit"]:
             values["limit"] = replace(values["limit"], key=f"{values['queue']}:{values['limit'].key}")
         code, weight, max_running = values.pop("code"), values.pop("weight"), values.pop("max_running")
         rate = values.pop("partition_rate")
-        rate = rate if self.store.capabilities.standard else None
-        if not self.store.capabilities.standard:
+        rate = rate if self.store.facts.fairness else None
+        if not self.store.facts.fairness:
             values |= {"debounce": None, "key_until": values["key_until"].replace("started", "finished")}
         if values["debounce"] is not None:
             values |= dict.fromkeys(("key", "run_after", "expires", "deadline"))
@@ -292,7 +289,7 @@ class StoreMachine(RuleBasedStateMachine):
         if values["key"] is None or values["key_until"] == "started":
             values["key_ttl"] = None
         is_ordered = bool(code and code.startswith("!"))
-        if is_ordered and values["customer"] and self.store.capabilities.standard:
+        if is_ordered and values["customer"] and self.store.facts.fairness:
             partition: Partition | None = Partition(code)
             values["customer"] = Partition(values["customer"], weight, max_running, rate=rate)
         else:
@@ -329,7 +326,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(queues=queue_sets, n=st.integers(1, 3), without=st.sampled_from([[("g", "")], [("g", ""), ("h", "!")]]))
     def reserve_and_set_aside(self, queues: list[str], n: int, without: list[tuple[str, str]]) -> None:
         """Claim as a worker that has found that no worker can run some handlers."""
-        set_aside = [(queue, *pair) for queue in queues for pair in without] if self.store.capabilities.standard else []
+        set_aside = [(queue, *pair) for queue in queues for pair in without] if self.store.facts.fairness else []
         params = Reserve(queues=queues, limit=n, worker="w1", lease=LEASE, without=without, set_aside=set_aside)
         self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
 
@@ -349,7 +346,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(queues=queue_sets, n=st.integers(1, 3), size=st.integers(2, 4), can=capabilities)
     def reserve_batches(self, queues: list[str], n: int, size: int, can: list[tuple[str, str]] | None) -> None:
         """Claim as a worker whose handler ``h`` is a batch handler."""
-        batches = [("h", size)] if self.store.capabilities.standard else []
+        batches = [("h", size)] if self.store.facts.fairness else []
         params = Reserve(queues=queues, limit=n, worker="w2", lease=LEASE, handlers=can, runs=False, batches=batches)
         self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
 
@@ -397,16 +394,16 @@ class StoreMachine(RuleBasedStateMachine):
         self.held.clear()
 
     def _settlements(self, picks: list[tuple[int, Outcome]]) -> tuple[Settle, Settle]:
-        if not has_checkpoints(self.store):
+        if not self.store.offered.fairness:
             picks = [
                 (index, Defer(outcome.delay) if isinstance(outcome, Suspend) else outcome) for index, outcome in picks
             ]
-        if not self.store.capabilities.standard:
+        if not self.store.facts.fairness:
             picks = [
                 (index, Defer(outcome.delay) if type(outcome) is DeferLimit else outcome) for index, outcome in picks
             ]
         pairs = [(self.held[index % len(self.held)], outcome) for index, outcome in picks] if self.held else []
-        attaches_limits = is_full(self.store) and not self.apart
+        attaches_limits = self.store.facts.complete and not self.apart
         pairs = [
             (pair, Yield() if type(outcome) is WithLimit and (pair[0].limit_key or not attaches_limits) else outcome)
             for pair, outcome in pairs
@@ -434,10 +431,10 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(index=st.integers(0, 30), keys=st.sets(st.sampled_from(["step:a", "step:b", "message:m"]), min_size=1))
     def save_checkpoints(self, index: int, keys: set[str]) -> None:
         """Store values under a claimed delivery, which may be stale."""
-        if self.held and has_checkpoints(self.store):
+        if self.held and self.store.offered.fairness:
             expected, actual = self.held[index % len(self.held)]
             values = dict.fromkeys(sorted(keys), f'{{"value":{index}}}')
-            saved = checkpoints_of(self.store, "this rule").save_checkpoints(actual, values)
+            saved = self.store.save_checkpoints(actual, values)
             saved_in_model = self.model.save_checkpoints(expected, values)
             assert saved in (saved_in_model, bool(saved_in_model))
 
@@ -445,30 +442,28 @@ class StoreMachine(RuleBasedStateMachine):
     def send_messages(self, picks: list[int], key: str) -> None:
         """Send a message to some tasks, and to those that were claimed last."""
         ids = [*self._ids(picks), *(delivery.id for delivery, _ in self.held[-3:])]
-        if has_checkpoints(self.store):
+        if self.store.offered.fairness:
             self.maintain(None)  # stores differ in whether a message promotes the queue's other due tasks
-            self.both(
-                lambda store: [checkpoints_of(store, "this rule").send_message(task_id, key, "{}") for task_id in ids]
-            )
+            self.both(lambda store: [store.send_message(task_id, key, "{}") for task_id in ids])
 
     @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=3))
     def run_now(self, picks: list[int]) -> None:
         """End the delays of some tasks."""
-        if is_standard(self.store):
+        if self.store.facts.fairness:
             self.maintain(None)  # as for a message
-            self.both(lambda store: end_delays(store, self._ids(picks)))
+            self.both(lambda store: store.end_delays(self._ids(picks)))
 
     @rule(picks=st.lists(st.integers(0, 200), min_size=1, max_size=6))
     def clear_checkpoints(self, picks: list[int]) -> None:
         """Discard the values of those of some tasks that are dead letters."""
         empty: dict[str, dict[str, str]] = {task_id: {} for task_id in self._ids(picks)}
-        if has_checkpoints(self.store):
-            self.both(lambda store: checkpoints_of(store, "this rule").replace_checkpoints("", empty))
+        if self.store.offered.fairness:
+            self.both(lambda store: store.replace_checkpoints("", empty))
 
     @invariant()
     def checkpoints_agree(self) -> None:
         """Check that every task that exists has the same values in both stores."""
-        if is_standard(self.store):
+        if self.store.facts.fairness:
             self.both(lambda store: stored_values(store, [task.id for task in self.model.get(self.ids) if task]))
 
     @rule(seconds=st.sampled_from([0.5, 1, 4, 11, 60]))
@@ -519,8 +514,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(key=limit_keys, duration=st.sampled_from([None, 2 * SECOND, 9 * SECOND]), paused=st.booleans())
     def pause_limit(self, key: str, duration: int | None, paused: bool) -> None:
         """Pause or resume a limit key."""
-        for store in (self.model, self.store) if is_full(self.store) and not self.apart else ():
-            assert is_full(store)
+        for store in (self.model, self.store) if self.store.facts.complete and not self.apart else ():
             if paused:
                 store.pause_limit(key, duration)
             else:
@@ -529,8 +523,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(rules=st.sampled_from(RULES))
     def define_limits(self, rules: str) -> None:
         """Replace the limit rules."""
-        for store in (self.model, self.store) if is_full(self.store) and not self.apart else ():
-            assert is_full(store)
+        for store in (self.model, self.store) if self.store.facts.complete and not self.apart else ():
             revision = store.limit_definitions().revision
             assert store.define_limits(StoredDefinitions(revision + 1, "{}", rules), revision)
             for key in ("u:1", "u:2", "u:3"):
@@ -539,7 +532,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(after=st.sampled_from(["", "", "u:1"]), limit=st.integers(1, 3))
     def list_limits(self, after: str, limit: int) -> None:
         """List one page of the busy limit keys."""
-        if is_full(self.store):
+        if self.store.facts.complete:
             assert self.store.busy_limits(after=after, limit=limit) == self.model.busy_limits(after=after, limit=limit)
 
     @rule(
@@ -550,38 +543,36 @@ class StoreMachine(RuleBasedStateMachine):
     )
     def change_partition(self, queue: str, code: str, weight: int | None, max_running: int | None) -> None:
         """Change the settings of a partition, which may not be live."""
-        if is_full(self.store):
+        if self.store.facts.complete:
             change = (queue, code, weight, max_running)
             assert self.store.change_partition(*change) == self.model.change_partition(*change)
 
     @rule(queue=st.sampled_from(QUEUES), code=st.sampled_from(["p", "q"]), rate=st.sampled_from([0, *PARTITION_RATES]))
     def change_partition_rate(self, queue: str, code: str, rate: RateSetting) -> None:
         """Set or remove the rate of a partition, which may not be live."""
-        if self.store.capabilities.standard and is_standard(self.store):
+        if self.store.facts.fairness and self.store.facts.fairness:
             change = (queue, code, None, None, Partition(code), rate)
             assert self.store.change_partition(*change) == self.model.change_partition(*change)
 
     @rule(queue=st.sampled_from(QUEUES), code=st.sampled_from(["p", "q"]))
     def reset_partition(self, queue: str, code: str) -> None:
         """Restore the declared settings of a partition, which may have no others."""
-        if is_standard(self.store):
+        if self.store.facts.fairness:
             assert self.store.reset_partition(queue, code) == self.model.reset_partition(queue, code)
 
     @rule(code=st.sampled_from(["p", "q"]), changes=st.sampled_from(CUSTOMER_CHANGES))
     def _change_customer(self, code: str, changes: dict[str, Any]) -> None:
         """Change a customer's settings in all queues, including later ones."""
-        for store in (self.model, self.store) if self._changes_customers and is_full(self.store) else ():
-            assert is_full(store)
+        for store in (self.model, self.store) if self._changes_customers and self.store.facts.complete else ():
             store.change_customer(code, changes)
             follow_record(store, code, changes, ())
 
     @rule(name=st.sampled_from(["g", "g", "h"]), paused=st.sampled_from([True, False, False]))
     def _pause_handler(self, name: str, paused: bool) -> None:
         """Pause or resume a handler."""
-        for store in (self.model, self.store) if is_full(self.store) else ():
-            assert is_full(store)
+        for store in (self.model, self.store) if self.store.facts.complete else ():
             store.pause_handler(name, paused)
-        self.both(paused_handlers)
+        self.both(lambda store: store.paused_handlers())
 
     @rule(queue=st.sampled_from(QUEUES), code=st.sampled_from(["!x", "!y"]), skip=st.booleans())
     def free_partition(self, queue: str, code: str, skip: bool) -> None:

@@ -164,7 +164,7 @@ def test_memory_rejects_a_connection(app: App) -> None:
             lambda: app.start(task.step(1), connection=connection),
             lambda: app.schedule("hourly", task.message(1), every="1h", connection=connection),
         ):
-            with pytest.raises(InvalidArgument, match="connection= requires a SQL store; memory cannot join"):
+            with pytest.raises(InvalidArgument, match=r"connection= requires a SQL store .*; memory cannot join"):
                 call()
     assert app.store.queue_names() == []
 

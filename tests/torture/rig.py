@@ -237,7 +237,7 @@ class Rig:
             return False
         if any(root is not None and not root.state.terminal for root in roots):
             return False
-        return app.store.capabilities.waiting or self._rests()
+        return app.store.facts.fairness or self._rests()
 
     def _rests(self) -> bool:
         """Return whether work has stopped. A broker does not count tasks that are in flight."""

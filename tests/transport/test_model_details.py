@@ -1,4 +1,4 @@
-"""Details in which the built-in stores match the memory model, but which a third-party store need not."""
+"""Details in which the stores match each other, although the model does not promise them."""
 
 from contextlib import closing
 

@@ -11,7 +11,7 @@ import pytest
 from taskmq.policy import claim
 from taskmq.policy.order import sort_key
 from taskmq.queue import Limit, QueueConfig
-from taskmq.transport.protocols.queue_config import set_queues
+from taskmq.transport.common.queue_config import set_queues
 from tests.stores.conformance.kit import Kit
 from tests.stores.factories import STORES
 

@@ -19,7 +19,7 @@ from taskmq.transport.sql.mysql.drivers import mysqldb_driver, pymysql_driver
     [
         (
             "carrier-pigeon://loft",
-            "scheme must be one of amqp://, amqps://, http://, https://, mariadb://, memory://, mysql://, postgresql://",
+            "scheme must be one of sqlite://, postgresql://, mysql://, redis://, amqp://, https:// and memory://",
         ),
         ("taskmq.db", "scheme must be one of"),
         ("http://u:secret@h/", "no credentials"),

@@ -15,7 +15,7 @@ from taskmq.outcome import Dead
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement
 from taskmq.transport.common import reordering
-from taskmq.transport.protocols.queue_config import set_queues
+from taskmq.transport.common.queue_config import set_queues
 from tests.stores.factories import STORES
 
 ALL = ["memory", "sqlite", "postgresql", "mariadb", "redis", "redis-cluster"]

@@ -12,7 +12,8 @@ from taskmq import App, Budget, Defer, InvalidArgument, Limit, Rate, TaskState, 
 from taskmq.metrics import as_text, of_store
 from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
-from taskmq.transport.base import Capabilities, Reserve, Settle, Settlement
+from taskmq.transport.base import Reserve, Settle, Settlement
+from taskmq.transport.facts import BROKER_WITH_STATE
 from tests.support.waiting import until
 from tests.worker import budget_handlers
 
@@ -62,14 +63,14 @@ def test_largest_limit_is_stored_exactly(tmp_path: Path) -> None:
 
 def test_store_without_budgets_rejects_them_at_the_call(monkeypatch: pytest.MonkeyPatch) -> None:
     app = App("memory://")
-    monkeypatch.setattr(app.store, "capabilities", Capabilities(durable=False, shared=False))
+    monkeypatch.setattr(app.store, "facts", BROKER_WITH_STATE)
     with pytest.raises(InvalidArgument, match="does not support Limit"):
         app.ref("ask").using(limit=Limit("llm", budget="1/s")).enqueue()
 
 
 def test_store_without_pauses_defers_only_the_task(monkeypatch: pytest.MonkeyPatch) -> None:
     app = App("memory://")
-    monkeypatch.setattr(app.store, "capabilities", Capabilities(durable=False, shared=False))
+    monkeypatch.setattr(app.store, "facts", BROKER_WITH_STATE)
 
     @app.task(limit=Limit("api", 1))
     def call(is_throttled: bool) -> None:

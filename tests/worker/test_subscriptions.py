@@ -11,7 +11,6 @@ import pytest
 
 from taskmq import App, QueueConfig, TaskState, current
 from taskmq._utils.validation import check_queues, covers
-from taskmq.transport.protocols.queue_config import queue_names
 from taskmq.worker.claiming import subscription
 from tests.stores.factories import STORES
 
@@ -53,7 +52,7 @@ def test_pattern_subscription_follows_queue_changes(app: App) -> None:
         assert lonely == ["1 task waits in queue mail.api.a, and no live worker subscribes to it"]
     assert ran == ["api.a", "api.b", "api.c", "own"]
     assert other.info().state is TaskState.QUEUED
-    assert sorted(queue_names(app.store)) == ["api.b", "api.c", "mail.api.a", "own"]
+    assert sorted(app.store.queue_names()) == ["api.b", "api.c", "mail.api.a", "own"]
 
 
 def test_a_pattern_gives_its_weight_to_queues_that_appear(app: App) -> None:

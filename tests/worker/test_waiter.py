@@ -10,7 +10,8 @@ import pytest
 
 from taskmq import App
 from taskmq.errors import TransportUnavailable
-from taskmq.transport.base import Transport, Wait
+from taskmq.transport.base import Store as RealStore
+from taskmq.transport.base import Wait
 from taskmq.worker.claiming.waiter import Waiter, pause_before
 from taskmq.worker.core.backoff import SharedFailures
 from tests.support.signals import Record
@@ -41,7 +42,7 @@ class Site:
     def __init__(self) -> None:
         self.store = Store()
         self.wakes: Record[int] = Record()
-        self.waiter = Waiter(cast(Transport, self.store), lambda: ["q"], lambda: self.wakes.add(1), SharedFailures())
+        self.waiter = Waiter(cast(RealStore, self.store), lambda: ["q"], lambda: self.wakes.add(1), SharedFailures())
         self.thread = threading.Thread(target=self.waiter.run)
         self.thread.start()
 

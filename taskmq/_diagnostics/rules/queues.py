@@ -8,10 +8,8 @@ from taskmq._diagnostics.reasons import Reason, Remedy, format_time
 from taskmq._utils.text import counted
 from taskmq._utils.validation import covers
 from taskmq.errors import ConfigError
-from taskmq.policy.quota import Allowance
 from taskmq.queue import Rate
 from taskmq.transport.base import QueueStats, Store, WorkerInfo
-from taskmq.transport.traits import traits_of
 
 
 def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
@@ -60,13 +58,13 @@ def queue_limit_reasons(queue: QueueStats) -> Iterator[Reason]:
 
 def quota_reasons(store: Store) -> Iterator[Reason]:
     """Evaluate the concurrency and rate quotas of the application that owns a server environment."""
-    if (read_allowances := traits_of(store).allowances) is None:
-        return
-    starts: Allowance
     try:
-        _, starts = read_allowances()
+        allowances = store.allowances()
     except ConfigError:  # no server has tables in this database
         return
+    if allowances is None:
+        return
+    _, starts = allowances
     running, opens_at = starts.current, starts.opens_at(store.now())
     remedies = [Remedy("ask the server's administrator for a higher quota")]
     if starts.most is not None and running >= starts.most:

@@ -13,14 +13,14 @@ from taskmq._workflows.blockers import Blocker, WorkflowView, describe_deadlock,
 from taskmq._workflows.runtime import ROOT, count_unfinished, interrupted_start, workflows_in
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect
+from taskmq.transport.base import Store
 
 IN_DEADLOCK = "it is in a deadlock"
 MAX_NESTING = 20
 """Levels of steps and children that one explanation follows."""
 
 
-def steps_reason(store: Inspect, task: TaskInfo, view: WorkflowView | None = None) -> Reason:
+def steps_reason(store: Store, task: TaskInfo, view: WorkflowView | None = None) -> Reason:
     """Explain a WAITING task. Pass the ``view`` of its workflow when explaining many of its steps."""
     workflows_in(store)
     if task.returned is not None:
@@ -46,7 +46,7 @@ def steps_reason(store: Inspect, task: TaskInfo, view: WorkflowView | None = Non
     return _reason(cause)
 
 
-def find_active_member(store: Inspect, task: TaskInfo) -> TaskInfo | None:
+def find_active_member(store: Store, task: TaskInfo) -> TaskInfo | None:
     """Return an unfinished step or child for which a task waits, following the members that wait for others in turn."""
     member = task
     for _ in range(MAX_NESTING):
@@ -56,7 +56,7 @@ def find_active_member(store: Inspect, task: TaskInfo) -> TaskInfo | None:
     return None if member is task else member
 
 
-def _awaited_member(store: Inspect, task: TaskInfo) -> TaskInfo | None:
+def _awaited_member(store: Store, task: TaskInfo) -> TaskInfo | None:
     if task.state is TaskState.WAITING and task.returned is not None:
         return next(WorkflowView(store, task.returned.workflow).active_steps(), None)
     if task.state is not TaskState.RETRYING or not task.epoch:
@@ -86,7 +86,7 @@ def _finished_step_reason(prefix: str, step: Blocker, root: str | None) -> Reaso
     return _reason(f"{subject} is {describe_state(step.task)} and cannot be retried", remedy)
 
 
-def _root_reason(store: Inspect, task: TaskInfo, view: WorkflowView) -> Reason:
+def _root_reason(store: Store, task: TaskInfo, view: WorkflowView) -> Reason:
     if cycle := find_deadlock(store, task):
         return _reason(IN_DEADLOCK).with_details(describe_deadlock(cycle))
     if task.handler == ROOT and next(view.active_steps(), None) is None and not view.is_started():

@@ -12,7 +12,6 @@ from taskmq._utils.text import counted
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo
 from taskmq.transport.base import PartitionInfo, QueueStats, Store, WorkerInfo
-from taskmq.transport.protocols.handler_pauses import paused_handlers
 
 
 def no_worker_reason(task: TaskInfo) -> Reason:
@@ -38,7 +37,7 @@ def handler_reason(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
 
 def handler_pause_reason(store: Store, task: TaskInfo) -> Reason | None:
     """Explain that the task's handler is paused, if it is."""
-    if task.handler not in paused_handlers(store):
+    if task.handler not in store.paused_handlers():
         return None
     remedy = Remedy("to resume the handler", f"taskmq handler resume {task.handler}")
     cause = f"its handler {task.handler} is paused"

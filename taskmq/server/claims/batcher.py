@@ -32,7 +32,7 @@ from taskmq.server.resources import Resources
 from taskmq.server.workflows import resolve_deliveries
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Reserve, Reserved
-from taskmq.transport.protocols.server_store import FinishTask, HandBack, Refusal, ServingStore, Step, StepResult
+from taskmq.transport.common.server_store import FinishTask, HandBack, Refusal, ServingStore, Step, StepResult
 
 log = logging.getLogger("taskmq.server")
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection
 
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Wait
-from taskmq.transport.protocols.server_store import ServingStore
+from taskmq.transport.common.server_store import ServingStore
 
 log = logging.getLogger("taskmq.server")
 

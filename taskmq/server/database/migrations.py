@@ -13,12 +13,12 @@ from typing import NamedTuple, cast
 
 from taskmq._utils.clock import SystemClock
 from taskmq.errors import TaskMQError
-from taskmq.transport.base import Schema, SchemaStatus
 from taskmq.transport.registry import open_schema
 from taskmq.transport.sql.constants import ADDED_TABLES
 from taskmq.transport.sql.schema.contents import read_contents
 from taskmq.transport.sql.schema.migrations import ADD_COLUMN, ADD_TABLE, Migrator, Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
+from taskmq.transport.values.schema import Schema, SchemaStatus
 
 STEPS = (
     Step(version=1, title="tasks, queues, partitions and history of the store", tables=("taskmq_migrations",)),

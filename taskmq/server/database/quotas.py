@@ -16,7 +16,7 @@ from taskmq._protocol.queues import StartRate
 from taskmq.server.database import connections as worker_connections
 from taskmq.server.database.engine import Database
 from taskmq.server.database.tables import environments, namespaces, quotas
-from taskmq.transport.protocols.server_store import ServingStore
+from taskmq.transport.common.server_store import ServingStore
 
 
 class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -29,7 +29,7 @@ from taskmq.server.resources import Lookup
 from taskmq.state import TaskInfo
 from taskmq.transport.base import Publish
 from taskmq.transport.common import idempotency
-from taskmq.transport.protocols.server_store import Keyed, ServingStore
+from taskmq.transport.common.server_store import Keyed, ServingStore
 
 QueueKey = tuple[str, str]
 """A queue's id and an idempotency key."""

@@ -2,5 +2,5 @@
 
 These routes follow the same rules as the others: queues are resolved, scopes are checked, and claims go through the
 claim pool. As with any store, a library worker holds its tasks under a lease from the claim on. It has no session and
-no reservation phase (``transport/protocols/server_store.py``).
+no reservation phase (``transport/common/server_store.py``).
 """

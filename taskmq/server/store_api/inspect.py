@@ -28,7 +28,7 @@ from taskmq.server.store_api.names import as_named, queue_of, queues_of, visible
 from taskmq.server.store_api.responses import answer_with_items, data_reply
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_COUNTED, Line, WorkerInfo
-from taskmq.transport.protocols.server_store import Search
+from taskmq.transport.common.server_store import Search
 
 FEATURES = store_api.Features(customers=True, handler_options=True, shares=True, plans=True, failed_retention=True)
 

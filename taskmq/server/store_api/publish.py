@@ -19,7 +19,7 @@ from taskmq.server.store_api.names import queue_of
 from taskmq.server.store_api.responses import data_reply
 from taskmq.transport.base import Publish, Receipt
 from taskmq.transport.common import external_ids, idempotency
-from taskmq.transport.protocols.server_store import QuotaReached, ServingStore
+from taskmq.transport.common.server_store import QuotaReached, ServingStore
 
 
 async def publish(call: Call) -> Reply:

@@ -46,7 +46,7 @@ from taskmq.server.workers.limits import ERROR_WINDOW, MAX_ERRORS, MAX_UNANSWERE
 from taskmq.server.workers.outbound import Outbound
 from taskmq.server.workers.session import Session
 from taskmq.state import Progress
-from taskmq.transport.protocols.server_store import HandBack, Step
+from taskmq.transport.common.server_store import HandBack, Step
 
 log = logging.getLogger("taskmq.server")
 

@@ -36,7 +36,7 @@ from taskmq.server.workers.limits import DRAINED_TIMEOUT
 from taskmq.server.workers.session import HeldTask, Session, held_of, until_of
 from taskmq.state import Progress
 from taskmq.transport.base import WorkerInfo
-from taskmq.transport.protocols.server_store import Forfeit, HandBack, HeldDelivery, Step
+from taskmq.transport.common.server_store import Forfeit, HandBack, HeldDelivery, Step
 
 log = logging.getLogger("taskmq.server")
 

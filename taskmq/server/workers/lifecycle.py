@@ -35,7 +35,7 @@ from taskmq.server.resources import Resources
 from taskmq.server.workers.messages import FinishItem, Item
 from taskmq.server.workers.session import HeldTask, Session, policy_of, until_of
 from taskmq.state import Progress, TaskInfo, TaskState
-from taskmq.transport.protocols.server_store import (
+from taskmq.transport.common.server_store import (
     FinishResult,
     FinishTask,
     Forfeit,

@@ -21,7 +21,7 @@ from taskmq.message import Delivery
 from taskmq.policy.retry import Retry
 from taskmq.server.permissions import Identity
 from taskmq.state import Progress
-from taskmq.transport.protocols.server_store import FinishTask, Step
+from taskmq.transport.common.server_store import FinishTask, Step
 
 SLACK = 1.5
 """Seconds after a lease expires by which the sweeper has reclaimed the task."""

@@ -36,7 +36,7 @@ from taskmq.transport.amqp.queue_registry import (
 from taskmq.transport.amqp.rpc import Steps, publish_requests
 from taskmq.transport.amqp.settings import Settings
 from taskmq.transport.amqp.topology import BOUNDED, LAYOUT, Names
-from taskmq.transport.base import SchemaStatus
+from taskmq.transport.values.schema import SchemaStatus
 
 BATCH = 500
 INEQUIVALENT = 406

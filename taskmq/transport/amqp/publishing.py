@@ -19,7 +19,7 @@ from taskmq.transport.amqp.delay_queues import DelayQueues
 from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.records import StoredTask, outgoing_message, to_stored_task
 from taskmq.transport.amqp.topology import HandlerVersion, ReadyList, shard_of
-from taskmq.transport.base import Capabilities, Publish, Receipt
+from taskmq.transport.base import Publish, Receipt
 
 MAX_SEND_ATTEMPTS = 3
 """How often a batch is sent before giving up, if its broker queue keeps being deleted."""
@@ -28,7 +28,6 @@ MAX_SEND_ATTEMPTS = 3
 class AmqpPublishing(AmqpInspect):
     """The methods of ``AmqpTransport`` that publish messages."""
 
-    capabilities: Capabilities
     _delay_queues: DelayQueues
 
     def publish(self, params: Publish) -> list[Receipt]:
@@ -36,7 +35,7 @@ class AmqpPublishing(AmqpInspect):
         if not params.messages:
             return []
         for message in params.messages:
-            unsupported.check_message(message, now, keys=self.capabilities.keys)
+            unsupported.check_message(message, now, keys=self.facts.records)
         return self._publish([(message, to_stored_task(message, now)) for message in params.messages], now)
 
     def _publish(self, batch: Sequence[tuple[Message, StoredTask]], now: int) -> list[Receipt]:

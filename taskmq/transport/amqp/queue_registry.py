@@ -54,7 +54,7 @@ from taskmq.transport.amqp.topology import (
     Names,
     ReadyList,
 )
-from taskmq.transport.protocols.queue_config import StoredConfig
+from taskmq.transport.common.queue_config import StoredConfig
 
 log = logging.getLogger("taskmq.amqp")
 

@@ -34,8 +34,8 @@ from taskmq.transport.amqp.tables import metadata, schedules, tasks
 from taskmq.transport.base import Find, Found
 from taskmq.transport.common.idempotency import refusal
 from taskmq.transport.common.task_info import decode_result
-from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 from taskmq.transport.registry import open_database
+from taskmq.transport.values.scheduling import DueSchedules, LookForDue, ScheduleRow, WriteSchedule
 
 T = TypeVar("T")
 

@@ -1,1 +1,1 @@
-"""Rules and helpers that all stores share, and that need no optional protocol."""
+"""Rules and helpers that all stores share."""

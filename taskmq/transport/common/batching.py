@@ -8,29 +8,22 @@ from collections.abc import Iterator, Sequence
 
 from taskmq.errors import TaskMQError
 from taskmq.message import Message
-from taskmq.transport.base import PUBLISH_BATCH, Transport
-from taskmq.transport.traits import traits_of
+from taskmq.transport.base import PUBLISH_BATCH, Store
 
 
-def _sizes(store: Transport, messages: Sequence[Message]) -> list[int]:
-    """Measure each message with the store's ``message_bytes``, or by its body if the store has no such method."""
-    measure = traits_of(store).message_bytes
-    return [len(message.body) for message in messages] if measure is None else list(map(measure, messages))
-
-
-def fits(store: Transport, messages: Sequence[Message]) -> bool:
+def fits(store: Store, messages: Sequence[Message]) -> bool:
     """Return whether these messages make one batch."""
-    return len(messages) <= PUBLISH_BATCH and sum(_sizes(store, messages)) <= traits_of(store).max_batch_bytes
+    return len(messages) <= PUBLISH_BATCH and sum(store.message_sizes(messages)) <= store.max_batch_bytes
 
 
-def batches(store: Transport, messages: Sequence[Message]) -> Iterator[Sequence[Message]]:
+def batches(store: Store, messages: Sequence[Message]) -> Iterator[Sequence[Message]]:
     """Yield the messages in order, in batches bounded by count and size. An oversized message is its own batch.
 
     A store with ``stages_batches`` sends a large batch in parts by itself, so only the count applies.
     """
-    limit = sys.maxsize if traits_of(store).stages_batches else traits_of(store).max_batch_bytes
+    limit = sys.maxsize if store.stages_batches else store.max_batch_bytes
     start = size = 0
-    for index, message_bytes in enumerate(_sizes(store, messages)):
+    for index, message_bytes in enumerate(store.message_sizes(messages)):
         size += message_bytes
         if index > start and (size > limit or index - start == PUBLISH_BATCH):
             yield messages[start:index]

@@ -22,8 +22,7 @@ from taskmq._utils.ids import is_step, new_id
 from taskmq.errors import InvalidArgument
 from taskmq.message import Message
 from taskmq.state import TaskInfo, TaskState
-from taskmq.transport.base import Inspect, Receipt
-from taskmq.transport.traits import traits_of
+from taskmq.transport.base import Receipt, Store
 
 log = logging.getLogger("taskmq.app")
 
@@ -54,15 +53,12 @@ def _as_uuid(text: str) -> str | None:
     return uuid.hex if text.lower() in (uuid.hex, str(uuid)) else None
 
 
-def clear_slots(store: object, messages: Sequence[Message], connection: Any) -> None:
+def clear_slots(store: Store, messages: Sequence[Message], connection: Any) -> None:
     """Keep new tasks from finding the checkpoints and messages of deleted tasks that had the same ids.
 
     Only SQL stores delete those later than the task. A UUID is taken to be unique, unless its task leaves no record.
     """
-    forget = traits_of(store).forget_predecessors
-    task_ids = [message.id for message in messages if forget is not None and _may_reuse_id(message)]
-    if forget is not None and task_ids:
-        forget(task_ids, connection)
+    store.forget_predecessors((message.id for message in messages if _may_reuse_id(message)), connection)
 
 
 def _may_reuse_id(message: Message) -> bool:
@@ -70,7 +66,7 @@ def _may_reuse_id(message: Message) -> bool:
     return external_id is not None and (message._shortest_retention() == 0 or _as_uuid(external_id) is None)
 
 
-def find(store: Inspect, external_id: str) -> list[TaskInfo]:
+def find(store: Store, external_id: str) -> list[TaskInfo]:
     """Return the tasks with this external id, oldest first."""
     tasks = store.get([slot_id(external_id, slot) for slot in range(SLOTS)])
     return sorted((task for task in tasks if task is not None), key=lambda task: (task.created_at, task.seq))
@@ -105,7 +101,7 @@ def _partition_codes(message: Message) -> list[str | None]:
 
 
 def resolve_collision(
-    store: Inspect,
+    store: Store,
     message: Message,
     receipt: Receipt,
     publish: Callable[[Sequence[Message]], list[Receipt]],
@@ -126,8 +122,7 @@ def resolve_collision(
     tried = set()
     while receipt.duplicate and receipt.id == message.id and message.id in ids:
         tried.add(message.id)
-        get_within = None if connection is None else traits_of(store).get_within
-        tasks = store.get(ids) if get_within is None else get_within(ids, connection)
+        tasks = store.get(ids) if connection is None else store.get_within(ids, connection)
         for task in filter(None, tasks):
             is_same_call = (task.args, task.kwargs, task.attachment) == call or task._call_digest == call_digest
             if is_same_call and _has_same_options(task, message, envelope.options_digest):

@@ -2,48 +2,23 @@
 
 To replace is to give the key to a new task and to cancel the key's *holder*, atomically. No task is edited, so the
 rules of cancellation cover every state. A *replaceable* task is enqueued with the envelope's ``has_cancel_intent``, so
-that workers of any version check whether a caller's transaction has cancelled it (protocols/cancel_intents.py).
+that workers of any version check whether a caller's transaction has cancelled it (values/cancel_intents.py).
 The holder also gets the value ``REPLACED``, so that no failed part of its job is retried (_endings/replaced.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import NamedTuple
 
 from taskmq._utils.envelope import is_replaceable
 from taskmq.errors import IdempotencyConflict
 from taskmq.message import Message
-from taskmq.state import TaskInfo, TaskState
+from taskmq.state import TaskState
 from taskmq.transport.base import Receipt
 from taskmq.transport.common.idempotency import digests_like
+from taskmq.transport.values.keys import KeyHolder, QueueKey, Replaced
 
-QueueKey = tuple[str, str]
-"""A queue's name, and a key in that queue."""
 REPLACED, REPLACED_VALUE = "task:replaced", '{"value":true}'
-
-
-class KeyHolder(NamedTuple):
-    """The task that holds a key. ``task`` is None if the key has outlived the record."""
-
-    queue: str
-    key: str
-    task_id: str
-    digest: str
-    task: TaskInfo | None
-    is_replaceable: bool
-
-    @property
-    def is_unfinished(self) -> bool:
-        """Whether a cancellation can still change the task."""
-        return self.task is not None and not self.task.state.terminal
-
-
-class Replaced(NamedTuple):
-    """A receipt for each message, and the ids of the tasks that were cancelled or asked to stop."""
-
-    receipts: list[Receipt]
-    cancelled_ids: list[str]
 
 
 def replaces(message: Message) -> bool:

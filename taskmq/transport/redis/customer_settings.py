@@ -1,4 +1,4 @@
-"""The Redis store's operations of ``protocols/customer_settings.py``. ``lua/include/inheritance.lua`` has the keys.
+"""The Redis store's operations of ``values/customer_settings.py``. ``lua/include/inheritance.lua`` has the keys.
 
 In a cluster, no script can read both the records and a queue. A slice is therefore read here, and the script stores it
 only if the queue's position has not changed meanwhile.
@@ -11,12 +11,13 @@ from typing import Any
 
 from taskmq.policy.partition_settings import NO_MAXIMUM
 from taskmq.queue import Rate
+from taskmq.transport.common.inheritance import inherit_before_change
 from taskmq.transport.common.limit_encoding import rate_in, rate_terms
-from taskmq.transport.protocols.customer_settings import NO_RECORD, SLICE, CustomerSettings, inherit_before_change
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.handler_pauses import RedisHandlerPauses
 from taskmq.transport.redis.inspect import PARTITION
 from taskmq.transport.redis.keys import CONTROLS
+from taskmq.transport.values.customer_settings import NO_RECORD, SLICE, CustomerSettings
 
 CHANGE_CUSTOMER, INHERIT = script("change_customer"), script("inherit")
 _DONE = b"done"

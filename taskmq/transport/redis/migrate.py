@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from taskmq.transport.base import SchemaStatus
 from taskmq.transport.redis.open import open_url
+from taskmq.transport.values.schema import SchemaStatus
 
 STEP = "index the tags of tasks that older releases have stored"
 

@@ -21,7 +21,7 @@ BATCH = 128
 
 
 class RedisPurge(RedisSearch):
-    """``SupportsPurge`` for Redis."""
+    """Cancelling a whole queue on Redis."""
 
     def cancel_waiting(self, queue: str, partition: str | None = None) -> int:
         last = int(self._runner.command("GET", self._at_queue(queue).seq) or 0)

@@ -13,7 +13,7 @@ from taskmq.errors import QueueFull, TaskMQError
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
 from taskmq.transport.common.idempotency import refusal
-from taskmq.transport.protocols.queue_config import check_room
+from taskmq.transport.common.queue_config import check_room
 
 
 def receipts(messages: Sequence[Message], reply: Sequence[bytes]) -> list[Receipt]:

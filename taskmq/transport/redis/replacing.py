@@ -1,4 +1,4 @@
-"""The Redis store's operations of ``protocols/replacing.py``.
+"""The Redis store's operations of ``common/replacing.py``.
 
 The caller reads the holders and applies the rules. ``lua/publish.lua`` then replaces a holder only if it still has the
 key, and otherwise rejects the batch, so that the caller reads again.
@@ -15,18 +15,11 @@ from taskmq._utils.envelope import is_replaceable
 from taskmq.errors import IdempotencyConflict, TransportUnavailable
 from taskmq.message import Message
 from taskmq.transport.base import Publish, Receipt
-from taskmq.transport.common.replacing import (
-    KeyHolder,
-    QueueKey,
-    Replaced,
-    Replacement,
-    holders_to_cancel,
-    keys_to_replace,
-    replaces,
-)
+from taskmq.transport.common.replacing import Replacement, holders_to_cancel, keys_to_replace, replaces
 from taskmq.transport.connections.reconnect import retry_while_unreachable
 from taskmq.transport.redis.inspect import CANCEL, RedisInspect
 from taskmq.transport.redis.records import ReplacingMessage
+from taskmq.transport.values.keys import KeyHolder, QueueKey, Replaced
 
 T = TypeVar("T")
 
@@ -37,7 +30,6 @@ MAX_RACES = 1000
 class RedisReplacing(RedisInspect):
     """Replace, cancel and find tasks by their keys."""
 
-    publish: Callable[[Publish], list[Receipt]]
     _restart_timeout: float
 
     def replace_tasks(self, messages: Sequence[Message], connection: Any = None) -> Replaced:

@@ -10,16 +10,16 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any
 
-from taskmq.transport.protocols.scheduling import DueSchedules, LookForDue, ScheduleRow
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.inspect import RedisInspect
+from taskmq.transport.values.scheduling import DueSchedules, LookForDue, ScheduleRow
 
 LocatedSchedule = tuple[str, ScheduleRow]
 """A schedule, and the key group in which it was found."""
 
 
 class RedisSchedules(RedisInspect):
-    """The read operations of ``Scheduling``."""
+    """The read operations of schedules."""
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
         """Return the named schedules, or all schedules."""

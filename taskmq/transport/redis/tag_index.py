@@ -19,7 +19,7 @@ import msgspec
 
 from taskmq._utils.ids import new_id
 from taskmq.errors import ConfigError
-from taskmq.transport.protocols import aborted
+from taskmq.transport.common import aborted
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import PAGE_SIZE

@@ -1,6 +1,6 @@
 """Moving tasks from Redis to another store.
 
-These are the operations of the source store. ``transport/protocols/transfer.py`` describes the protocol.
+These are the operations of the source store. ``transport/common/transfer.py`` describes the protocol.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from taskmq.message import Message
-from taskmq.transport.base import Find
-from taskmq.transport.protocols.transfer import BATCH, MOVED, MOVED_ERROR
+from taskmq.transport.base import MOVE_BATCH, Find
+from taskmq.transport.common.transfer import MOVED, MOVED_ERROR
 from taskmq.transport.redis import records
 from taskmq.transport.redis.inspect import CANCEL
 from taskmq.transport.redis.scan import WAITING
@@ -22,9 +22,9 @@ _MOVED_OUTCOME = msgspec.json.encode({"reason": MOVED, "error": MOVED_ERROR})[1:
 
 
 class RedisTransfer(RedisSearch):
-    """``SupportsTransfer`` for Redis."""
+    """Moving tasks out of Redis."""
 
-    def waiting(self, queues: Sequence[str], batch: int = BATCH) -> Iterator[Sequence[Message]]:
+    def waiting(self, queues: Sequence[str], batch: int = MOVE_BATCH) -> Iterator[Sequence[Message]]:
         for queue in queues:
             at = self._at_queue(queue)
             ids = list(dict.fromkeys(self._candidates(queue, Find(states=tuple(WAITING)))))

@@ -1,4 +1,4 @@
-"""The SQL store's methods of ``protocols/replacing.py``. ``operations/replacing.py`` has their transactions."""
+"""The SQL store's methods of ``common/replacing.py``. ``operations/replacing.py`` has their transactions."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any, TypeVar
 from taskmq.errors import TaskMQError
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
-from taskmq.transport.common.replacing import KeyHolder, QueueKey, Replaced
 from taskmq.transport.connections.reconnect import retry_while_unreachable, until_stored
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.inspect import task_info
 from taskmq.transport.sql.operations import replacing
 from taskmq.transport.sql.operations.publish import REJECTIONS
 from taskmq.transport.sql.session import Session
+from taskmq.transport.values.keys import KeyHolder, QueueKey, Replaced
 
 T = TypeVar("T")
 

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 
 from taskmq._utils.clock import monotonic
 from taskmq.state import Progress
-from taskmq.transport.base import Renewal, Renewed, Transport
+from taskmq.transport.base import Renewal, Renewed, Store
 from taskmq.worker.core.auto_reset_event import AutoResetEvent
 from taskmq.worker.core.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.core.idle import IdleTimer
@@ -48,7 +48,7 @@ class Heartbeat:
 
     def __init__(
         self,
-        store: Transport,
+        store: Store,
         ledger: Collection[Job],
         pool: Pool,
         lease: int,

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from taskmq._utils.clock import monotonic
 from taskmq.errors import TaskMQError
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.queue_config import queues_with_rates
+from taskmq.transport.common.queue_config import queues_with_rates
 from taskmq.worker.services.declarations import next_restore_time
 
 log = logging.getLogger("taskmq.worker")

@@ -13,7 +13,6 @@ from math import inf
 from taskmq._utils.clock import monotonic
 from taskmq._utils.validation import covers
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.queue_config import queue_names
 
 log = logging.getLogger("taskmq.worker")
 
@@ -45,7 +44,7 @@ class Subscription:
         """Add new queues and remove deleted ones, if the poll interval has passed."""
         if not self._patterns or (monotonic() < self._next_poll and not immediately):
             return
-        names = queue_names(self._store)
+        names = self._store.queue_names()
         if names != self._matched_names:
             covered = [name for name in names if name not in self._literal_names and covers(self._patterns, name)]
             if new := sorted({*covered}.difference(self.queues)):

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from taskmq._utils.backoff import exponential
 from taskmq._utils.clock import monotonic
 from taskmq._utils.randomness import system_random
-from taskmq.transport.base import Transport, Wait
+from taskmq.transport.base import Store, Wait
 from taskmq.worker.core.auto_reset_event import AutoResetEvent
 from taskmq.worker.core.backoff import FAILURES, Outage, SharedFailures
 from taskmq.worker.core.idle import IdleTimer
@@ -31,11 +31,11 @@ MAX_BACKOFF = 2.0
 
 
 class Waiter:
-    """The thread that blocks in ``Transport.wait`` when armed, and then calls ``wake``."""
+    """The thread that blocks in ``Store.wait`` when armed, and then calls ``wake``."""
 
     def __init__(
         self,
-        store: Transport,
+        store: Store,
         queues: Callable[[], Sequence[str]],
         wake: Callable[[], None],
         shared_failures: SharedFailures,

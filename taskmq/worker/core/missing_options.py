@@ -104,7 +104,7 @@ class MissingOptions:
 
     def _read_records(self, task_ids: Sequence[str]) -> dict[str, TaskInfo]:
         with suppress(ConfigError):  # a broker may keep no records, and a server does not let every token read them
-            pages = pages_of(task_ids, MAX_PAGE_SIZE) if self._store.capabilities.records else ()
+            pages = pages_of(task_ids, MAX_PAGE_SIZE) if self._store.facts.records else ()
             return {task.id: task for page in pages for task in self._store.get(page) if task is not None}
         return {}
 

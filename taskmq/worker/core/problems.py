@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from taskmq._utils.clock import monotonic
-from taskmq.transport.inspection import MAX_PROBLEM_LENGTH
+from taskmq.transport.values.inspection import MAX_PROBLEM_LENGTH
 
 REPORT_AFTER = 5.0
 """Seconds after which a problem fails the readiness probe and appears in ``taskmq doctor``."""

@@ -14,7 +14,7 @@ from threading import Lock
 
 from taskmq.message import Delivery
 from taskmq.state import Progress
-from taskmq.transport.base import Extend, Renewal, Renewed, Transport
+from taskmq.transport.base import Extend, Renewal, Renewed, Store
 from taskmq.worker.core.backoff import REJECTIONS
 from taskmq.worker.core.jobs import Job
 
@@ -45,7 +45,7 @@ class ProgressBuffer:
         if latest is not None and latest[1] is progress:
             del self._latest[key]
 
-    def send_last(self, store: Transport, jobs: Iterable[Job]) -> None:
+    def send_last(self, store: Store, jobs: Iterable[Job]) -> None:
         """Send the final reports of finished jobs. Call this before settling them."""
         with self.sending:
             last = [self._latest[id(job.delivery)] for job in jobs if id(job.delivery) in self._latest]
@@ -55,7 +55,7 @@ class ProgressBuffer:
                     self.drop(id(delivery), progress)
 
 
-def renew(store: Transport, items: Sequence[Renewal]) -> list[Renewed]:
+def renew(store: Store, items: Sequence[Renewal]) -> list[Renewed]:
     """Renew leases. If the store rejects the request, split it and leave out the progress reports that it rejects."""
     try:
         return store.extend(Extend(items=items))

@@ -10,8 +10,7 @@ from taskmq._utils.clock import SECOND
 from taskmq.errors import TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Defer
-from taskmq.transport.protocols.aborted import SKIPPED
-from taskmq.transport.protocols.cancel_intents import CancelIntents
+from taskmq.transport.common.aborted import SKIPPED
 
 log = logging.getLogger("taskmq.worker")
 
@@ -19,12 +18,9 @@ log = logging.getLogger("taskmq.worker")
 def follow_cancel_intent(runtime: Runtime, delivery: Delivery) -> Defer | Dead | None:
     """Return the outcome that ends or defers a marked task, or None if the cancellation was rolled back."""
     try:
-        store = runtime.store()
-        if not isinstance(store, CancelIntents):  # the task was moved from a SQL store
-            return None
-        state = store.read_cancel_intent(delivery.id)
+        state = runtime.store().read_cancel_intent(delivery.id)
         if state == "cancel":
-            return cancel_own_task(store, delivery.id)
+            return cancel_own_task(runtime.store(), delivery.id)
     except TransportError as error:
         log.warning("task %s is deferred for 1 s: its cancellation cannot be checked: %s", delivery.id, error)
         return Defer(SECOND)

@@ -13,8 +13,8 @@ from taskmq._utils.clock import monotonic
 from taskmq.errors import TaskMQError
 from taskmq.message import BatchDelivery, Delivery
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.checkpoints import checkpoints_of
-from taskmq.transport.protocols.limit_rules import stored_rules
+from taskmq.transport.common.limit_rules import stored_rules
+from taskmq.transport.common.requirements import require_checkpoints
 from taskmq.worker.core.attempt import Execution
 
 log = logging.getLogger("taskmq.worker")
@@ -43,7 +43,7 @@ def report_wait(open_store: Callable[[], Store], delivery: Delivery, ends_at: fl
     log.warning("task %s (%s): %s", delivery.id, delivery.handler, text)
     with suppress(TaskMQError):  # the store is unreachable, or keeps no values
         entry = json_entry((delivery.epoch, text))
-        checkpoints_of(open_store(), "a warning").save_checkpoints(delivery, {WARNING: entry.text()})
+        require_checkpoints(open_store(), "a warning").save_checkpoints(delivery, {WARNING: entry.text()})
 
 
 def limits_concurrency(open_store: Callable[[], Store], delivery: Delivery) -> bool:

@@ -15,7 +15,6 @@ from taskmq._utils.clock import SECOND
 from taskmq._utils.validation import covers
 from taskmq.errors import ConfigError
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.checkpoints import has_checkpoints
 from taskmq.worker.core.backoff import FAILURES
 
 POLL_INTERVAL = 0.1
@@ -28,7 +27,7 @@ def drain_orders(store: Store, queues: Sequence[str], drain: Callable[[], bool])
     checked_blocks: set[object] = set()
     is_last_round = False
     # The last round also ends with a drain, because another process may have lifted a block just before the read.
-    while drain() and not is_last_round and has_checkpoints(store):
+    while drain() and not is_last_round and store.offered.fairness:
         is_last_round = True
         with suppress(ConfigError, *FAILURES):  # a token may not read orders, and the fetch loop reports an outage
             react_to_all_pending(store)

@@ -14,8 +14,8 @@ from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig
 from taskmq.task import Task
 from taskmq.transport.base import Store
+from taskmq.transport.common.queue_config import set_queues
 from taskmq.transport.common.reordering import ORDER_KEPT, ORDER_SETTINGS
-from taskmq.transport.protocols.queue_config import set_queues
 from taskmq.worker.core.options import Options, unenforced_timeouts
 from taskmq.worker.execution import soft_timeout
 
@@ -109,7 +109,7 @@ def warn_about_mismatches(store: Store, config: Config, registered: Iterable[Tas
             pool,
             ", ".join(unenforced),
         )
-    if pool == "processes" and not store.capabilities.shared:
+    if pool == "processes" and not store.is_shared:
         log.warning(
             "the store %s exists only in this process: tasks that a handler enqueues in a child process are lost",
             config.safe_url,

@@ -11,8 +11,8 @@ import os
 import secrets
 from contextlib import suppress
 
-from taskmq.transport.base import Transport
-from taskmq.transport.protocols.named_leases import lease_name
+from taskmq.transport.base import Store
+from taskmq.transport.common.named_leases import lease_name
 from taskmq.worker.core.backoff import FAILURES
 
 log = logging.getLogger("taskmq.worker")
@@ -29,7 +29,7 @@ class WorkerIdentity:
         self.unique = name if is_generated else f"{name[:MAX_PREFIX]}-{os.getpid()}-{secrets.token_hex(3)}"
         self._lease_name = None if is_generated else lease_name("worker", name)
 
-    def renew(self, store: Transport, ttl: int, *, may_take_name: bool) -> None:
+    def renew(self, store: Store, ttl: int, *, may_take_name: bool) -> None:
         """Keep the name for ``ttl`` microseconds, or switch to the unique id if another worker has the name.
 
         ``may_take_name`` is false after an outage, when the name's holder may not have renewed its lease yet.
@@ -44,7 +44,7 @@ class WorkerIdentity:
             self.listed = self.unique
             log.warning("another worker has the name %s; this one is listed as %s meanwhile", self._name, self.unique)
 
-    def release(self, store: Transport) -> None:
+    def release(self, store: Store) -> None:
         """Remove the worker from the store's listings, and release its name."""
         with suppress(*FAILURES):
             store.forget(self.listed)

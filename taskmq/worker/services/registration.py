@@ -53,7 +53,7 @@ class Registration:
 
     def reap_until(self) -> int | None:
         """Return the latest expiry time of the leases that this worker may reap, or None if there is no limit."""
-        return self.grace.reap_until() if self._store.capabilities.shared else None
+        return self.grace.reap_until() if self._store.is_shared else None
 
     def run(
         self, shared_failures: SharedFailures, idle: IdleTimer, process_ids: Callable[[], Mapping[str, int]]

@@ -10,13 +10,11 @@ A store's test file needs only a few lines::
 The *factory* opens a store that reads the time from ``clock``. ``place`` is a new, empty directory with a unique name,
 which a networked store can use as a prefix, schema or namespace: ``open_store("redis://127.0.0.1",
 namespace=place.name, clock=clock)``. When called again with the same directory, possibly from another thread or a
-forked process, the factory must open a second store on the same data. The suite does this only if the store declares
-``capabilities.shared`` or ``capabilities.durable``. All stored data is flushed at the end of each test.
+forked process, the factory must open a second store on the same data. The suite does this only if the store is
+shared or durable. All stored data is flushed at the end of each test.
 
-The suite selects scenarios by the store's ``capabilities`` and ``limitations``, never by its ``name``. A scenario or
-family listed in ``limitations`` is skipped with the reason given there, and listing an unknown name fails a test. While
-developing a store, you can run selected families: ``conformance(factory, supports=["publish", "order"])``. The default
-is all of ``FAMILIES``.
+The suite selects scenarios by the store's facts, never by its ``name``. ``tests/stores/limitations/`` lists the further
+scenarios that RabbitMQ, a server and a cluster cannot pass, each with the reason.
 """
 
 from tests.stores.conformance.kit import Factory, Kit

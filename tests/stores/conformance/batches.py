@@ -13,7 +13,7 @@ def _claim(kit: Kit, n: int, *queues: str, size: int = 3, **options: Any) -> lis
     return kit.claim(n, *queues, runs=False, batches=[("handler", size)], **options)
 
 
-@needs("standard")
+@needs("fairness")
 def batch_brings_consecutive_tasks_beyond_the_limit(kit: Kit) -> None:
     """Each ordered head of a batch handler brings followers up to the batch size, although others wait (§6)."""
     for code in "xyz":
@@ -22,7 +22,7 @@ def batch_brings_consecutive_tasks_beyond_the_limit(kit: Kit) -> None:
     assert _claim(kit, 2) == ["z1", "z2", "z3"]
 
 
-@needs("standard")
+@needs("fairness")
 def batch_blocks_its_partition_until_its_end(kit: Kit) -> None:
     """Nothing behind a batch is claimed until all its tasks are settled (§6)."""
     kit.publish(*names("T", 4), partition="!x")
@@ -33,7 +33,7 @@ def batch_blocks_its_partition_until_its_end(kit: Kit) -> None:
     assert _claim(kit, 1) == ["T4"]
 
 
-@needs("standard")
+@needs("fairness")
 def batch_ends_before_another_handler(kit: Kit) -> None:
     """A batch has only consecutive tasks of its handler, and other handlers get no followers (§6)."""
     kit.publish("A1", "A2", partition="!x")
@@ -44,7 +44,7 @@ def batch_ends_before_another_handler(kit: Kit) -> None:
         kit.ack(*expected)
 
 
-@needs("standard")
+@needs("fairness")
 def batch_adds_nothing_outside_ordered_partitions(kit: Kit) -> None:
     """Unpartitioned tasks and those of parallel partitions count toward the claim's limit (§6)."""
     kit.publish("A1", "A2")
@@ -52,7 +52,7 @@ def batch_adds_nothing_outside_ordered_partitions(kit: Kit) -> None:
     assert sorted(_claim(kit, 2)) == ["A1", "P1"]
 
 
-@needs("standard")
+@needs("fairness")
 def batch_follows_the_claim_rule_between_queues(kit: Kit) -> None:
     """A batch is claimed when its head has the turn (§5, §6)."""
     kit.publish(*names("T", 4), partition="!x")
@@ -61,7 +61,7 @@ def batch_follows_the_claim_rule_between_queues(kit: Kit) -> None:
     assert _claim(kit, 1, "q", "r") == ["T1", "T2", "T3"]
 
 
-@needs("standard")
+@needs("fairness")
 def batch_respects_limits(kit: Kit) -> None:
     """Every task of a batch counts toward ``max_running`` and toward its own limit (§6, §8)."""
     kit.configure(max_running=2)
@@ -71,7 +71,7 @@ def batch_respects_limits(kit: Kit) -> None:
     assert _claim(kit, 1, "r", size=5) == ["L1", "L2", "L3"]
 
 
-@needs("standard")
+@needs("fairness")
 def batch_of_a_dead_worker_counts_as_started(kit: Kit) -> None:
     """An expired lease consumes an attempt of every task of a batch, except a last attempt (§2, §6)."""
     kit.publish("T1", "T2", partition="!x")
@@ -83,7 +83,7 @@ def batch_of_a_dead_worker_counts_as_started(kit: Kit) -> None:
     assert [kit.delivery(name).attempt for name in ("T1", "T2", "last", "behind")] == [2, 2, 1, 1]
 
 
-@needs("standard")
+@needs("fairness")
 def batch_returns_the_tasks_after_a_failure(kit: Kit) -> None:
     """The tasks before a retried one succeed, and those after it go back in order at no cost (§6)."""
     kit.publish(*names("T", 3), partition="!x")
@@ -94,7 +94,7 @@ def batch_returns_the_tasks_after_a_failure(kit: Kit) -> None:
     assert (kit.state("T1"), kit.delivery("T2").attempt, kit.delivery("T3").attempt) == (TaskState.SUCCEEDED, 2, 1)
 
 
-@needs("standard")
+@needs("fairness")
 def batch_followers_are_bounded_in_one_claim(kit: Kit) -> None:
     """One claim adds at most 1,000 followers (§6)."""
     for code in "xy":

@@ -21,7 +21,7 @@ def _report(kit: Kit, name: str, cost: int | None, started_ago: float = 0) -> No
     assert kit.store.settle(Settle(items=[Settlement(kit.delivery(name), Ack(), us(started_ago), cost)])) == [True]
 
 
-@needs("full")
+@needs("complete")
 def budget_bounds_the_costs_in_any_period(kit: Kit) -> None:
     """A cost counts for one period from its own start, and the next claim is told when it stops counting (§8)."""
     kit.publish("T1", limit=_cost(60))
@@ -37,7 +37,7 @@ def budget_bounds_the_costs_in_any_period(kit: Kit) -> None:
     assert kit.store.limits(["k"])[0].spent == 90
 
 
-@needs("full")
+@needs("complete")
 def budget_is_used_in_order_and_never_exceeded(kit: Kit) -> None:
     """A backlog of mixed costs starts in order and uses nearly the whole budget (§8)."""
     random = Random(1)
@@ -54,7 +54,7 @@ def budget_is_used_in_order_and_never_exceeded(kit: Kit) -> None:
     assert sum(spent) >= 0.95 * 5 * 60_000
 
 
-@needs("full")
+@needs("complete")
 def budget_makes_small_tasks_wait_behind_a_large_one(kit: Kit) -> None:
     """Smaller tasks wait behind a large task of their partition although they would fit (§8)."""
     kit.publish("first", limit=_cost(40))
@@ -69,7 +69,7 @@ def budget_makes_small_tasks_wait_behind_a_large_one(kit: Kit) -> None:
     assert kit.work_off(n=9)[:2] == ["large", "small"]
 
 
-@needs("full")
+@needs("complete")
 def budget_lets_customers_of_different_handlers_take_turns(kit: Kit) -> None:
     """A backlog of small tasks that uses the budget bit by bit does not starve a large task (§8)."""
     for name in names("early", 10):
@@ -86,7 +86,7 @@ def budget_lets_customers_of_different_handlers_take_turns(kit: Kit) -> None:
     assert started.index("L1") + 1 < started.index("L2")
 
 
-@needs("full")
+@needs("complete")
 def budget_goes_to_the_first_of_two_tasks_that_do_not_fit_together(kit: Kit) -> None:
     """Waiting tasks of different handlers do not wait for each other (§8)."""
     occupy(kit, _cost(100))
@@ -98,7 +98,7 @@ def budget_goes_to_the_first_of_two_tasks_that_do_not_fit_together(kit: Kit) -> 
         assert kit.work_off(n=9) == [name]
 
 
-@needs("full")
+@needs("complete")
 def budget_lets_partitions_take_turns(kit: Kit) -> None:
     """A new partition does not wait for the backlog of another (§8)."""
     kit.publish(*names("A", 30), partition="a", limit=_cost(25))
@@ -108,7 +108,7 @@ def budget_lets_partitions_take_turns(kit: Kit) -> None:
     assert sorted(kit.work_off(n=9)) == ["A5", "A6", "B1", "B2"]
 
 
-@needs("full")
+@needs("complete")
 def budget_serves_a_higher_priority_first(kit: Kit) -> None:
     """An urgent task that fits does not wait behind a large task of a lower priority (§8)."""
     occupy(kit, _cost(50))
@@ -118,7 +118,7 @@ def budget_serves_a_higher_priority_first(kit: Kit) -> None:
     assert kit.work_off(n=9) == ["urgent1", "urgent2"]
 
 
-@needs("full")
+@needs("complete")
 def budget_is_not_held_by_a_task_that_cannot_start(kit: Kit) -> None:
     """Small tasks continue when the large one is cancelled, or after two periods if no worker runs it (§8)."""
     occupy(kit, _cost(50))
@@ -140,7 +140,7 @@ def budget_is_not_held_by_a_task_that_cannot_start(kit: Kit) -> None:
     assert kit.stats().ready == 0
 
 
-@needs("full")
+@needs("complete")
 def budget_is_not_held_by_a_paused_queue(kit: Kit) -> None:
     """The backlog of a paused queue leaves the budget to other queues, and starts in order after the pause (§8)."""
     occupy(kit, _cost(50))
@@ -156,7 +156,7 @@ def budget_is_not_held_by_a_paused_queue(kit: Kit) -> None:
         assert kit.work_off("paused", "q") == [name]
 
 
-@needs("full")
+@needs("complete")
 def budget_takes_the_reported_cost(kit: Kit) -> None:
     """A lower cost returns the difference immediately, and a higher one takes it (§8)."""
     kit.publish(*names("T", 4), limit=_cost(60))
@@ -171,7 +171,7 @@ def budget_takes_the_reported_cost(kit: Kit) -> None:
     assert kit.store.limits(["k"])[0].spent == 0
 
 
-@needs("full")
+@needs("complete")
 def budget_returns_no_cost_that_has_stopped_counting(kit: Kit) -> None:
     """The late report of a long attempt does not reduce the costs of newer tasks (§8)."""
     occupy(kit, _cost(60), "long")
@@ -182,7 +182,7 @@ def budget_returns_no_cost_that_has_stopped_counting(kit: Kit) -> None:
     assert kit.claim(9) == []
 
 
-@needs("full")
+@needs("complete")
 def budget_counts_from_the_start_of_the_handler(kit: Kit) -> None:
     """The cost of a task that waited in its worker counts for a whole period after it started (§8)."""
     kit.publish("T1", "T2", limit=_cost(60))
@@ -195,7 +195,7 @@ def budget_counts_from_the_start_of_the_handler(kit: Kit) -> None:
     assert kit.claim(9) == ["T2"]
 
 
-@needs("full")
+@needs("complete")
 def budget_goes_with_slots_and_a_rate(kit: Kit) -> None:
     """A task starts only if every bound of its limit allows it (§8)."""
     kit.publish(*names("T", 9), limit=_cost(10, 2, "3/m"))
@@ -206,7 +206,7 @@ def budget_goes_with_slots_and_a_rate(kit: Kit) -> None:
     assert kit.work_off(n=9) == ["T4", "T5", "T6"]
 
 
-@needs("full")
+@needs("complete")
 def budget_keeps_the_cost_of_a_parked_task(kit: Kit) -> None:
     """A task has its own cost while it is parked, and after it has returned or was cancelled (§8)."""
     occupy(kit, _cost(100))
@@ -219,7 +219,7 @@ def budget_keeps_the_cost_of_a_parked_task(kit: Kit) -> None:
     assert {name: kit.info(name).limit for name in limits} == limits
 
 
-@needs("full")
+@needs("complete")
 def defer_pauses_the_whole_key(kit: Kit) -> None:
     """``DeferLimit`` stops every kind of limit until its delay ends, and uses no attempt (§8)."""
     for limit in (Limit("k", 2), Limit("k", 2, "100/m"), _cost(1, 2)):

@@ -165,7 +165,7 @@ def hidden_tasks_cost_no_turn_between_partitions(kit: Kit) -> None:
     kit.publish(*names("x", 3), handler="g", partition="x")
     kit.publish(*names("y", 6), handler="h", partition="y")
     assert kit.claim(2, handlers=H) == ["y1", "y2"]
-    expected = ["x1", "y3", "x2", "y4"] if kit.store.capabilities.standard else ["x1", "x2", "y3", "x3"]
+    expected = ["x1", "y3", "x2", "y4"] if kit.store.facts.fairness else ["x1", "x2", "y3", "x3"]
     assert kit.claim(4, handlers=BOTH) == expected
 
 

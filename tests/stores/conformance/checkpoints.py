@@ -20,9 +20,8 @@ from taskmq.policy.checkpoints import (
 )
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.transport.base import Maintain, Wait
-from taskmq.transport.protocols.checkpoints import Checkpoints, Sent, checkpoints_of
-from taskmq.transport.protocols.delays import end_delays
+from taskmq.transport.base import Maintain, Store, Wait
+from taskmq.transport.values.checkpoints import Sent
 from tests.stores.conformance.kit import LEASE, Kit, names, needs, us
 
 STEP, OTHER_STEP, SLEEP = "step:charge", "step:ship", "sleep:pause"
@@ -31,8 +30,8 @@ ONE, TWO = '{"value":1}', '{"value":2}'
 HOUR = 3600
 
 
-def _store(kit: Kit) -> Checkpoints:
-    return checkpoints_of(kit.store, "this scenario")
+def _store(kit: Kit) -> Store:
+    return kit.store
 
 
 def _save(kit: Kit, of: str | Delivery, values: dict[str, str]) -> bool:
@@ -263,7 +262,7 @@ def message_keeps_its_first_value(kit: Kit) -> None:
     assert _values(kit, "A") == {MESSAGE: ONE, OTHER_MESSAGE: timeout}
 
 
-@needs("standard")
+@needs("fairness")
 def message_to_a_finished_task_is_rejected(kit: Kit) -> None:
     """A finished task takes no message unless it can be retried. An earlier message is still recognized (§14)."""
     kit.publish("done", "dead")
@@ -280,7 +279,7 @@ def message_to_a_finished_task_is_rejected(kit: Kit) -> None:
     assert (_values(kit, "dead"), kit.state("dead")) == ({MESSAGE: ONE}, TaskState.FAILED)
 
 
-@needs("standard")
+@needs("fairness")
 def message_for_any_awaited_key_wakes_the_task(kit: Kit) -> None:
     """A task that waits for several keys is due when a message for one of them has arrived (§14)."""
     kit.publish("early", "late")
@@ -294,7 +293,7 @@ def message_for_any_awaited_key_wakes_the_task(kit: Kit) -> None:
     assert kit.state("late") is TaskState.QUEUED
 
 
-@needs("standard")
+@needs("fairness")
 def message_replaces_a_rejected_one(kit: Kit) -> None:
     """A message that the task has marked as rejected can be replaced once (§14)."""
     kit.publish("A")
@@ -305,7 +304,7 @@ def message_replaces_a_rejected_one(kit: Kit) -> None:
     assert _values(kit, "A")[MESSAGE] == TWO
 
 
-@needs("standard")
+@needs("fairness")
 def messages_of_a_topic_keep_their_order(kit: Kit) -> None:
     """Each post takes the next index of its topic, unless its key is known, and wakes a task that awaits it (§14)."""
     kit.publish("A")
@@ -319,7 +318,7 @@ def messages_of_a_topic_keep_their_order(kit: Kit) -> None:
     assert [_values(kit, "A").get(topic_key("chat", index)) for index in range(3)] == [ONE, TWO, None]
 
 
-@needs("standard")
+@needs("fairness")
 def checkpoints_can_renew_the_retry_budget(kit: Kit) -> None:
     """After a write that renews the budget, only the running attempt counts (§14)."""
     kit.publish("A")
@@ -380,7 +379,7 @@ def run_now_ends_a_delay_or_a_retry(kit: Kit) -> None:
     kit.publish("delayed", "untouched", delay=HOUR)
     kit.publish("ready")
     ids = [kit.id(name) for name in ("retrying", "delayed", "running", "finished", "ready")]
-    assert end_delays(kit.store, [*ids, new_id()]) == [True, True, False, False, False, False]
+    assert kit.store.end_delays([*ids, new_id()]) == [True, True, False, False, False, False]
     assert kit.states("retrying", "delayed") == [TaskState.QUEUED] * 2
     assert kit.work_off() == ["retrying", "delayed", "ready"]
     assert (kit.info("retrying").attempt, kit.state("untouched")) == (2, TaskState.SCHEDULED)
@@ -392,7 +391,7 @@ def run_now_keeps_the_order_of_a_partition(kit: Kit) -> None:
     kit.publish("C", partition="!p", delay=HOUR)
     kit.claim()
     kit.retry("A", HOUR)
-    assert end_delays(kit.store, [kit.id("B"), kit.id("C")]) == [False, True]
+    assert kit.store.end_delays([kit.id("B"), kit.id("C")]) == [False, True]
     assert kit.claim() == []
-    assert end_delays(kit.store, [kit.id("A")]) == [True]
+    assert kit.store.end_delays([kit.id("A")]) == [True]
     assert kit.work_off() == ["A", "B", "C"]

@@ -98,7 +98,7 @@ def answers(kit: Kit, count: int, job: Job) -> list[Any]:
 
 def run_claimers(kit: Kit, work: Work[T]) -> list[T]:
     """Run ``work`` in 50 threads, in eight processes if store and platform allow, and return the results."""
-    if not (kit.store.capabilities.shared and system.FORK.available):
+    if not (kit.store.is_shared and system.FORK.available):
         return run_concurrently(CLAIMERS, lambda number: work(kit.store, number))
 
     def job(store: Store, pipe: Connection, number: int) -> None:

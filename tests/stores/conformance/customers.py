@@ -10,8 +10,6 @@ from taskmq.outcome import Dead, Retry
 from taskmq.queue import Limit, Partition, QueueConfig
 from taskmq.state import TaskState
 from taskmq.transport.base import Find
-from taskmq.transport.markers import is_full, supports
-from taskmq.transport.protocols.purge import SupportsPurge
 from tests.stores.conformance.kit import Kit, names, needs
 
 SHOP = Partition("shop")
@@ -24,7 +22,7 @@ def _open_orders(kit: Kit, prefix: str, count: int, customer: Partition = SHOP, 
     )
 
 
-@needs("standard")
+@needs("fairness")
 def customers_take_turns_whatever_their_number_of_orders(kit: Kit) -> None:
     """All orders of a customer share its turns, which follow its weight (§6, §10)."""
     _open_orders(kit, "b", 20, Partition("big"))
@@ -32,7 +30,7 @@ def customers_take_turns_whatever_their_number_of_orders(kit: Kit) -> None:
     assert kit.claim(6) == ["s1", "b1", "s2", "s3", "b2", "s4"]
 
 
-@needs("standard")
+@needs("fairness")
 def customer_s_order_runs_one_task_at_a_time(kit: Kit) -> None:
     """An order keeps its sequence, whether or not its tasks name customers, and gives no runs (§6)."""
     kit.publish("A", partition="!x")
@@ -47,7 +45,7 @@ def customer_s_order_runs_one_task_at_a_time(kit: Kit) -> None:
     assert (kit.info("B").partition, kit.info("B").customer) == ("!x", "shop")
 
 
-@needs("standard")
+@needs("fairness")
 def customer_s_max_running_and_pause_cover_its_orders(kit: Kit) -> None:
     """A customer's ``max_running`` counts its orders and its other tasks, and its pause stops both (§6)."""
     _open_orders(kit, "o", 4, Partition("shop", max_running=2))
@@ -57,12 +55,11 @@ def customer_s_max_running_and_pause_cover_its_orders(kit: Kit) -> None:
     kit.ack("o1", "o2")
     assert kit.claim(9) == []
     kit.store.pause_partition("q", "shop", False)
-    assert is_full(kit.store)
     assert kit.store.change_partition("q", "shop", None, 3)
     assert kit.claim(9) == ["o3", "o4", "own"]
 
 
-@needs("standard")
+@needs("fairness")
 def customer_continues_while_one_order_is_stopped(kit: Kit) -> None:
     """A retry, a hold or a pause stops only its own order (§6)."""
     kit.configure(on_dead="hold")
@@ -79,7 +76,7 @@ def customer_continues_while_one_order_is_stopped(kit: Kit) -> None:
     assert kit.work_off() == ["r1", "r2", "h1", "h2", "p1", "p2"]
 
 
-@needs("standard")
+@needs("fairness")
 def customer_s_order_keeps_its_sequence_after_a_lost_lease(kit: Kit) -> None:
     """A task whose lease has expired frees its customer's slot, and stays the first task of its order (§6)."""
     customer = Partition("shop", max_running=1)
@@ -93,7 +90,7 @@ def customer_s_order_keeps_its_sequence_after_a_lost_lease(kit: Kit) -> None:
     assert kit.store.partitions("q") == []
 
 
-@needs("standard")
+@needs("fairness")
 def customer_is_blocked_by_a_deferral_of_its_partition(kit: Kit) -> None:
     """``Defer(partition=True)`` blocks all orders of the task's customer (§6)."""
     _open_orders(kit, "o", 2)
@@ -104,7 +101,7 @@ def customer_is_blocked_by_a_deferral_of_its_partition(kit: Kit) -> None:
     assert kit.claim(9) == ["o1", "o2"]
 
 
-@needs("standard")
+@needs("fairness")
 def customer_s_order_lets_urgent_tasks_pass_only_before_the_start(kit: Kit) -> None:
     """A more urgent task displaces the head of its order unless that head has started (§6, §10)."""
     kit.publish("A", partition="!x", customer=SHOP)
@@ -119,7 +116,7 @@ def customer_s_order_lets_urgent_tasks_pass_only_before_the_start(kit: Kit) -> N
     assert kit.work_off() == ["A", "later"]
 
 
-@needs("standard")
+@needs("fairness")
 def customer_s_order_continues_after_its_head_is_removed(kit: Kit) -> None:
     """The next task of an order takes the place of a head that is cancelled, expires or is skipped (§6)."""
     kit.publish("A", partition="!x", customer=SHOP)
@@ -136,7 +133,7 @@ def customer_s_order_continues_after_its_head_is_removed(kit: Kit) -> None:
     assert kit.states("A", "B", "C") == [TaskState.CANCELLED, TaskState.EXPIRED, TaskState.FAILED]
 
 
-@needs("standard")
+@needs("fairness")
 def customers_take_turns_at_a_limit_key(kit: Kit) -> None:
     """All orders of a customer share its turns at a key (§8, §10)."""
     kit.publish("first", limit=Limit("k", 1))
@@ -147,7 +144,7 @@ def customers_take_turns_at_a_limit_key(kit: Kit) -> None:
     assert kit.work_off() == ["b1", "s1", "b2", "s2", "b3", "b4", "b5", "b6"]
 
 
-@needs("standard")
+@needs("fairness")
 def customer_s_tasks_are_found_and_purged_in_all_orders(kit: Kit) -> None:
     """A search or a purge by a customer's code covers every task of its orders (§6)."""
     kit.publish("done", "head", "behind", partition="!x", customer=SHOP)
@@ -157,12 +154,12 @@ def customer_s_tasks_are_found_and_purged_in_all_orders(kit: Kit) -> None:
     kit.ack("done")
     for look in (None, 100):
         assert sorted(kit.find(queue="q", partition="shop", look=look)) == ["behind", "delayed", "done", "head"]
-    if supports(kit.store, SupportsPurge):
+    if kit.store.facts.complete:
         assert kit.store.cancel_waiting("q", "shop") == 3
         assert kit.work_off() == ["other"]
 
 
-@needs("standard")
+@needs("fairness")
 def customer_keeps_the_settings_of_the_task_that_became_due_last(kit: Kit) -> None:
     """Older tasks that reach the heads of their orders do not restore a former ``max_running`` (§6, §10)."""
     for order in "wxyz":
@@ -174,7 +171,7 @@ def customer_keeps_the_settings_of_the_task_that_became_due_last(kit: Kit) -> No
     assert len(kit.claim(9)) == 3
 
 
-@needs("standard")
+@needs("fairness")
 def lent_task_gives_its_maximum_to_a_customer_that_has_none(kit: Kit) -> None:
     """A ``max_running`` applies although its task became due while the customer was empty (§6)."""
     kit.store.pause_partition("q", "!x", True)
@@ -184,7 +181,7 @@ def lent_task_gives_its_maximum_to_a_customer_that_has_none(kit: Kit) -> None:
     assert kit.claim(9) == ["capped"]
 
 
-@needs("standard")
+@needs("fairness")
 def customer_whose_orders_are_all_stopped_can_be_configured(kit: Kit) -> None:
     """A customer is found while its only order is paused, blocked or held, and keeps its declared settings (§6)."""
     for cause in ("pause", "retry", "hold"):
@@ -206,7 +203,7 @@ def customer_whose_orders_are_all_stopped_can_be_configured(kit: Kit) -> None:
         assert kit.store.partitions("q", ["shop"]) == []
 
 
-@needs("standard")
+@needs("fairness")
 def idle_customer_can_be_configured(kit: Kit) -> None:
     """Settings for a customer without tasks, in a queue without tasks, apply to its later tasks (§6)."""
     shop = PartitionControl(kit.store, "q", "shop")
@@ -219,7 +216,7 @@ def idle_customer_can_be_configured(kit: Kit) -> None:
     assert kit.claim(9) == ["o2"]
 
 
-@needs("standard")
+@needs("fairness")
 def order_s_tasks_are_found_and_purged_with_its_head(kit: Kit) -> None:
     """A search or a purge by an order's code covers the head that waits in the customer's partition (§6)."""
     kit.publish("running", limit=Limit("k", 1))
@@ -236,7 +233,7 @@ def order_s_tasks_are_found_and_purged_with_its_head(kit: Kit) -> None:
     assert kit.work_off() == ["other"]
 
 
-@needs("standard")
+@needs("fairness")
 def customer_s_release_continues_its_held_orders(kit: Kit) -> None:
     """Releasing a customer retries the failed task of each of its held orders, and of no others (§6)."""
     kit.configure(on_dead="hold")

@@ -32,7 +32,7 @@ def _claim_first(kit: Kit) -> None:
     assert kit.claim(1) == ["A"]
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_runs_once_with_the_latest_arguments(kit: Kit) -> None:
     """Calls with one key become one task, which has the first call's id and the last call's arguments (§7)."""
     receipts = [_call(kit, name) for name in "ABC"]
@@ -46,7 +46,7 @@ def debounce_runs_once_with_the_latest_arguments(kit: Kit) -> None:
     assert kit.find() == ["A"]
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_waits_after_the_latest_call(kit: Kit) -> None:
     """Each call postpones the task, even if it was already due (§7)."""
     _call(kit, "A")
@@ -59,7 +59,7 @@ def debounce_waits_after_the_latest_call(kit: Kit) -> None:
     assert kit.claim(2) == ["A"]
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_is_due_at_max_wait(kit: Kit) -> None:
     """Calls do not postpone the task beyond ``max_wait`` after the first (§7)."""
     for name in "ABC":
@@ -69,7 +69,7 @@ def debounce_is_due_at_max_wait(kit: Kit) -> None:
     assert kit.claim(1) == ["A"]
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_keeps_the_position_after_max_wait(kit: Kit) -> None:
     """After ``max_wait``, a call replaces the arguments and does not move the task behind others (§7)."""
     _call(kit, "A", max_wait=5)
@@ -80,7 +80,7 @@ def debounce_keeps_the_position_after_max_wait(kit: Kit) -> None:
     assert b'"B"' in kit.delivery("A").body
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_during_a_run_creates_one_later_task(kit: Kit) -> None:
     """Calls during a run collapse into one more task, which starts after the running one (§7)."""
     _claim_first(kit)
@@ -94,7 +94,7 @@ def debounce_during_a_run_creates_one_later_task(kit: Kit) -> None:
     assert (kit.info("A").args, kit.info("B").args) == (["A"], ["D"])
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_waits_for_a_retrying_task(kit: Kit) -> None:
     """A retrying task counts as running, and a later call cannot overtake it with a higher priority (§7)."""
     _claim_first(kit)
@@ -107,7 +107,7 @@ def debounce_waits_for_a_retrying_task(kit: Kit) -> None:
     assert kit.work_off() == ["A", "B"]
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_waits_for_the_task_of_a_dead_worker(kit: Kit) -> None:
     """A task whose lease has expired runs again before the next task of its key (§7)."""
     _claim_first(kit)
@@ -116,7 +116,7 @@ def debounce_waits_for_the_task_of_a_dead_worker(kit: Kit) -> None:
     assert kit.work_off() == ["A", "B"]
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_starts_over_after_its_task_has_finished(kit: Kit) -> None:
     """After the key's task has finished or was cancelled, the next call creates a new task (§7)."""
     _claim_first(kit)
@@ -127,7 +127,7 @@ def debounce_starts_over_after_its_task_has_finished(kit: Kit) -> None:
     assert kit.info("C").priority == 3
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_keys_are_separate(kit: Kit) -> None:
     """A debounce key belongs to one queue and handler, and is not an idempotency key (§7)."""
     kit.publish("keyed", key="k")
@@ -135,7 +135,7 @@ def debounce_keys_are_separate(kit: Kit) -> None:
     assert not any(receipt.duplicate for receipt in receipts)
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_collapses_the_calls_of_one_batch(kit: Kit) -> None:
     """Calls in one batch collapse with each other and with a stored task (§7)."""
     _call(kit, "A")
@@ -145,7 +145,7 @@ def debounce_collapses_the_calls_of_one_batch(kit: Kit) -> None:
     assert (kit.info("A").args, kit.info("X").args) == (["C"], ["Y"])
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_sent_again_keeps_later_arguments(kit: Kit) -> None:
     """The first call, sent again after a lost response, does not undo a later one (§7)."""
     first = _message(kit, "A")
@@ -155,7 +155,7 @@ def debounce_sent_again_keeps_later_arguments(kit: Kit) -> None:
     assert kit.info("A").args == ["B"]
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_needs_no_room_to_replace(kit: Kit) -> None:
     """A full queue accepts a call that creates no task, and a rejected batch replaces nothing (§7, §8)."""
     kit.configure(max_queued=1)
@@ -166,7 +166,7 @@ def debounce_needs_no_room_to_replace(kit: Kit) -> None:
     assert kit.info("A").args == ["B"]
 
 
-@needs("standard")
+@needs("fairness")
 def debounce_replaces_a_parked_task(kit: Kit) -> None:
     """A task that waits for a slot of its limit has not started, so a call replaces it (§7, §8)."""
     limit = Limit("one", 1)
@@ -182,7 +182,7 @@ def debounce_replaces_a_parked_task(kit: Kit) -> None:
     assert kit.work_off() == ["A"]
 
 
-@needs("standard")
+@needs("fairness")
 def key_until_started_is_held_while_the_task_waits(kit: Kit) -> None:
     """Until the task is claimed, its key works like any other (§7)."""
     kit.publish("A", key="k", key_until="started")
@@ -191,7 +191,7 @@ def key_until_started_is_held_while_the_task_waits(kit: Kit) -> None:
         kit.publish("C", key="k", key_until="started", args=[1])
 
 
-@needs("standard")
+@needs("fairness")
 def key_until_started_is_released_by_the_claim(kit: Kit) -> None:
     """After the claim the key is free, and the first task's end does not release it again (§7)."""
     kit.publish("A", key="k", key_until="started")
@@ -201,7 +201,7 @@ def key_until_started_is_released_by_the_claim(kit: Kit) -> None:
     assert kit.publish("D", key="k") == [Receipt(kit.id("B"), True)]
 
 
-@needs("standard")
+@needs("fairness")
 def key_until_started_is_free_after_a_replay(kit: Kit) -> None:
     """A replayed task has started before, so it does not absorb a new call (§7)."""
     kit.publish("A", key="k", key_until="started")
@@ -212,7 +212,7 @@ def key_until_started_is_free_after_a_replay(kit: Kit) -> None:
     assert kit.publish("B", key="k", key_until="started") == [Receipt(kit.id("B"), False)]
 
 
-@needs("standard")
+@needs("fairness")
 def key_until_started_respects_a_permanent_key(kit: Kit) -> None:
     """A key that lives as long as its task's record is not released by a claim (§7)."""
     kit.publish("A", key="k")

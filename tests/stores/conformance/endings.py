@@ -12,20 +12,16 @@ from taskmq._utils.ids import new_id
 from taskmq.outcome import Dead, Outcome, Suspend
 from taskmq.policy.checkpoints import HAS_CHILDREN, OUTCOMES, POST, SEPARATOR, topic_key
 from taskmq.state import TaskState
-from taskmq.transport.base import Settle, Settlement
-from taskmq.transport.markers import full_store, is_standard, supports
-from taskmq.transport.protocols.aborted import TAG
-from taskmq.transport.protocols.checkpoints import checkpoints_of
-from taskmq.transport.protocols.endings import DEATH_LEASE, Endings, PendingEnding, Post
-from taskmq.transport.protocols.purge import SupportsPurge
+from taskmq.transport.base import Settle, Settlement, Store
+from taskmq.transport.common.aborted import TAG
+from taskmq.transport.values.endings import DEATH_LEASE, PendingEnding, Post
 from tests.stores.conformance.kit import Kit, us
 
 MONTH = 30 * 86_400
 FAILURE = Dead("failed", "E: gone")
 
 
-def _store(kit: Kit) -> Endings:
-    assert is_standard(kit.store)
+def _store(kit: Kit) -> Store:
     return kit.store
 
 
@@ -68,7 +64,7 @@ def links_are_recorded_for_every_ending_of_a_child(kit: Kit) -> None:
     _spawn(kit, "skipped", retention=0, partition="!p")
     assert kit.store.skip_head("q", "!p")
     _spawn(kit, "purged")
-    assert kit.store.cancel_waiting("q") if supports(kit.store, SupportsPurge) else kit.cancel("purged")
+    assert kit.store.cancel_waiting("q") if kit.store.facts.complete else kit.cancel("purged")
     _spawn(kit, "expired", retention=0, expires=1)
     kit.lose_leases()
     kit.advance(MONTH)
@@ -99,14 +95,14 @@ def links_are_recorded_for_cancelled_parents_and_stopped_workflows(kit: Kit) -> 
     kit.publish("waiting parent", "running parent", "failed parent", "childless")
     kit.claim(4)
     for name in ("waiting parent", "running parent", "failed parent"):
-        assert checkpoints_of(kit.store, "this scenario").save_checkpoints(kit.delivery(name), {HAS_CHILDREN: "{}"})
+        assert kit.store.save_checkpoints(kit.delivery(name), {HAS_CHILDREN: "{}"})
     kit.defer("waiting parent", 0)
     kit.die("failed parent")
     assert kit.cancel("running parent", "childless") == [TaskState.RUNNING] * 2
     assert _pending_names(kit) == []
     kit.die("running parent")
     kit.die("childless")
-    assert kit.store.cancel_waiting("q") if supports(kit.store, SupportsPurge) else kit.cancel("waiting parent")
+    assert kit.store.cancel_waiting("q") if kit.store.facts.complete else kit.cancel("waiting parent")
     _publish_with(kit, "expired root", {"returned": envelope.Returned("0" * 26)}, expires=1)
     kit.lose_leases()
     assert _pending_names(kit) == ["expired root", "running parent", "waiting parent"]
@@ -127,7 +123,7 @@ def links_of_a_retried_task_outlast_those_of_its_earlier_ending(kit: Kit) -> Non
 
 def links_keep_the_record_of_a_reported_task(kit: Kit) -> None:
     """A record is kept until both its ``aborted`` hook and its other reactions are done, in either order (§14)."""
-    store = full_store(kit.store, "this scenario needs the hook aborted")
+    store = kit.store
     for name in ("hook first", "links first"):
         _spawn(kit, name, retention=0, tags=[TAG], partition="!p")
         assert kit.store.skip_head("q", "!p")
@@ -167,7 +163,7 @@ def links_post_the_outcomes_of_many_children_together(kit: Kit) -> None:
     ]
     for status in ("stored", "exists"):
         assert [sent.status for sent in _store(kit).finish_endings([], posts)] == [status] * 4 + ["finished", "missing"]
-    (values,) = checkpoints_of(kit.store, "this scenario").load_checkpoints([kit.id("woken")])
+    (values,) = kit.store.load_checkpoints([kit.id("woken")])
     assert [values.get(topic_key(OUTCOMES, index)) for index in range(3)] == ['{"value":0}', '{"value":2}', None]
     assert kit.claim(4) == ["woken"]
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 from taskmq.outcome import Dead
 from taskmq.state import TaskState
 from taskmq.transport.base import Settle, Settlement
-from taskmq.transport.markers import is_full, is_standard
-from taskmq.transport.protocols.aborted import TAG
-from taskmq.transport.protocols.endings import PendingEnding
+from taskmq.transport.common.aborted import TAG
+from taskmq.transport.values.endings import PendingEnding
 from tests.stores.conformance.kit import Kit, us
 
 HOUR = 3600
@@ -84,8 +83,6 @@ def failed_retention_does_not_end_a_hold(kit: Kit) -> None:
 def failed_retention_resumes_after_the_hooks(kit: Kit) -> None:
     """A task that was kept for a hook is then deleted by its own period, which counts from its end (§2)."""
     store = kit.store
-    assert is_standard(store)
-    assert is_full(store)
     kit.publish("kept", retention=0, failed_retention=HOUR)
     kit.publish("not kept", failed_retention=0)
     kit.claim(2)

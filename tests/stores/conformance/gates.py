@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any
 
 from taskmq.queue import QueueConfig, Rate
-from taskmq.transport.protocols.queue_config import FollowsApps
 from tests.stores.conformance.kit import LEASE, Kit, names, needs
 
 
@@ -183,9 +182,7 @@ def configure_follows_the_app_but_for_operators(kit: Kit) -> None:
     """Settings changed in code apply at worker startup, unless an operator has overridden them (queue_config.py)."""
 
     def start(**settings: Any) -> list[tuple[Any, ...]]:
-        return [
-            tuple(difference) for difference in cast(FollowsApps, kit.store).follow_apps({"q": QueueConfig(**settings)})
-        ]
+        return [tuple(difference) for difference in kit.store.follow_apps({"q": QueueConfig(**settings)})]
 
     assert start(weight=2, max_running=5) == []
     kit.store.change_queue("q", {"max_running": 7})

@@ -105,7 +105,7 @@ def die_with_hold_outlives_the_record(kit: Kit) -> None:
     assert kit.claim() == ["B"]
 
 
-@needs("standard")
+@needs("fairness")
 def die_with_hold_keeps_the_task_beyond_its_retention(kit: Kit) -> None:
     """Retention deletes a failed task only after it has stopped holding its partition (§6)."""
     kit.configure(on_dead="hold")

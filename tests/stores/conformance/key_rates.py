@@ -90,7 +90,7 @@ def key_rate_is_each_task_s_own(kit: Kit) -> None:
     kit.publish(*names("fast", 9), limit=Limit("k", rate=Rate(count=12, per=24.0)))
     assert kit.claim(9) == ["slow1", *names("fast", 7)]  # 10 s + 7 * 2 s booked fills the 24 s burst
     kit.advance(2)
-    if kit.store.capabilities.standard:  # the slow task is ahead in the key's line, and needs 22 s more
+    if kit.store.facts.fairness:  # the slow task is ahead in the key's line, and needs 22 s more
         assert kit.claim(9) == []
         kit.advance(22)
         assert kit.claim(9) == ["slow2", "fast8", "fast9"]
@@ -184,7 +184,7 @@ def key_rate_lets_tasks_return_after_a_rest(kit: Kit) -> None:
     """Parked tasks start long after the bucket has refilled, even after maintenance or a cancellation (§8)."""
     kit.publish("A", "B", "C", "D", limit=ONE_TOKEN)
     kit.publish("alone", limit=Limit("k", 1))
-    for expected in ("A", "B", *(("alone", "D") if kit.store.capabilities.standard else ("D", "alone"))):
+    for expected in ("A", "B", *(("alone", "D") if kit.store.facts.fairness else ("D", "alone"))):
         assert kit.claim(9) == [expected]
         kit.ack(expected)
         kit.advance(3600)
@@ -255,7 +255,7 @@ def key_rate_window_outlives_its_tasks(kit: Kit) -> None:
     assert kit.store.limits() == []
 
 
-@needs("full")
+@needs("complete")
 def key_rate_with_a_lower_count_gets_its_turn(kit: Kit) -> None:
     """A backlog does not take every token from tasks whose rate has the same period and a lower count (§8)."""
     kit.publish(*names("S", 40), partition="small", limit=Limit("k", rate=Rate(count=10, per=10.0)))

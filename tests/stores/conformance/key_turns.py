@@ -28,7 +28,7 @@ def _take_turns(kit: Kit, count: int, *queues: str) -> str:
     return letters
 
 
-@needs("full")
+@needs("complete")
 def key_shares_a_budget_by_cost(kit: Kit) -> None:
     """Customers with expensive and cheap tasks spend equally, and together use nearly the whole budget (§10)."""
     kit.publish("first", limit=_cost(1000))
@@ -43,19 +43,19 @@ def key_shares_a_budget_by_cost(kit: Kit) -> None:
     assert 600 * started["e"] + 10 * started["c"] >= 0.89 * 8000
 
 
-@needs("full")
+@needs("complete")
 def key_applies_a_new_weight_to_parked_tasks(kit: Kit) -> None:
     """A changed weight applies from the partition's next turn, also to the tasks that are already parked (§10)."""
     occupy(kit, ONE_SLOT)
     kit.publish(*names("a", 30), partition="a", limit=ONE_SLOT)
     kit.publish(*names("b", 30), partition="b", limit=ONE_SLOT)
     kit.ack("running")
-    kit.store.change_partition("q", "b", 4, None)  # type: ignore[attr-defined]
+    kit.store.change_partition("q", "b", 4, None)
     _take_turns(kit, 2)
     assert _take_turns(kit, 20).count("b") == 16
 
 
-@needs("standard")
+@needs("fairness")
 def key_keeps_the_turn_of_a_partition_whose_task_is_cancelled(kit: Kit) -> None:
     """When a partition's first parked task is cancelled, its next task takes over the turn (§10)."""
     occupy(kit, ONE_SLOT)
@@ -69,7 +69,7 @@ def key_keeps_the_turn_of_a_partition_whose_task_is_cancelled(kit: Kit) -> None:
     assert _take_turns(kit, 4) == "cabc"
 
 
-@needs("standard")
+@needs("fairness")
 def key_keeps_the_turn_of_a_partition_whose_granted_task_is_cancelled(kit: Kit) -> None:
     """When a task is cancelled between its turn at the key and its start, the next task takes over the turn (§10)."""
     occupy(kit, ONE_SLOT)
@@ -82,7 +82,7 @@ def key_keeps_the_turn_of_a_partition_whose_granted_task_is_cancelled(kit: Kit) 
     assert _take_turns(kit, 3) == "abc"
 
 
-@needs("standard")
+@needs("fairness")
 def key_leaves_room_for_all_handlers_of_another_queue(kit: Kit) -> None:
     """A queue gets its share of a key although the handler with its next turn has only one task (§10)."""
     limit = Limit("k", 6)
@@ -95,7 +95,7 @@ def key_leaves_room_for_all_handlers_of_another_queue(kit: Kit) -> None:
     assert len(kit.claim(6, "b")) == len(kit.claim(6, "a")) == 3
 
 
-@needs("full")
+@needs("complete")
 def key_saves_no_budget_for_a_paused_partition(kit: Kit) -> None:
     """A task whose partition cannot start holds back no other task (§10)."""
     kit.publish("first", limit=_cost(600))
@@ -107,7 +107,7 @@ def key_saves_no_budget_for_a_paused_partition(kit: Kit) -> None:
     assert kit.claim(9) == ["s1", "s2", "s3"]
 
 
-@needs("standard")
+@needs("fairness")
 def key_lets_no_new_partition_pass_a_parked_one(kit: Kit) -> None:
     """A stream of new partitions does not take the tokens for which another partition is waiting (§10)."""
     limit, started = Limit("k", rate="1/s"), []
@@ -121,7 +121,7 @@ def key_lets_no_new_partition_pass_a_parked_one(kit: Kit) -> None:
     assert sum(name[0] == "w" for name in started) >= 3
 
 
-@needs("standard")
+@needs("fairness")
 def key_is_shared_by_queues_with_separate_workers(kit: Kit) -> None:
     """A worker that frees a slot and claims immediately leaves it to a queue that has the next turn (§8, §10)."""
     occupy(kit, ONE_SLOT, queue="a")
@@ -136,7 +136,7 @@ def key_is_shared_by_queues_with_separate_workers(kit: Kit) -> None:
     assert letters == "abababab"
 
 
-@needs("standard")
+@needs("fairness")
 def key_goes_to_the_most_urgent_queue(kit: Kit) -> None:
     """A claim leaves a free slot to a more urgent task that is parked in another queue (§8, §10)."""
     occupy(kit, ONE_SLOT, queue="a")
@@ -159,14 +159,14 @@ def _drain_for_an_urgent_task(kit: Kit, queue: str, seconds: float) -> None:
     kit.ack("t2")
 
 
-@needs("standard")
+@needs("fairness")
 def key_saves_slots_for_an_urgent_task_with_fewer_slots(kit: Kit) -> None:
     """A backlog with a larger ``n`` does not keep a more urgent task waiting (§10)."""
     _drain_for_an_urgent_task(kit, "a", 5)
     assert kit.claim(2, "a") == ["urgent", "t3"]
 
 
-@needs("standard")
+@needs("fairness")
 def key_saves_slots_for_an_urgent_task_in_another_queue(kit: Kit) -> None:
     """A claim leaves room for a more urgent task of another queue by that task's own ``n`` (§8, §10)."""
     _drain_for_an_urgent_task(kit, "b", 0.5)
@@ -175,7 +175,7 @@ def key_saves_slots_for_an_urgent_task_in_another_queue(kit: Kit) -> None:
     assert kit.claim(2, "a") == ["t3"]
 
 
-@needs("standard")
+@needs("fairness")
 def key_saves_slots_once_for_an_urgent_task_without_workers(kit: Kit) -> None:
     """An urgent task with a smaller ``n`` delays the other queues by only a second if no worker claims it (§8)."""
     kit.publish(*names("t", 3), queue="a", limit=Limit("k", 3))
@@ -186,7 +186,7 @@ def key_saves_slots_once_for_an_urgent_task_without_workers(kit: Kit) -> None:
     assert claimed + kit.claim(2, "a") == ["t2", "t3"]
 
 
-@needs("standard")
+@needs("fairness")
 def key_saves_no_slots_for_an_urgent_task_that_was_cancelled(kit: Kit) -> None:
     """A list whose own ``n`` is reached is passed over once it has no more urgent task (§8)."""
     occupy(kit, ONE_SLOT)
@@ -198,7 +198,7 @@ def key_saves_no_slots_for_an_urgent_task_that_was_cancelled(kit: Kit) -> None:
     assert kit.claim(2) == ["wide"]
 
 
-@needs("standard")
+@needs("fairness")
 def key_waits_once_for_a_queue_without_workers(kit: Kit) -> None:
     """A queue without workers delays the other queues of its key once, by a second (§8)."""
     occupy(kit, ONE_SLOT, queue="a")
@@ -210,7 +210,7 @@ def key_waits_once_for_a_queue_without_workers(kit: Kit) -> None:
     assert kit.work_off("a") == names("a", 5)
 
 
-@needs("standard")
+@needs("fairness")
 def partition_saves_no_turns_while_its_handler_has_no_worker(kit: Kit) -> None:
     """A partition that was passed over gets no turns in return when a worker for its handler starts (§10)."""
     occupy(kit, ONE_SLOT)
@@ -250,7 +250,7 @@ def _give_turns(kit: Kit) -> None:
     kit.ack("plain")
 
 
-@needs("standard")
+@needs("fairness")
 def key_leaves_no_room_for_a_partition_behind_an_unknown_handler(kit: Kit) -> None:
     """A partition whose head a claim cannot run takes no turn at a key (§8)."""
     _park_two_partitions(kit, has_new_head=True)
@@ -258,7 +258,7 @@ def key_leaves_no_room_for_a_partition_behind_an_unknown_handler(kit: Kit) -> No
     assert kit.work_off() == ["head", *names("a", 3)]
 
 
-@needs("standard")
+@needs("fairness")
 def key_leaves_room_for_an_unused_turn_for_a_minute(kit: Kit) -> None:
     """A partition that has got its turn, and then a head with an unknown handler, delays the key once (§8)."""
     _park_two_partitions(kit, has_new_head=False)
@@ -271,7 +271,7 @@ def key_leaves_room_for_an_unused_turn_for_a_minute(kit: Kit) -> None:
     assert kit.work_off() == ["head", *names("a", 3)]
 
 
-@needs("standard")
+@needs("fairness")
 def key_ends_an_unused_turn_after_a_change_to_its_backlog(kit: Kit) -> None:
     """A change at the key does not prolong the wait for a turn that a hidden partition cannot use (§8)."""
     _park_two_partitions(kit, has_new_head=False)
@@ -284,7 +284,7 @@ def key_ends_an_unused_turn_after_a_change_to_its_backlog(kit: Kit) -> None:
     _run_in_old_worker(kit, names("b", 2))
 
 
-@needs("standard")
+@needs("fairness")
 def key_gives_a_turn_to_a_started_head_before_an_unknown_handler(kit: Kit) -> None:
     """A more urgent task with an unknown handler does not hide the started head of an ordered partition (§6, §8)."""
     kit.publish("started", partition="!a", limit=ONE_SLOT)
@@ -295,7 +295,7 @@ def key_gives_a_turn_to_a_started_head_before_an_unknown_handler(kit: Kit) -> No
     _run_in_old_worker(kit, ["b1", "b2", "started", "b3"])
 
 
-@needs("standard")
+@needs("fairness")
 def key_serves_an_urgent_task_before_many_unused_turns(kit: Kit) -> None:
     """The unused turns of a lower priority delay no urgent task, however many they are (§10)."""
     limit = Limit("k", MAX_PARKED)
@@ -313,7 +313,7 @@ def key_serves_an_urgent_task_before_many_unused_turns(kit: Kit) -> None:
     assert kit.claim(1) == ["urgent"]
 
 
-@needs("standard")
+@needs("fairness")
 def key_of_the_greatest_length_continues_after_a_pause(kit: Kit) -> None:
     """A key that is too long to have a rate can still have a timer (§8)."""
     limit = Limit("k" * 512, 1)
@@ -325,7 +325,7 @@ def key_of_the_greatest_length_continues_after_a_pause(kit: Kit) -> None:
     assert sorted(kit.work_off()) == ["parked", "running"]
 
 
-@needs("standard")
+@needs("fairness")
 def key_is_paused_by_its_handler(kit: Kit) -> None:
     """``DeferLimit`` pauses a key with slots or a rate, also in a store without budgets (§8)."""
     for key, limit in (("a", Limit("a", 2)), ("b", Limit("b", rate="100/m"))):

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from taskmq.queue import Limit
-from taskmq.transport.base import Backlog, Maintain
-from taskmq.transport.markers import full_store, is_full
-from taskmq.transport.protocols.limit_control import ControlsLimits
+from taskmq.transport.base import Backlog, Maintain, Store
 from tests.stores.conformance.kit import SECOND, Kit, names, needs, occupy
 
 
-def _controls(kit: Kit) -> ControlsLimits:
-    return full_store(kit.store, "a store with budgets must implement ControlsLimits")
+def _controls(kit: Kit) -> Store:
+    return kit.store
 
 
-@needs("full")
+@needs("complete")
 def paused_key_waits_until_it_is_resumed(kit: Kit) -> None:
     """A pause covers current and future tasks, and outlasts maintenance (§8)."""
     for limit in (Limit("k", 5), Limit("k", rate="100/m"), Limit("k", budget="100/m")):
@@ -28,7 +26,7 @@ def paused_key_waits_until_it_is_resumed(kit: Kit) -> None:
         assert kit.claim(9) == ["T1", "T2"]
 
 
-@needs("full")
+@needs("complete")
 def pause_of_an_idle_key_ends_by_itself(kit: Kit) -> None:
     """A key is listed while it is paused, and forgotten afterwards (§8)."""
     kit.publish("T1", limit=Limit("k", 1))
@@ -43,7 +41,7 @@ def pause_of_an_idle_key_ends_by_itself(kit: Kit) -> None:
     assert kit.claim() == ["T2"]
 
 
-@needs("full")
+@needs("complete")
 def past_pause_does_not_open_a_later_backlog(kit: Kit) -> None:
     """A pause that has ended has no effect, whether or not maintenance has deleted it (§8)."""
     _controls(kit).pause_limit("k", SECOND)
@@ -53,7 +51,7 @@ def past_pause_does_not_open_a_later_backlog(kit: Kit) -> None:
     assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [False]
 
 
-@needs("full")
+@needs("complete")
 def busy_keys_are_listed_in_pages(kit: Kit) -> None:
     """Each page continues behind the last key of the previous one, and omits idle keys (§8)."""
     kit.publish("idle", limit=Limit("k0", rate="1/h"))
@@ -64,7 +62,7 @@ def busy_keys_are_listed_in_pages(kit: Kit) -> None:
     assert [[info.key for info in page] for page in pages] == [["k1", "k2"], ["k3", "k4"], ["k5"], []]
 
 
-@needs("full")
+@needs("complete")
 def backlog_has_its_wait_and_says_whether_it_can_start(kit: Kit) -> None:
     """A backlog is open once its limit has room, even if no worker has claimed since (§8)."""
     limit, enqueued_at = Limit("k", rate="1/m"), kit.store.now()
@@ -77,7 +75,7 @@ def backlog_has_its_wait_and_says_whether_it_can_start(kit: Kit) -> None:
         assert info.backlogs == (Backlog(queue="q", parked=2, since=enqueued_at, priority=3, is_open=is_open),)
 
 
-@needs("full")
+@needs("complete")
 def backlog_is_not_open_without_budget_or_slot(kit: Kit) -> None:
     """A backlog is closed while its next cost does not fit, or while its key has no free slot (§8)."""
     limit = Limit("k", budget="100/h", cost=60)
@@ -94,7 +92,7 @@ def backlog_is_not_open_without_budget_or_slot(kit: Kit) -> None:
     assert [backlog.is_open for backlog in _controls(kit).busy_limits()[0].backlogs] == [True]
 
 
-@needs("full")
+@needs("complete")
 def live_partition_takes_new_settings(kit: Kit) -> None:
     """A changed ``max_running`` and ``weight`` apply to the next claim (§8)."""
     change = _controls(kit).change_partition
@@ -115,10 +113,9 @@ def _settings(kit: Kit, code: str) -> tuple[int, int | None] | None:
     return None if info is None else (info.weight, info.max_running)
 
 
-@needs("full")
+@needs("complete")
 def operator_s_partition_settings_stay_until_they_are_reset(kit: Kit) -> None:
     """Neither later tasks nor an empty partition undo an operator's setting, and a reset restores the tasks' (§10)."""
-    assert is_full(kit.store)
     kit.publish("A1", "A2", partition="a", weight=2, most=4)
     assert not kit.store.reset_partition("q", "a")
     assert _controls(kit).change_partition("q", "a", None, 1)
@@ -134,10 +131,9 @@ def operator_s_partition_settings_stay_until_they_are_reset(kit: Kit) -> None:
     assert kit.claim(9) == ["B2", "B3"]
 
 
-@needs("full")
+@needs("complete")
 def reset_deletes_an_empty_partition(kit: Kit) -> None:
     """An empty partition is stored only while it has an operator's setting, even if that is the default (§6)."""
-    assert is_full(kit.store)
     kit.publish("A", partition="a", most=2)
     assert _controls(kit).change_partition("q", "a", None, 0)
     assert kit.work_off() == ["A"]

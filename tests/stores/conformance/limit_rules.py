@@ -7,13 +7,14 @@ from collections.abc import Mapping
 from taskmq._utils.envelope import Envelope, encode
 from taskmq.outcome import WithLimit
 from taskmq.queue import Limit, Partition
-from taskmq.transport.markers import full_store
-from taskmq.transport.protocols.limit_rules import DefinesLimits, StoredDefinitions, encode_rules, label_of
+from taskmq.transport.base import Store
+from taskmq.transport.common.limit_rules import encode_rules, label_of
+from taskmq.transport.values.settings import StoredDefinitions
 from tests.stores.conformance.kit import Kit, names, needs
 
 
-def _limit_store(kit: Kit) -> DefinesLimits:
-    return full_store(kit.store, "a store with fairness and budgets must implement DefinesLimits")
+def _limit_store(kit: Kit) -> Store:
+    return kit.store
 
 
 def _define(kit: Kit, *bounds: Limit, replacements: Mapping[Limit, Limit] = {}) -> None:
@@ -25,7 +26,7 @@ def _define(kit: Kit, *bounds: Limit, replacements: Mapping[Limit, Limit] = {}) 
     _limit_store(kit).refresh_limit("k", 0)
 
 
-@needs("full")
+@needs("complete")
 def definitions_change_only_from_the_seen_revision(kit: Kit) -> None:
     """Of two concurrent changes, one is rejected (§8)."""
     definitions = StoredDefinitions(7, '{"é": 1}', encode_rules({}, {"k": "2"}))
@@ -36,7 +37,7 @@ def definitions_change_only_from_the_seen_revision(kit: Kit) -> None:
     assert _limit_store(kit).limit_definitions() == StoredDefinitions()
 
 
-@needs("full")
+@needs("complete")
 def rule_changes_the_slots_of_parked_tasks(kit: Kit) -> None:
     """A raised number starts parked tasks immediately, and the copies apply again without the rule (§10)."""
     kit.publish(*names("T", 6), limit=Limit("k", 1))
@@ -50,7 +51,7 @@ def rule_changes_the_slots_of_parked_tasks(kit: Kit) -> None:
     assert kit.claim(9) == ["T4"]
 
 
-@needs("full")
+@needs("complete")
 def rule_adds_a_rate_to_each_key_with_a_prefix(kit: Kit) -> None:
     """A rule also applies in a queue that is created later, and the longest prefix comes first (§8)."""
     _define(kit, Limit("user:*", rate="2/m"), Limit("user:vip*", 3))
@@ -65,7 +66,7 @@ def rule_adds_a_rate_to_each_key_with_a_prefix(kit: Kit) -> None:
     assert kit.claim(20) == ["a3", "a4"]
 
 
-@needs("full")
+@needs("complete")
 def rule_replaces_only_the_copy_that_it_names(kit: Kit) -> None:
     """Tasks whose numbers differ on purpose keep them (§8)."""
     _define(kit, replacements={Limit("k", 1): Limit("k", 4)})
@@ -74,7 +75,7 @@ def rule_replaces_only_the_copy_that_it_names(kit: Kit) -> None:
     assert kit.claim(9) == ["other1", "other2", "T1", "T2"]
 
 
-@needs("full")
+@needs("complete")
 def rule_with_a_shorter_period_ends_the_long_wait(kit: Kit) -> None:
     """Tokens that were taken under an hourly rate do not hold back a rate per second for an hour (§8)."""
     kit.publish(*names("T", 4), limit=Limit("k", rate="1/h"))
@@ -84,7 +85,7 @@ def rule_with_a_shorter_period_ends_the_long_wait(kit: Kit) -> None:
     assert kit.claim(9) == ["T2", "T3", "T4"]
 
 
-@needs("full")
+@needs("complete")
 def task_above_a_lowered_budget_holds_up_only_its_order(kit: Kit) -> None:
     """A task that costs more than the whole budget waits until the budget is raised (§10)."""
     large, small = Limit("k", budget="100/m", cost=50), Limit("k", budget="100/m", cost=1)
@@ -103,7 +104,7 @@ def task_above_a_lowered_budget_holds_up_only_its_order(kit: Kit) -> None:
     assert sorted(kit.work_off()) == ["behind", "large", "lent", "ordered"]
 
 
-@needs("full")
+@needs("complete")
 def empty_claim_reports_when_its_parked_tasks_continue(kit: Kit) -> None:
     """A claim that only parks tasks sets ``more`` or ``next_due``, so that no caller stops waiting for them (§8)."""
     kit.publish("T1", "T2", limit=Limit("k", budget="100/m", cost=60))
@@ -116,7 +117,7 @@ def empty_claim_reports_when_its_parked_tasks_continue(kit: Kit) -> None:
     assert reserved.next_due <= kit.store.now() + 62_000_000
 
 
-@needs("full")
+@needs("complete")
 def returned_task_keeps_the_limit_that_it_was_given(kit: Kit) -> None:
     """``WithLimit`` consumes no attempt, and leaves the task in its position (§8)."""
     body = encode(Envelope(extra_attempts=1))
@@ -129,13 +130,13 @@ def returned_task_keeps_the_limit_that_it_was_given(kit: Kit) -> None:
         assert (kit.info("T2").limit, kit.delivery("T1").body) == (limit, body)
 
 
-@needs("full")
+@needs("complete")
 def backlog_names_tasks_whose_messages_can_be_read(kit: Kit) -> None:
     """Workers read the next parked tasks, to compute their limits again (§8)."""
     limit = Limit("k", budget="10/h", cost=6)
     kit.publish("T1", "T2", "T3", limit=limit)
     assert kit.claim(3) == ["T1"]
-    (info,) = full_store(kit.store, "a store with budgets must list its keys").busy_limits()
+    (info,) = kit.store.busy_limits()
     assert [backlog.next_ids for backlog in info.backlogs] == [(kit.id("T2"), kit.id("T3"))]
     messages = _limit_store(kit).waiting_messages("q", [kit.id("T1"), kit.id("T2")])
     assert [(kit.name(message.id), message.limit) for message in messages] == [("T2", limit)]

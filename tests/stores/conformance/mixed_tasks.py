@@ -32,13 +32,13 @@ def _shares_with_urgent_tasks(kit: Kit, max_running: int | None) -> Counter[str]
     return counts
 
 
-@needs("standard")
+@needs("fairness")
 def urgent_tasks_cost_their_partition_no_turn(kit: Kit) -> None:
     """A partition keeps its place at each priority (§6)."""
     assert _shares_with_urgent_tasks(kit, None) == {"u": 20, "a": 10, "b": 10, "c": 10, "d": 10}
 
 
-@needs("standard")
+@needs("fairness")
 def urgent_tasks_that_fill_their_partition_cost_it_no_turn(kit: Kit) -> None:
     """A partition keeps its places while it is at its ``max_running`` (§6)."""
     assert _shares_with_urgent_tasks(kit, 1) == {"u": 20, "a": 10, "b": 10, "c": 10, "d": 10}
@@ -56,25 +56,25 @@ def _check_backlog_stops_no_key(kit: Kit, partition: str | None, *, backlog_dela
     assert [name for name in started + kit.work_off() if name[0] == "a"] == names("a", 3)
 
 
-@needs("standard")
+@needs("fairness")
 def unrelated_backlog_stops_no_shared_key(kit: Kit) -> None:
     """A task joins the line of its key only from the front of its partition (§8)."""
     _check_backlog_stops_no_key(kit, "a", backlog_delay=None)
 
 
-@needs("standard")
+@needs("fairness")
 def unrelated_backlog_that_becomes_due_stops_no_shared_key(kit: Kit) -> None:
     """A task that has had its turn at a key returns to the front of its partition (§8)."""
     _check_backlog_stops_no_key(kit, "a", backlog_delay=1)
 
 
-@needs("standard")
+@needs("fairness")
 def unpartitioned_backlog_stops_no_shared_key(kit: Kit) -> None:
     """The unpartitioned tasks of a queue with partitions follow the same rule at a key (§8)."""
     _check_backlog_stops_no_key(kit, None, backlog_delay=1)
 
 
-@needs("standard")
+@needs("fairness")
 def granted_task_that_is_cancelled_is_not_claimed(kit: Kit) -> None:
     """The turn of a cancelled task passes to the next task of its partition (§8)."""
     occupy(kit, ONE_SLOT)
@@ -97,7 +97,7 @@ def _run_without_new_handler(kit: Kit) -> list[str]:
     return started
 
 
-@needs("standard")
+@needs("fairness")
 def task_without_a_worker_does_not_stop_its_partition(kit: Kit) -> None:
     """Tasks that no worker can run are set aside, and return to their positions for a worker that can (§8)."""
     kit.publish(*names("new", 250), handler="new", partition="a")
@@ -109,7 +109,7 @@ def task_without_a_worker_does_not_stop_its_partition(kit: Kit) -> None:
     assert kit.partition("a") is None
 
 
-@needs("standard")
+@needs("fairness")
 def task_without_a_worker_stops_only_its_own_order(kit: Kit) -> None:
     """The other orders of a customer continue while one head is set aside (§8)."""
     kit.publish("new", handler="new", partition="!first", customer=Partition("a"))
@@ -119,7 +119,7 @@ def task_without_a_worker_stops_only_its_own_order(kit: Kit) -> None:
     assert kit.work_off() == ["new", "behind"]
 
 
-@needs("standard")
+@needs("fairness")
 def order_whose_head_is_set_aside_continues_after_a_change(kit: Kit) -> None:
     """A more urgent task passes a head that is set aside, and cancelling that head frees the order (§8)."""
     kit.publish("new", handler="new", partition="!order")
@@ -131,7 +131,7 @@ def order_whose_head_is_set_aside_continues_after_a_change(kit: Kit) -> None:
     assert _run_without_new_handler(kit) == ["behind"]
 
 
-@needs("standard")
+@needs("fairness")
 def order_whose_head_is_set_aside_is_unaffected_by_a_delayed_task(kit: Kit) -> None:
     """Cancelling a task that has not entered its order yet leaves the head for a worker that can run it (§8)."""
     kit.publish("new", handler="new", partition="!order")
@@ -141,7 +141,7 @@ def order_whose_head_is_set_aside_is_unaffected_by_a_delayed_task(kit: Kit) -> N
     assert kit.work_off() == ["new"]
 
 
-@needs("standard")
+@needs("fairness")
 def tasks_that_are_set_aside_cause_no_work_for_a_day(kit: Kit) -> None:
     """Claims do not examine a task again after it has been set aside, and the task keeps its expiry (§8)."""
     kit.publish(*names("new", 3), handler="new", partition="a", expires=2 * DAY)

@@ -381,7 +381,7 @@ def parked_tasks_return_by_weight(kit: Kit) -> None:
     kit.publish(*names("a", 6), partition="a", weight=2, limit=ONE_SLOT)
     kit.publish(*names("b", 3), partition="b", limit=ONE_SLOT)
     kit.ack("running")
-    expected = "aabaabaab" if kit.store.capabilities.standard else "abaabaaba"
+    expected = "aabaabaab" if kit.store.facts.fairness else "abaabaaba"
     assert "".join(name[0] for name in kit.work_off(n=1)) == expected
 
 
@@ -396,7 +396,7 @@ def parked_late_comer_gets_its_turn_and_no_more(kit: Kit) -> None:
     kit.publish(*names("b", 3), partition="b", limit=ONE_SLOT)
     kit.publish(*names("c", 1), partition="c", limit=ONE_SLOT)
     kit.ack("a3")
-    first_round = ["a4", "b1", "c1"] if kit.store.capabilities.standard else ["b1", "c1", "a4"]
+    first_round = ["a4", "b1", "c1"] if kit.store.facts.fairness else ["b1", "c1", "a4"]
     assert kit.work_off(n=1) == [*first_round, "b2", "b3"]
 
 

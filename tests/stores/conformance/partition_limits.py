@@ -142,7 +142,7 @@ def partition_max_running_costs_no_turn(kit: Kit) -> None:
     kit.publish(*names("y", 9), partition="y")
     assert kit.claim(5) == ["x1", "y1", "y2", "y3", "y4"]
     kit.ack("x1")
-    assert kit.claim(3) == (["y5", "x2", "y6"] if kit.store.capabilities.standard else ["x2", "y5", "y6"])
+    assert kit.claim(3) == (["y5", "x2", "y6"] if kit.store.facts.fairness else ["x2", "y5", "y6"])
 
 
 def partition_max_running_makes_waiting_tasks_no_work(kit: Kit) -> None:

@@ -16,7 +16,7 @@ def _publish(kit: Kit, *task_names: str, rate: Rate = TWO_A_MINUTE, limit: Limit
     kit.publish_all([replace(kit.message(name, limit=limit), partition=partition) for name in task_names])
 
 
-@needs("standard")
+@needs("fairness")
 def partition_rate_limits_only_its_own_starts(kit: Kit) -> None:
     """A partition without a token waits, and reports its rate as the cause (§6)."""
     _publish(kit, "a", "b", "c", "d", "e")
@@ -30,7 +30,7 @@ def partition_rate_limits_only_its_own_starts(kit: Kit) -> None:
     assert kit.work_off(n=5) == ["c", "d"]
 
 
-@needs("standard")
+@needs("fairness")
 def partition_rate_outlasts_an_empty_partition(kit: Kit) -> None:
     """Starts count against the rate although the partition was empty in between (§6)."""
     for name in ("a", "b"):
@@ -46,7 +46,7 @@ def partition_rate_outlasts_an_empty_partition(kit: Kit) -> None:
     assert kit.store.stats(["q"])[0].partitions == 0
 
 
-@needs("standard")
+@needs("fairness")
 def partition_rate_covers_the_orders_of_a_customer(kit: Kit) -> None:
     """All orders of a customer share its rate (§6)."""
     customer = Partition("p", rate=TWO_A_MINUTE)
@@ -57,7 +57,7 @@ def partition_rate_covers_the_orders_of_a_customer(kit: Kit) -> None:
     assert sorted(kit.work_off(n=5)) == ["x2", "z1"]
 
 
-@needs("standard")
+@needs("fairness")
 def partition_rate_collects_no_tokens_behind_a_full_key(kit: Kit) -> None:
     """A partition's rate applies together with a limit, and counts a task when the task starts (§6, §8)."""
     limit = Limit("provider", 10)
@@ -73,7 +73,7 @@ def partition_rate_collects_no_tokens_behind_a_full_key(kit: Kit) -> None:
     assert kit.work_off(n=10) == names("p", 8)[2:4]
 
 
-@needs("standard")
+@needs("fairness")
 def operator_s_partition_rate_applies_until_it_is_reset(kit: Kit) -> None:
     """An operator can set, remove and reset the rate, even for an idle partition (§6)."""
     control = PartitionControl(kit.store, "q", "p")

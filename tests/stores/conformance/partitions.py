@@ -120,7 +120,7 @@ def retry_of_an_ordered_partition_yields_to_more_urgent_tasks(kit: Kit) -> None:
     kit.publish("urgent", partition="!x", priority=5)
     assert kit.claim() == []
     kit.advance(10)
-    assert kit.work_off() == (["A", "urgent", "B"] if kit.store.capabilities.standard else ["urgent", "A", "B"])
+    assert kit.work_off() == (["A", "urgent", "B"] if kit.store.facts.fairness else ["urgent", "A", "B"])
 
 
 def publish_overtakes_a_ready_head_by_priority(kit: Kit) -> None:

@@ -50,8 +50,7 @@ class Places:
                 store.close()
 
     def _leave_nothing_behind(self) -> None:
-        capabilities = self.store.capabilities
-        if capabilities.shared or capabilities.durable:
+        if self.store.is_shared or self.store.is_durable:
             for folder in self._folders:
                 store = self._factory(self.clock, folder)
                 store.flush()

@@ -13,14 +13,11 @@ from taskmq.errors import IdempotencyConflict, QueueFull
 from taskmq.message import Message
 from taskmq.queue import Limit
 from taskmq.state import TaskState
-from taskmq.transport.base import Receipt
-from taskmq.transport.markers import is_full
-from taskmq.transport.protocols.replacing import ReplacesTasks
+from taskmq.transport.base import Receipt, Store
 from tests.stores.conformance.kit import Kit, us
 
 
-def _store(kit: Kit) -> ReplacesTasks:
-    assert is_full(kit.store)
+def _store(kit: Kit) -> Store:
     return kit.store
 
 

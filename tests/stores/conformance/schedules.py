@@ -24,7 +24,7 @@ from taskmq.queue import Partition
 from taskmq.schedules import put
 from taskmq.state import TaskState
 from taskmq.transport.base import Find, Reserve, Store, WorkerInfo
-from taskmq.transport.protocols.scheduling import LookForDue, ScheduleRow, WriteSchedule, scheduling
+from taskmq.transport.values.scheduling import LookForDue, ScheduleRow, WriteSchedule
 from tests.stores.conformance.claimers import children, run_claimers
 from tests.stores.conformance.kit import SECOND, Kit, needs
 
@@ -81,7 +81,7 @@ def _heartbeat(kit: Kit, worker: str, definition: Definition) -> None:
 
 def schedules_are_kept_as_they_were_written(kit: Kit) -> None:
     """Schedules are read back as they were written, ordered by name (scheduling.py)."""
-    keeper = scheduling(kit.store)
+    keeper = kit.store
     names = ["B", "a.b:c/d", "b"]
     rows = [replace(_row(name, 2**52 + 1, 2**53 - 1), state='{"a": "é\\"\\u0000"}') for name in names]
     writes = [WriteSchedule(name=row.name, seen=None, row=row) for row in reversed(rows)]
@@ -93,7 +93,7 @@ def schedules_are_kept_as_they_were_written(kit: Kit) -> None:
 
 def schedules_are_written_only_as_they_were_seen(kit: Kit) -> None:
     """A write whose expected revision does not match changes nothing and enqueues nothing (scheduling.py)."""
-    keeper = scheduling(kit.store)
+    keeper = kit.store
     first, second = _row("s", 5), _row("s", 7, 2)
 
     def write(name: str, seen: int | None, row: ScheduleRow | None) -> bool:
@@ -114,7 +114,7 @@ def schedules_are_written_only_as_they_were_seen(kit: Kit) -> None:
 
 def schedules_that_are_due_are_found(kit: Kit) -> None:
     """Due or implausibly distant schedules are listed earliest first, with the next due time (scheduling.py)."""
-    keeper = scheduling(kit.store)
+    keeper = kit.store
     due = {"late": -9, "due": 0, "soon": 5, "far": 4000, "never": None}
     rows = [_row(name, None if at is None else kit.now + at * SECOND) for name, at in due.items()]
     keeper.write_schedules([WriteSchedule(name=row.name, seen=None, row=row) for row in rows])
@@ -135,7 +135,7 @@ def schedules_end_with_a_flush(kit: Kit) -> None:
     """A flush deletes schedules, too (base.py, flush)."""
     put(kit.store, "s", _definition(kit))
     kit.store.flush()
-    assert scheduling(kit.store).schedules() == []
+    assert kit.store.schedules() == []
 
 
 @needs("shared")
@@ -189,7 +189,7 @@ def tick_outlives_who_was_killed_with_it(kit: Kit) -> None:
     kit.advance(60)
 
     def job(store: Store, pipe: Connection, number: int) -> None:
-        keeper: Any = scheduling(store)
+        keeper: Any = store
         write = keeper.write_schedules
 
         def write_partly(writes: Sequence[WriteSchedule]) -> None:
@@ -210,13 +210,13 @@ def tick_that_others_have_decided_is_refused(kit: Kit) -> None:
     """A scheduler that writes from an outdated read of the schedule changes nothing (§12)."""
     put(kit.store, "s", _definition(kit, overlap="allow"))
     kit.advance(60)
-    (seen,) = scheduling(kit.store).schedules()
+    (seen,) = kit.store.schedules()
     for _ in range(3):
         _fire_due(kit.store)
         kit.advance(60)
     stale_message = kit.message("late")
     sleeper = WriteSchedule(name="s", seen=seen.revision, queue=seen.queue, row=seen, messages=[stale_message])
-    assert scheduling(kit.store).write_schedules([sleeper]) == [False]
+    assert kit.store.write_schedules([sleeper]) == [False]
     assert kit.state("late") is None
     assert _ticks(kit) == [-180, -120, -60]
 
@@ -496,8 +496,8 @@ def schedule_refused_by_a_full_queue_publishes_nothing(kit: Kit) -> None:
     row = _row("s", None)
     write = WriteSchedule(name="s", seen=None, row=row, messages=[kit.message("A"), kit.message("B")])
     with pytest.raises(QueueFull):
-        scheduling(kit.store).write_schedules([write])
-    assert scheduling(kit.store).schedules() == []
+        kit.store.write_schedules([write])
+    assert kit.store.schedules() == []
     assert kit.states("A", "B") == [None, None]
 
 

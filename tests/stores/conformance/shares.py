@@ -33,7 +33,7 @@ def _check_equal_time(kit: Kit, weight: int = 1) -> None:
     assert abs(seconds["q"] / weight - seconds["s"]) <= 11  # one task of each
 
 
-@needs("standard")
+@needs("fairness")
 def partitions_share_time_by_weight(kit: Kit) -> None:
     """With ``share="time"``, a partition with quick tasks gets as much time as one with slow tasks (§6)."""
     kit.configure(share="time")
@@ -42,7 +42,7 @@ def partitions_share_time_by_weight(kit: Kit) -> None:
     _check_equal_time(kit, weight=2)
 
 
-@needs("standard")
+@needs("fairness")
 def unpartitioned_tasks_share_time(kit: Kit) -> None:
     """The unpartitioned tasks together get the time of one partition (§6)."""
     kit.configure(share="time")
@@ -51,7 +51,7 @@ def unpartitioned_tasks_share_time(kit: Kit) -> None:
     _check_equal_time(kit)
 
 
-@needs("standard")
+@needs("fairness")
 def partitions_share_time_at_a_concurrency_key(kit: Kit) -> None:
     """Partitions also share the time of a key's slots (§8)."""
     kit.configure(share="time")
@@ -63,7 +63,7 @@ def partitions_share_time_at_a_concurrency_key(kit: Kit) -> None:
     _check_equal_time(kit)
 
 
-@needs("standard")
+@needs("fairness")
 def busy_queue_begins_to_share_time(kit: Kit) -> None:
     """An operator can change ``share`` while tasks wait (§6)."""
     kit.publish(*names("s", 40), partition="s")
@@ -75,7 +75,7 @@ def busy_queue_begins_to_share_time(kit: Kit) -> None:
     assert _seconds_by_partition(kit, {"q": 1, "s": 10}, 8) == {"q": 4, "s": 40}
 
 
-@needs("standard")
+@needs("fairness")
 def flood_without_an_estimate_does_not_take_every_slot(kit: Kit) -> None:
     """Each running task of a partition without a finished task counts for a deposit (§6)."""
     kit.configure(share="time")
@@ -85,7 +85,7 @@ def flood_without_an_estimate_does_not_take_every_slot(kit: Kit) -> None:
     assert Counter(name[0] for name in kit.claim(8)) == {"q": 7, "s": 1}
 
 
-@needs("standard")
+@needs("fairness")
 def absurd_duration_starves_no_partition(kit: Kit) -> None:
     """An attempt counts as at most 72 minutes, and a lost lease as no time (§6)."""
     kit.configure(share="time")
@@ -102,7 +102,7 @@ def absurd_duration_starves_no_partition(kit: Kit) -> None:
     assert kit.claim(1) == ["a3"]
 
 
-@needs("standard")
+@needs("fairness")
 def time_is_charged_once(kit: Kit) -> None:
     """After one slow task, a partition waits until another has used as much time, and then takes equal turns (§6)."""
     kit.configure(share="time")
@@ -112,7 +112,7 @@ def time_is_charged_once(kit: Kit) -> None:
     assert _seconds_by_partition(kit, {"a": 2, "b": 2}, 10) == {"a": 10, "b": 10}
 
 
-@needs("standard")
+@needs("fairness")
 def change_of_share_ends_debts_and_deposits(kit: Kit) -> None:
     """Neither used time nor running tasks delay a partition after the queue has stopped sharing time (§6)."""
     kit.configure(share="time")
@@ -123,7 +123,7 @@ def change_of_share_ends_debts_and_deposits(kit: Kit) -> None:
     assert Counter(name[0] for name in kit.claim(4)) == {"a": 2, "b": 2}
 
 
-@needs("standard")
+@needs("fairness")
 def running_unpartitioned_tasks_count_after_a_change_of_share(kit: Kit) -> None:
     """Unpartitioned tasks that have started before the queue began to share time count for deposits (§6)."""
     kit.publish(*names("u", 20))
@@ -133,7 +133,7 @@ def running_unpartitioned_tasks_count_after_a_change_of_share(kit: Kit) -> None:
     assert Counter(name[0] for name in kit.claim(8)) == {"u": 1, "a": 7}
 
 
-@needs("standard")
+@needs("fairness")
 def empty_partition_keeps_its_estimate_for_a_minute(kit: Kit) -> None:
     """An empty partition is kept for its debt, but is not listed (§6)."""
     kit.configure(share="time")
@@ -152,7 +152,7 @@ def empty_partition_keeps_its_estimate_for_a_minute(kit: Kit) -> None:
     assert kit.stats().partitions == 0
 
 
-@needs("standard")
+@needs("fairness")
 def aging_queue_with_share_gives_turns(kit: Kit) -> None:
     """Partitions take turns by weight whatever their priorities are, and aging orders the tasks within each (§6)."""
     kit.configure(order="aging", share="starts")
@@ -164,7 +164,7 @@ def aging_queue_with_share_gives_turns(kit: Kit) -> None:
     assert kit.work_off() == ["a1", "b-urgent", "plain1", "a2", "b-old", "plain2", "a3", "a4"]
 
 
-@needs("standard")
+@needs("fairness")
 def busy_aging_queue_begins_and_ends_its_turns(kit: Kit) -> None:
     """The partitions of an aging queue join the first round in the order of their heads (§6)."""
     kit.configure(order="aging")
@@ -178,7 +178,7 @@ def busy_aging_queue_begins_and_ends_its_turns(kit: Kit) -> None:
     assert kit.claim(4) == ["c4", "b2", "b3", "b4"]
 
 
-@needs("standard")
+@needs("fairness")
 def aging_queue_shares_time(kit: Kit) -> None:
     """Priorities do not affect the shares of an aging queue (§6)."""
     kit.configure(order="aging", share="time")
@@ -187,7 +187,7 @@ def aging_queue_shares_time(kit: Kit) -> None:
     _check_equal_time(kit)
 
 
-@needs("standard")
+@needs("fairness")
 def aging_queue_with_share_gives_turns_at_a_key(kit: Kit) -> None:
     """At a limit key, the partitions take turns too, and aging orders the tasks within each (§6)."""
     kit.configure(order="aging", share="starts")
@@ -200,7 +200,7 @@ def aging_queue_with_share_gives_turns_at_a_key(kit: Kit) -> None:
     assert kit.work_off() == ["a2", "b-urgent", "a3", "b-old", "a4", "a5", "a6"]
 
 
-@needs("standard")
+@needs("fairness")
 def plan_of_an_operator_replaces_that_of_the_queue_and_the_tasks(kit: Kit) -> None:
     """An operator's setting applies before the queue's, and that before the tasks'. Changes are immediate (§6)."""
     kit.publish(*names("t", 9), partition="x", most=7)
@@ -217,7 +217,7 @@ def plan_of_an_operator_replaces_that_of_the_queue_and_the_tasks(kit: Kit) -> No
     assert len(kit.claim(9)) == 5
 
 
-@needs("standard")
+@needs("fairness")
 def plan_of_a_queue_covers_only_customers(kit: Kit) -> None:
     """The queue's plan applies to parallel partitions and their orders, and to no other tasks (§6)."""
     kit.publish("w1", "w2", partition="waiting")

@@ -20,8 +20,7 @@ from taskmq.errors import InvalidArgument, QueueFull, TaskFailed
 from taskmq.handle import Handle
 from taskmq.outcome import Ack
 from taskmq.state import TaskState
-from taskmq.transport.base import PUBLISH_BATCH, Maintain, Reserve, Settle, Settlement, Workflows
-from taskmq.transport.markers import is_full
+from taskmq.transport.base import PUBLISH_BATCH, Maintain, Reserve, Settle, Settlement, Store
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
 from tests.stores.conformance.kit import Kit, needs
@@ -130,7 +129,7 @@ def results_enter_the_arguments_of_the_next_step(kit: Kit) -> None:
     assert run.result(0) == shop.ran[1]
 
 
-@needs("full")
+@needs("complete")
 def steps_are_collected_without_the_limit_of_their_task(kit: Kit) -> None:
     """A task whose handler has returned steps needs no second slot, token or cost, and keeps its key (§13)."""
     shop = _Shop(kit)
@@ -634,6 +633,5 @@ def workflow_that_was_accepted_never_meets_a_full_queue(kit: Kit) -> None:
     assert run.result(0) == "receipt 7"
 
 
-def _workflows(kit: Kit) -> Workflows:
-    assert is_full(kit.store)
+def _workflows(kit: Kit) -> Store:
     return kit.store

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from taskmq._utils import system
+from taskmq.transport.base import Store
 from tests.stores.conformance.kit import Factory, Kit
 
 Scenario = Callable[[Kit], None]
@@ -73,7 +74,6 @@ FAMILIES = (
     *("control", "lifecycle", "schedules", "concurrency", "processes", "crowds", "endings"),
 )
 """The scenario families. Each is a module of this package."""
-_NEEDED_LEVELS = {"replacing": "full", **dict.fromkeys(("checkpoints", "failed_retention", "endings"), "standard")}
 
 pytest.register_assert_rewrite(f"{__package__}.claimers", *(f"{__package__}.{family}" for family in FAMILIES))
 
@@ -102,24 +102,24 @@ def family_of(scenario: Scenario) -> str:
     return scenario.__module__.rpartition(".")[2]
 
 
+def _has(store: Store, need: str) -> bool:
+    """Return whether the store has a fact, or is ``durable`` or ``shared``."""
+    return bool(getattr(store, f"is_{need}") if need in ("durable", "shared") else getattr(store.facts, need))
+
+
 def run(scenario: Scenario, factory: Factory, folder: Path) -> None:
     """Run one scenario on a new store, in a new directory under ``folder``.
 
     Raises:
-        Skipped: The store lacks a required capability or lists the scenario or its family in ``limitations``, or the
-            platform lacks a required feature.
+        Skipped: The store or the platform lacks something that the scenario needs.
 
     """
     store_folder = folder / f"q{uuid.uuid4().hex[:16]}"
     store_folder.mkdir()
     with Kit(factory, store_folder) as kit:
-        limitations = kit.store.limitations
-        reason = limitations.get(scenario.__name__) or limitations.get(family_of(scenario))
-        if reason is not None:
-            raise Skipped(reason)
-        for capability in (*getattr(scenario, "needs", ()), _NEEDED_LEVELS.get(family_of(scenario))):
-            if capability and not getattr(kit.store.capabilities, capability):
-                raise Skipped(f"this store is not {capability}")
+        for need in getattr(scenario, "needs", ()):
+            if not _has(kit.store, need):
+                raise Skipped(f"this store is not {need}")
         try:
             scenario(kit)
         except system.MissingFeature as error:
@@ -137,24 +137,24 @@ def conformance(
     Args:
         factory: A function that takes a clock and a directory and opens the store.
         supports: The scenario families to run, or None for all of them.
-        lacks: Capabilities that the store does not have. Scenarios that need them are omitted.
-        limited: Scenarios or families that the store lists in ``limitations``. These are omitted too.
+        lacks: The needs that the store does not meet. Scenarios that need them are omitted.
+        limited: Scenarios or families that the store cannot pass (``limitations/``). These are omitted too.
 
     Returns:
-        Test functions by name: one per scenario, and two that check ``lacks`` and ``limited`` against the
-        capabilities and limitations that the store declares.
+        Test functions by name: one per scenario, and one that checks ``lacks``.
 
     Raises:
-        ValueError: ``supports`` names an unknown family.
+        ValueError: ``supports`` or ``limited`` names an unknown family or scenario.
 
     """
+    if unknown := sorted(set(limited) - set(scenarios()) - set(FAMILIES)):
+        raise ValueError(f"limitations name scenarios that do not exist: {unknown}")
     tests = {
         f"test_{name}": _test(scenario, factory)
         for name, scenario in scenarios(FAMILIES if supports is None else supports).items()
         if not set(getattr(scenario, "needs", ())) & set(lacks) and not {name, family_of(scenario)} & set(limited)
     }
-    tests["test_limitations_name_scenarios_that_exist"] = _limitations_test(factory, limited)
-    tests["test_capabilities_are_as_declared"] = _capabilities_test(factory, lacks)
+    tests["test_store_lacks_only_what_is_declared"] = _lacks_test(factory, lacks)
     return tests
 
 
@@ -168,32 +168,15 @@ def _test(scenario: Scenario, factory: Factory) -> Callable[..., None]:
     return _name_test(test, f"test_{scenario.__name__}", scenario.__doc__)
 
 
-def _limitations_test(factory: Factory, limited: Collection[str]) -> Callable[..., None]:
+def _lacks_test(factory: Factory, lacks: Collection[str]) -> Callable[..., None]:
     def test(tmp_path: Path) -> None:
         def check(kit: Kit) -> None:
-            unknown = sorted(set(kit.store.limitations) - set(scenarios()) - set(FAMILIES))
-            assert unknown == [], f"limitations name scenarios that do not exist: {unknown}"
-            undeclared = sorted(set(limited) - set(kit.store.limitations))
-            assert undeclared == [], f"scenarios are left out but not listed in the store's limitations: {undeclared}"
-            silent = sorted(name for name, reason in kit.store.limitations.items() if not reason.strip())
-            assert silent == [], f"limitations without a reason: {silent}"
-
-        run(check, factory, tmp_path)
-
-    return _name_test(
-        test, "test_limitations_name_scenarios_that_exist", "Every limitation names a scenario and a reason."
-    )
-
-
-def _capabilities_test(factory: Factory, lacks: Collection[str]) -> Callable[..., None]:
-    def test(tmp_path: Path) -> None:
-        def check(kit: Kit) -> None:
-            has = [name for name in lacks if getattr(kit.store.capabilities, name)]
+            has = [name for name in lacks if _has(kit.store, name)]
             assert has == [], f"scenarios are left out although the store is {', '.join(has)}"
 
         run(check, factory, tmp_path)
 
-    return _name_test(test, "test_capabilities_are_as_declared", "Nothing is left out that the store can do.")
+    return _name_test(test, "test_store_lacks_only_what_is_declared", "Nothing is left out that the store can do.")
 
 
 def _name_test(test: Callable[..., None], name: str, doc: str | None) -> Callable[..., None]:

@@ -113,7 +113,7 @@ def reserve_serves_late_names_under_new_partitions(kit: Kit) -> None:
 
 def reserve_breaks_equal_tags_by_the_bytes_of_codes(kit: Kit) -> None:
     """With equal tags, unpartitioned tasks go first, then partitions in byte order of their codes (§11)."""
-    if kit.store.capabilities.standard:  # tags are equal after a change of the queue's order
+    if kit.store.facts.fairness:  # tags are equal after a change of the queue's order
         _fill(kit, 1, "b", None, "B")
         kit.configure(order="aging")
         kit.configure(order="strict")
@@ -148,7 +148,7 @@ def _run_endless_load(kit: Kit, starts: int, priorities: dict[str | None, int]) 
     return partitions
 
 
-@needs("standard")
+@needs("fairness")
 def partition_that_empties_between_tasks_gets_one_turn_per_round(kit: Kit) -> None:
     """Flows that are empty for an instant after each task, like workflows, do not starve a backlog (§10)."""
     _fill(kit, 20, "backlog")
@@ -157,7 +157,7 @@ def partition_that_empties_between_tasks_gets_one_turn_per_round(kit: Kit) -> No
     assert partitions == ["backlog", "a", "!b", "plain"] * 6
 
 
-@needs("standard")
+@needs("fairness")
 def new_partition_never_goes_before_a_waiting_one(kit: Kit) -> None:
     """A steady supply of new partitions takes turns with a backlog, in order of arrival (§10)."""
     _fill(kit, 9, "backlog")
@@ -167,7 +167,7 @@ def new_partition_never_goes_before_a_waiting_one(kit: Kit) -> None:
         assert kit.claim_one_by_one(2) == [f"backlog {number}", f"a{number} 1"]
 
 
-@needs("standard")
+@needs("fairness")
 def urgent_tasks_leave_the_weights_of_lower_priorities_intact(kit: Kit) -> None:
     """Weights 4:1 hold although an urgent task starts between any two others (§10)."""
     _fill(kit, 30, "x", weight=4)
@@ -179,7 +179,7 @@ def urgent_tasks_leave_the_weights_of_lower_priorities_intact(kit: Kit) -> None:
     assert Counter(_partitions_of(claimed)) == {"urgent": 20, "x": 16, "y": 4}
 
 
-@needs("standard")
+@needs("fairness")
 def partition_that_changes_priority_joins_at_the_end(kit: Kit) -> None:
     """A partition whose head changes its priority neither passes nor falls behind those that wait there (§10)."""
     _fill(kit, 20, "busy", priority=5)
@@ -189,7 +189,7 @@ def partition_that_changes_priority_joins_at_the_end(kit: Kit) -> None:
     assert _partitions_of(kit.claim_one_by_one(9)) == ["busy", "y", *["busy"] * 4, "x", "y", "x"]
 
 
-@needs("standard")
+@needs("fairness")
 def started_task_keeps_its_ordered_partition(kit: Kit) -> None:
     """No task starts between two attempts of a task, whether it was retried, deferred, lost or handed back (§10)."""
     kit.publish("earlier", partition="!x", delay=5)
@@ -209,7 +209,7 @@ def started_task_keeps_its_ordered_partition(kit: Kit) -> None:
     assert kit.work_off(n=9) == ["A", "urgent", "earlier", "B"]
 
 
-@needs("standard")
+@needs("fairness")
 def lost_task_keeps_its_ordered_partition(kit: Kit) -> None:
     """A task whose worker has died runs again before a more urgent task of its partition, in either order (§10)."""
     for order in ("strict", "aging"):
@@ -221,7 +221,7 @@ def lost_task_keeps_its_ordered_partition(kit: Kit) -> None:
         assert kit.work_off(order) == [f"{order} A", f"{order} urgent"]
 
 
-@needs("standard")
+@needs("fairness")
 def started_task_keeps_its_ordered_partition_while_it_is_parked(kit: Kit) -> None:
     """A more urgent task does not pass a retried task that waits for its limit (§10)."""
     kit.publish("A", partition="!x", limit=Limit("k", 1))
@@ -237,7 +237,7 @@ def started_task_keeps_its_ordered_partition_while_it_is_parked(kit: Kit) -> Non
     assert kit.work_off() == ["A", "urgent", "later"]
 
 
-@needs("standard")
+@needs("fairness")
 def cancelled_started_task_frees_its_ordered_partition(kit: Kit) -> None:
     """When the task that keeps a partition is cancelled or skipped, the most urgent task is next (§10)."""
     kit.publish("A", "B", "C", partition="!x")

@@ -18,9 +18,7 @@ from taskmq.outcome import Ack, Await, Dead
 from taskmq.policy.workflow import Edge, Stage, When, arrange
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.testing.graphs import GraphModel, next_change, random_edges
-from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, Store, Workflows
-from taskmq.transport.markers import is_full, is_standard
-from taskmq.transport.protocols.delays import end_delays
+from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, Store
 from tests.stores.conformance.claimers import TIMEOUT, answer, children, claim_and_settle, each_once, run_claimers
 from tests.stores.conformance.kit import LEASE, Kit, names, needs
 
@@ -29,8 +27,7 @@ Graph = Mapping[str, Sequence[tuple[When, str]]]
 """The dependencies of each step, by name. Steps without dependencies come first."""
 
 
-def _workflow_store(kit: Kit) -> Workflows:
-    assert is_full(kit.store)
+def _workflow_store(kit: Kit) -> Store:
     return kit.store
 
 
@@ -99,8 +96,8 @@ def step_runs_when_all_that_it_waits_for_have_succeeded(kit: Kit) -> None:
 def step_cannot_be_run_before_its_dependencies(kit: Kit) -> None:
     """Running a task now does not apply to a step that waits for other steps (§13)."""
     _Workflow(kit, _chain("a", "b")).start()
-    if is_standard(kit.store):
-        assert end_delays(kit.store, [kit.id("b"), kit.id("root")]) == [False, False]
+    if kit.store.facts.fairness:
+        assert kit.store.end_delays([kit.id("b"), kit.id("root")]) == [False, False]
     assert kit.claim(5) == ["a"]
 
 

@@ -77,7 +77,7 @@ def test_a_dead_letter_can_be_replayed_into_a_new_queue(kit: RealTime) -> None:
     outcomes = list(replay_outcomes(kit.store, [kit.id("A"), kit.id("B")], "new"))
     assert [code for _, code, _ in outcomes] == [OK, OK]
     assert sorted(kit.soon(2, "new")) == ["A", "B"]
-    if kit.store.capabilities.records:
+    if kit.store.facts.records:
         assert kit.info("A").queue == "new"
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from taskmq.transport.amqp.limitations import BROKER_ONLY, CLOCK, WITH_STATE_DB
 from tests.stores.conformance.suite import FAMILIES, scenarios
+from tests.stores.limitations.amqp import BROKER_ONLY, CLOCK, WITH_STATE_DB
 from tests.transport.amqp.omitted_scenarios import NOT_ASKED
 
 

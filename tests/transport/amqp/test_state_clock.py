@@ -13,7 +13,7 @@ from taskmq._utils.clock import SECOND, monotonic
 from taskmq.transport.amqp import state_clock
 from taskmq.transport.amqp.state_clock import StateClock
 from taskmq.transport.base import WorkerInfo
-from taskmq.transport.protocols.scheduling import LookForDue
+from taskmq.transport.values.scheduling import LookForDue
 from tests.stores.factories import rabbitmq
 from tests.support.mariadb_server import mariadb_server
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server

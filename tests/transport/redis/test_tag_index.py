@@ -16,7 +16,7 @@ from taskmq.outcome import Ack, Dead, Outcome
 from taskmq.state import TaskState
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import Find, Maintain, Reserve, Settle, Settlement
-from taskmq.transport.protocols import aborted
+from taskmq.transport.common import aborted
 from taskmq.transport.redis.open import open_url
 from taskmq.transport.redis.transport import RedisTransport
 from tests.support.redis_cluster import redis_cluster

@@ -17,10 +17,10 @@ import psycopg
 import pymysql
 from msgspec.structs import replace as with_priority
 
-from taskmq.transport.base import Schema
 from taskmq.transport.registry import open_schema, open_store
 from taskmq.transport.sql.schema.migrations import Plan, Step
 from taskmq.transport.sql.schema.plan import store_plan
+from taskmq.transport.values.schema import Schema
 from tests.support.mariadb_server import MariadbServer
 from tests.support.sql_fill import Server
 from tests.transport.sql.earlier_schema import MARIADB, POSTGRESQL, EarlierWorker, make_earlier

@@ -20,7 +20,7 @@ from taskmq.errors import InvalidArgument, QueueFull, TransportError, TransportU
 from taskmq.handle import Handle
 from taskmq.outcome import Retry
 from taskmq.transport.base import Reserve, Settle, Settlement
-from taskmq.transport.protocols.server_store import RenewLease, ServingStore, StartTask
+from taskmq.transport.common.server_store import RenewLease, ServingStore, StartTask
 from tests.sizes import size
 from tests.support.waiting import until
 from tests.transport.sql.helpers import claim, work_off

@@ -15,7 +15,7 @@ import pytest
 from taskmq.message import Message
 from taskmq.queue import Limit, QueueConfig
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.queue_config import StoredConfig
+from taskmq.transport.common.queue_config import StoredConfig
 from taskmq.transport.registry import open_store
 from taskmq.transport.sql.operations import publish as publishing
 from taskmq.transport.sql.operations import reserve

@@ -36,7 +36,7 @@ from taskmq.server.http.schedules import (
 from taskmq.server.http.submissions import check_fields, check_header_key, with_earlier_weight
 from taskmq.server.schedules import schedule_id
 from taskmq.transport.base import Publish
-from taskmq.transport.protocols.scheduling import ScheduleRow, scheduling
+from taskmq.transport.values.scheduling import ScheduleRow
 
 TASK_DATA = ("payload", "args", "kwargs", "partition", "ordered_by", "resource_key", "traceparent")
 """The fields of a schedule's task that require ``tasks:read``."""
@@ -146,7 +146,7 @@ async def list_schedules(call: Call) -> Reply:
     store, access = call.node.store_of(call.identity), call.access
 
     def readable() -> Iterator[Stored]:
-        names = scheduling(store).schedule_names() if name_filter is None else [name_filter]
+        names = store.schedule_names() if name_filter is None else [name_filter]
         names = [name for name in names if name > after]
         for start in range(0, len(names), READ_BATCH):
             rows = scheduler.read_all(store, names[start : start + READ_BATCH])

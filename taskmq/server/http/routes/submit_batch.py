@@ -15,7 +15,7 @@ from taskmq.server.http.publishing import Submission, pending_submissions, publi
 from taskmq.server.http.requests import BatchItem, convert
 from taskmq.server.http.routes.submit import queue_of
 from taskmq.server.http.submissions import check_batch_key, check_submission
-from taskmq.transport.protocols.server_store import QuotaReached
+from taskmq.transport.common.server_store import QuotaReached
 
 Answers = list[dict[str, Any] | None]
 

@@ -29,7 +29,7 @@ from taskmq.server.http.serializers import is_reserved, state_of, stored_states
 from taskmq.server.task_waiters import MAX_POLL_INTERVAL, MIN_POLL_INTERVAL, wait_for
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_COUNTED, Found, Line
-from taskmq.transport.protocols.server_store import Revival, Search, ServingStore
+from taskmq.transport.common.server_store import Revival, Search, ServingStore
 
 SCAN_LIMIT, SCAN_TIMEOUT = 5000, 2.0
 """Number of tasks that one read of a listing scans, and seconds after which an empty page with a cursor is returned."""

@@ -35,7 +35,7 @@ COUNT, RELEASE_WAITING_TASKS = script("count"), script("release_waiting_tasks")
 
 
 class ClusterWorkflows(RedisTransport):
-    """``Workflows`` across slots."""
+    """Workflows across slots."""
 
     _counted: dict[bytes, Sequence[bytes]]
     """Notes that were delivered to their workflows, to be deleted by the next settle or by maintenance."""

@@ -1,4 +1,4 @@
--- Remove pending endings, and give their records the normal deletion time (transport/protocols/endings.py).
+-- Remove pending endings, and give their records the normal deletion time (transport/values/endings.py).
 --
 -- ARGV   3 the kind, then the members (include/ending.lua)
 -- reply  the number of members that were handled. It is smaller if the records are large; the caller sends the rest

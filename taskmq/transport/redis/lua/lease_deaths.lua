@@ -1,4 +1,4 @@
--- Take or renew the leases on pending deaths of one queue (transport/protocols/endings.py).
+-- Take or renew the leases on pending deaths of one queue (transport/values/endings.py).
 --
 -- ARGV   3 queue, 4 "take" to skip the leases that have not expired, or "renew", then the members (include/ending.lua)
 -- reply  for each member 1 if it has a new lease, else 0

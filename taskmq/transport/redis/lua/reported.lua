@@ -1,4 +1,4 @@
--- Give aborted tasks their normal deletion time, after a worker has reported them (transport/protocols/aborted.py).
+-- Give aborted tasks their normal deletion time, after a worker has reported them (transport/common/aborted.py).
 -- A record with a pending ending is still kept.
 --
 -- ARGV   ids, each once

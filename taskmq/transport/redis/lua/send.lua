@@ -2,7 +2,7 @@
 --
 -- ARGV   3 id, 4 key, 5 value, 6 the key's companion, 7 the key of its quota, 8 the maximum number of messages,
 --        9 their maximum total size, 10 for a post the key of its message without the index, and otherwise ""
--- reply  {status} as in transport/protocols/checkpoints.py, or {"exists", the earlier value}
+-- reply  {status} as in transport/values/checkpoints.py, or {"exists", the earlier value}
 
 local task_id, message_key, value, companion_key = ARGV[3], ARGV[4], ARGV[5], ARGV[6]
 local quota_key, max_messages, max_bytes, post_prefix = ARGV[7], tonumber(ARGV[8]), tonumber(ARGV[9]), ARGV[10]

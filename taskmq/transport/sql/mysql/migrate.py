@@ -9,7 +9,6 @@ from functools import partial
 from hashlib import sha1
 
 from taskmq.errors import ConfigError, TransportUnavailable
-from taskmq.transport.base import SchemaStatus
 from taskmq.transport.sql.id_ranges import DAMAGED_COUNTER, REPAIR_ADVICE
 from taskmq.transport.sql.mysql.connection import connect, is_mariadb
 from taskmq.transport.sql.mysql.counter_repair import check_repair_is_possible, repair_counter
@@ -20,6 +19,7 @@ from taskmq.transport.sql.mysql.settings import Settings
 from taskmq.transport.sql.schema.migrations import COLLATIONS, MakePlan, Migrator, Plan
 from taskmq.transport.sql.schema.online import MysqlBackend
 from taskmq.transport.sql.schema.plan import store_plan
+from taskmq.transport.values.schema import SchemaStatus
 
 OTHER_MIGRATION_TIMEOUT = 3600
 """Seconds to wait for another migration of the same database."""

@@ -1,4 +1,4 @@
-"""Keep waiting tasks from starting until the transaction that cancels them has ended (protocols/cancel_intents.py).
+"""Keep waiting tasks from starting until the transaction that cancels them has ended (values/cancel_intents.py).
 
 That transaction must lock neither a task nor its queue, because claims would wait for it. It only inserts a value of
 the task. A separate short transaction then marks the task's envelope under the queue's lock. So either a claim has come
@@ -19,12 +19,12 @@ from taskmq._utils import envelope
 from taskmq._utils.paging import pages_of
 from taskmq.errors import InvalidArgument
 from taskmq.state import TaskInfo
-from taskmq.transport.protocols.cancel_intents import Action, IntentState
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.checkpoint_values import DELETE_VALUE, add_to_tasks, read_values
 from taskmq.transport.sql.operations.locking import locked_queues
 from taskmq.transport.sql.session import Session
+from taskmq.transport.values.cancel_intents import Action, IntentState
 
 LOCK_COUNT = 64
 """The number of locks that all intents share, because a PostgreSQL server has room for only a few thousand locks."""
@@ -39,7 +39,7 @@ REPLAYS = "SELECT replays FROM taskmq_tasks WHERE id=:id"
 
 
 class SqlCancelIntents:
-    """``CancelIntents`` for the SQL store."""
+    """Cancel intents in the SQL store."""
 
     _engine: Engine
 

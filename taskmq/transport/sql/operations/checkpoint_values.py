@@ -12,9 +12,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from taskmq.message import Delivery
 from taskmq.policy.checkpoints import is_write_once
-from taskmq.transport.protocols.checkpoints import CANCEL_REQUESTED, Saved
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.session import Session
+from taskmq.transport.values.checkpoints import CANCEL_REQUESTED, Saved
 
 _INTO = "INTO taskmq_checkpoints(task_id, name, namespace, data, keep_until)"
 # The +0 stops planners from scanning the index of running tasks.

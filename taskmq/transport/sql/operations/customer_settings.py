@@ -1,4 +1,4 @@
-"""Keep the records of customers, and copy them into new queues. protocols/customer_settings.py has the rules.
+"""Keep the records of customers, and copy them into new queues. values/customer_settings.py has the rules.
 
 A slice is read while its queue is locked, and only after the queue's row has been committed. A call that has changed a
 record therefore either finds the queue and changes it afterwards, or has changed the record before the slice is read.
@@ -12,12 +12,12 @@ from typing import Any
 
 from taskmq.policy.partition_settings import NO_MAXIMUM
 from taskmq.transport.common.limit_encoding import rate_in, rate_terms
-from taskmq.transport.protocols.customer_settings import NO_RECORD, SLICE, CustomerSettings, inherit_plan
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.locking import locked_queues, promote
 from taskmq.transport.sql.operations.pacing import Pacer
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.session import Session
+from taskmq.transport.values.customer_settings import NO_RECORD, SLICE, CustomerSettings, inherit_plan
 
 _RECORDS = "SELECT code, paused, weight, max_running, rate FROM taskmq_customers WHERE namespace=:namespace"
 _RECORD = f"{_RECORDS} AND code=:code"
@@ -40,7 +40,7 @@ _FINISH = "UPDATE taskmq_queues SET has_inherited=1, last_inherited=NULL WHERE q
 
 
 class SqlCustomerSettings:
-    """``KeepsCustomers`` over the tables."""
+    """The records of customers in the SQL store."""
 
     _engine: Engine
     _pacer: Pacer

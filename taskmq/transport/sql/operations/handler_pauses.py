@@ -1,4 +1,4 @@
-"""Pause and resume handlers, and apply the pauses to claims. protocols/handler_pauses.py has the rules."""
+"""Pause and resume handlers, and apply the pauses to claims. common/handler_pauses.py has the rules."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from taskmq.transport.base import Reserve
-from taskmq.transport.protocols.handler_pauses import returning_claim, without_paused
+from taskmq.transport.common.handler_pauses import returning_claim, without_paused
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.operations.locking import locked_queues
 from taskmq.transport.sql.operations.queue_state import QueueState
@@ -23,7 +23,7 @@ _QUEUES_WITH_DELAYS = "SELECT name FROM taskmq_queues WHERE namespace=:namespace
 
 
 class SqlHandlerPauses:
-    """``PausesHandlers`` over the tables."""
+    """Paused handlers in the SQL store."""
 
     _engine: Engine
 

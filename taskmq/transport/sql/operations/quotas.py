@@ -8,7 +8,7 @@ seeing one late only understates the remaining room.
 Only the rates' bookings are written. Waiting and running tasks are already counted for each queue, and the sum is
 correct however tasks finish and whenever the quota was set.
 
-A store enforces only the quotas passed to ``Serving.enforce_quotas``.
+A store enforces only the quotas passed to ``ServingStore.enforce_quotas``.
 
 In a quota's row, ``most`` is the limit. If ``per_us`` is set, the quota is a rate of ``most`` tasks in that many
 microseconds, and ``booked`` is the time until which its tokens are used (policy/key_rate.py).
@@ -22,7 +22,7 @@ from taskmq._utils.text import counted
 from taskmq.policy import key_rate
 from taskmq.policy.quota import STARTS, SUBMITS, Allowance
 from taskmq.queue import Rate
-from taskmq.transport.protocols.server_store import QuotaReached
+from taskmq.transport.common.server_store import QuotaReached
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RUNNING
 from taskmq.transport.sql.rows.queues import QuotaRow
 from taskmq.transport.sql.session import Session

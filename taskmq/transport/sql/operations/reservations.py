@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from taskmq.transport.protocols.queue_config import check_room
+from taskmq.transport.common.queue_config import check_room
 from taskmq.transport.sql.constants import COUNT_QUEUED, COUNT_RESERVED, COUNT_SCHEDULED
 from taskmq.transport.sql.rows.queues import DeltaRow, QueueRow
 from taskmq.transport.sql.session import Session

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import starmap
 from typing import Any
 
-from taskmq.transport.protocols.aborted import HOLD_RECHECK_DELAY
+from taskmq.transport.common.aborted import HOLD_RECHECK_DELAY
 from taskmq.transport.sql.constants import COUNT_DEAD, FAILED, KEY_WITH_TTL
 from taskmq.transport.sql.rows.queues import CountRow
 from taskmq.transport.sql.rows.tasks import Record

@@ -32,9 +32,9 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
 from taskmq.errors import ConfigError
-from taskmq.transport.base import SchemaStatus
 from taskmq.transport.sql.schema.contents import Contents
 from taskmq.transport.sql.schema.scripts import drops
+from taskmq.transport.values.schema import SchemaStatus
 
 LOCK = 1.0
 """Seconds that a schema change waits for a table lock, while other sessions queue behind it."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
@@ -10,7 +11,8 @@ from taskmq._utils.clock import Clock
 from taskmq._utils.urls import without_secrets
 from taskmq.errors import ConfigError
 from taskmq.message import Message
-from taskmq.transport.common.replacing import REPLACED, KeyHolder
+from taskmq.transport.common.replacing import REPLACED
+from taskmq.transport.facts import SQL
 from taskmq.transport.sql.constants import RUNNING
 from taskmq.transport.sql.operations import control
 from taskmq.transport.sql.operations.publish import publish
@@ -18,6 +20,7 @@ from taskmq.transport.sql.operations.replacing import QUEUE_ID
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.sqlite.memory_engine import MemoryEngine
 from taskmq.transport.sql.transport import SqlTransport
+from taskmq.transport.values.keys import KeyHolder
 
 _NEXT_EXPIRY = f"SELECT min(expires_at) FROM taskmq_tasks WHERE expires_at IS NOT NULL AND state<>{RUNNING}"
 _DELETE_KEY = f"DELETE FROM taskmq_keys WHERE queue_id=({QUEUE_ID}) AND idem_key=:key"
@@ -29,16 +32,15 @@ _DELETE_VALUE = "DELETE FROM taskmq_checkpoints WHERE task_id=:id AND name=:name
 class MemoryTransport(SqlTransport):
     """A store in this process, which cannot join a caller's transaction. ``clock`` replaces the system clock."""
 
-    publish_within: Any = None
-    complete_within: Any = None
-    schedules_within: Any = None
-    get_within: Any = None
+    facts = replace(SQL, transactions=False)
+    is_durable = is_shared = False
 
     def __init__(self, clock: Clock | None = None) -> None:
         super().__init__(MemoryEngine(clock))
         self.name = "memory"
+        self.has_one_write_lock = False
 
-    def forget_predecessors(self, task_ids: Sequence[str], connection: Any) -> None:
+    def forget_predecessors(self, task_ids: Iterable[str], connection: Any) -> None:
         """Delete the values immediately, because the sandbox and eager mode accept a connection without using it."""
         super().forget_predecessors(task_ids, None)
 

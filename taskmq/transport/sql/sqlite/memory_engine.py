@@ -17,7 +17,7 @@ from typing import Self, TypeVar
 from taskmq._utils.clock import Clock, SystemClock
 from taskmq._utils.fork_safety import renew_in_forks
 from taskmq.errors import ConfigError, InvalidArgument, TransportError
-from taskmq.transport.base import Capabilities, Finding, Reserve, Reserved, Wait
+from taskmq.transport.base import Finding, Reserve, Reserved, Wait
 from taskmq.transport.crashes import CrashReporter
 from taskmq.transport.sql.constants import BATCH
 from taskmq.transport.sql.rows.queues import QueueRanking
@@ -84,7 +84,6 @@ class MemoryEngine:
     batch = BATCH
     publishes_unlocked = has_fast_statements = False
     restart = 0.0
-    capabilities = Capabilities(durable=False, shared=False, standard=True, full=True)
 
     def __init__(self, clock: Clock | None = None) -> None:
         check_version()

@@ -1,4 +1,4 @@
--- The pauses of handlers. protocols/handler_pauses.py has the rules.
+-- The pauses of handlers. common/handler_pauses.py has the rules.
 --
 -- paused  a revision, and while any handler is paused " name name ". In a cluster, the key has its own slot, and each
 --         queue has a copy

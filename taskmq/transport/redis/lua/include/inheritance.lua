@@ -1,4 +1,4 @@
--- Copying the settings of customers into a new queue. protocols/customer_settings.py has the rules, and
+-- Copying the settings of customers into a new queue. values/customer_settings.py has the rules, and
 -- sql/operations/customer_settings.py is the reference.
 --
 -- customers      ZSET of "code\0paused;weight;max_running;rate", all with the score 0. A setting is "" unless it is

@@ -1,4 +1,4 @@
--- The rules that give a task's current limit. Port of Rules in protocols/limit_rules.py, which describes their text.
+-- The rules that give a task's current limit. Port of Rules in common/limit_rules.py, which describes their text.
 --
 -- definitions   the last sources of the limit rules that were stored, which only the client reads
 -- defined       the last revision of the limit rules, followed by those rules. In a cluster, each queue has a copy

@@ -9,27 +9,10 @@ that ``taskmq move`` finds them in their positions.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Protocol
 
 from msgspec.structs import replace
 
 from taskmq.transport.base import Reserve
-from taskmq.transport.markers import is_full
-
-
-class PausesHandlers(Protocol):
-    """A store that can pause handlers. This protocol is private."""
-
-    def pause_handler(self, name: str, paused: bool) -> None:
-        """Stop or resume the claims of a handler's tasks. A resume makes the first tasks that were set aside due."""
-
-    def paused_handlers(self) -> list[str]:
-        """Return the names of the paused handlers in order."""
-
-
-def paused_handlers(store: object) -> list[str]:
-    """Return the paused handlers of any store."""
-    return store.paused_handlers() if is_full(store) else []
 
 
 def without_paused(claim: Reserve, paused_triples: Iterable[tuple[str, str, str]]) -> Reserve:

@@ -1,6 +1,6 @@
-"""Measure the backlogs of partitions, which the counts and ages of ``Inspect`` do not cover.
+"""Measure the backlogs of partitions, which the counts and ages of ``Store.stats`` do not cover.
 
-``Inspect.stats`` sees only the tasks that are next in turn, and ``Inspect.partitions`` sees only one task of each of a
+``Store.stats`` sees only the tasks that are next in turn, and ``Store.partitions`` sees only one task of each of a
 customer's orders (customers.py). This module has the rules for the rest. A store supplies the reads in a
 ``BacklogReader``. They use the lists that claims maintain, and each is bounded.
 
@@ -17,7 +17,7 @@ from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK
 from taskmq.policy.demand import rate_demand
 from taskmq.queue import Limit, Rate
-from taskmq.transport.base import MAX_COUNTED
+from taskmq.transport.values.inspection import MAX_COUNTED
 
 MAX_PARTITIONS = 1000
 """The number of partitions that are read in turn, and the number of stopped ones."""
@@ -83,23 +83,6 @@ class QueueBacklog(NamedTuple):
     since_by_customer: Mapping[str, int]
     startable: Sequence[Limit | None]
     rated_count: int = 0
-
-
-class ReadsBacklogs(Protocol):
-    """A store that measures the backlogs of partitions. The operations may raise TransportError."""
-
-    def queue_backlog(self, queue: str) -> QueueBacklog:
-        """Return the result of ``read_queue_backlog``."""
-
-    def partition_backlogs(self, queue: str, codes: Sequence[str], maximum: int | None) -> list[PartitionBacklog]:
-        """Return the result of ``read_partition_backlogs``."""
-
-    def recently_finished(self, queue: str, period: int, count: int) -> list[str]:
-        """Return the ids of up to ``count`` tasks that have finished within ``period``, latest first.
-
-        Stores index finished tasks only by their deletion time. They search it for the default retention periods, and
-        for those of a sample of the tasks.
-        """
 
 
 class BacklogReader(Protocol):

@@ -11,8 +11,7 @@ partition first completes its queue's copy, so the copy never undoes it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from taskmq.policy import partition_settings
 from taskmq.policy.partition_settings import PartitionSettings, RateSetting
@@ -37,45 +36,6 @@ class CustomerSettings(NamedTuple):
 
 PLAN_NAMES = CustomerSettings._fields[1:]
 NO_RECORD = CustomerSettings()
-
-
-class KeepsCustomers(Protocol):
-    """A store whose later queues inherit the settings of customers. This protocol is private."""
-
-    def change_customer(self, code: str, changes: Mapping[str, Any]) -> None:
-        """Set these fields of a customer's record, and delete the record if it then equals ``NO_RECORD``."""
-
-    def customer_record(self, code: str) -> CustomerSettings:
-        """Return a customer's record, or ``NO_RECORD``."""
-
-    def customer_records(self, after: str) -> dict[str, CustomerSettings]:
-        """Return the first ``SLICE`` records whose codes sort after this one."""
-
-    def inherited_queues(self, queues: Sequence[str]) -> set[str]:
-        """Return the given queues that have copied all records."""
-
-    def inherit_slice(self, queue: str, *, creates_queue: bool) -> bool:
-        """Copy the next records into a queue, and return whether more may follow."""
-
-
-def all_records(store: KeepsCustomers) -> Iterator[dict[str, CustomerSettings]]:
-    """Yield the records of all customers in pages."""
-    after = ""
-    while records := store.customer_records(after):
-        yield records
-        after = next(reversed(records))
-
-
-def finish_inheritance(store: KeepsCustomers, queue: str, *, creates_queue: bool = False) -> None:
-    """Copy all remaining records into a queue."""
-    while store.inherit_slice(queue, creates_queue=creates_queue):
-        pass
-
-
-def inherit_before_change(store: KeepsCustomers, queue: str, code: str) -> None:
-    """Make sure that no copy will undo a change of this partition, even if its queue does not exist yet."""
-    if not code.startswith("!") and not store.inherited_queues([queue]):
-        finish_inheritance(store, queue, creates_queue=store.customer_record(code) != NO_RECORD)
 
 
 def inherit_plan(partition: PartitionSettings, record: CustomerSettings) -> None:

@@ -1,4 +1,4 @@
-"""The store operations that the server needs in addition to ``Transport`` and ``Inspect``.
+"""The store operations that the server needs in addition to those of ``Store``.
 
 A library worker holds a lease from the time of the claim. A server's claim is instead a *reservation* (``Reserve`` with
 ``reservation=True``): it is short, its expiry consumes no attempt, and it does not permit running the task.
@@ -11,9 +11,10 @@ Timestamps and durations are in microseconds.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Literal
 
 from taskmq.errors import QueueFull
 from taskmq.outcome import Ack, Dead, Defer, Retry
@@ -195,24 +196,30 @@ class QuotaReached(QueueFull):
         self.never = count > most
 
 
-class Serving(Protocol):
+class ServingStore(Store):
     """The store operations that the server uses. Every operation may raise TransportError."""
 
+    @abstractmethod
     def for_namespace(self, namespace: str) -> ServingStore:
         """Return the store of another namespace that shares these connections. Closing one store closes all."""
 
+    @abstractmethod
     def namespaces_with_due_work(self) -> set[str]:
         """Return all namespaces in which something is due, or may become due without a notification."""
 
+    @abstractmethod
     def steps(self, session: str, steps: Sequence[Step]) -> list[StepResult]:
         """Apply one session's steps in order, in one transaction. A rejected step does not affect the others."""
 
+    @abstractmethod
     def steps_of_sessions(self, calls: Sequence[NamespaceSteps]) -> list[list[StepResult]]:
         """Apply the steps of several sessions in one transaction."""
 
+    @abstractmethod
     def exchange(self, calls: Sequence[NamespaceSteps], claims: Sequence[Reserve]) -> Exchanged:
         """Apply the steps and then the claims in one transaction, so that the claims see what the steps released."""
 
+    @abstractmethod
     def keep(self, session: str, items: Sequence[RenewLease], *, reserve: int, longest: int) -> list[RenewResult]:
         """Renew a session's tasks: started tasks by their lease, and reserved tasks by ``reserve``.
 
@@ -220,39 +227,45 @@ class Serving(Protocol):
         deadline.
         """
 
+    @abstractmethod
     def held(self, session: str) -> list[HeldDelivery]:
         """Return the tasks that a session holds."""
 
+    @abstractmethod
     def withdraw(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         """Cancel waiting and reserved tasks and ask running ones to stop. Return each state, or None if unknown."""
 
+    @abstractmethod
     def revive(self, revival: Revival) -> TaskInfo | None:
         """Requeue a finished task with a new retry budget. Do nothing and return None if its state forbids that."""
 
+    @abstractmethod
     def search(self, params: Search) -> Found:
         """Return one page of matching tasks."""
 
+    @abstractmethod
     def queues_with(self, handler: str) -> list[str]:
         """Return the queues that may have a claimable task of this handler, so that a caller can poll only those."""
 
+    @abstractmethod
     def configure_latest(self, queue: str, settings: Callable[[], QueueConfig | None]) -> None:
         """Lock a queue, call ``settings`` and store the result. A result of None leaves the queue unchanged."""
 
+    @abstractmethod
     def close_queue(self, queue: str) -> None:
         """Make enqueueing raise QueueFull, as for a limit of 0, until the queue is configured again."""
 
+    @abstractmethod
     def enforce_quotas(self, quotas: Collection[str]) -> None:
         """Start enforcing these quotas of the application that owns the namespace.
 
         Enqueueing beyond a quota raises QuotaReached. Claims for a reservation return fewer tasks, or none.
         """
 
+    @abstractmethod
     def allowances(self) -> tuple[Allowance, Allowance]:
         """Return the application's submit and start quotas, enforced or not, with usage over all its namespaces."""
 
+    @abstractmethod
     def keyed(self, queue: str, keys: Sequence[str]) -> dict[str, Keyed]:
         """Return the holders of those idempotency keys that are taken."""
-
-
-class ServingStore(Store, Serving, Protocol):
-    """A store that supports everything the server needs."""

@@ -17,41 +17,12 @@ port of ``Rules``.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import lru_cache
-from typing import NamedTuple, Protocol
 
-from taskmq.message import Message
 from taskmq.queue import Limit
+from taskmq.transport.base import Store
 from taskmq.transport.common.limit_encoding import terms, with_terms
-from taskmq.transport.markers import is_full
-
-
-class StoredDefinitions(NamedTuple):
-    """What a store keeps of a namespace's limit definitions.
-
-    ``revision`` grows with each change. ``sources`` is opaque to stores, and ``rules`` is the text that claims apply.
-    """
-
-    revision: int = 0
-    sources: str = ""
-    rules: str = ""
-
-
-class DefinesLimits(Protocol):
-    """A store whose claims apply limit rules, and which accepts the outcome ``WithLimit``."""
-
-    def limit_definitions(self) -> StoredDefinitions:
-        """Return the namespace's definitions."""
-
-    def define_limits(self, definitions: StoredDefinitions, seen_revision: int) -> bool:
-        """Store new definitions. Return False and change nothing unless the stored ones have ``seen_revision``."""
-
-    def refresh_limit(self, key: str, refill_time: int) -> None:
-        """Let claims examine a key's parked tasks again after its rules have changed (``KeyLine.follow_rules``)."""
-
-    def waiting_messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
-        """Return the messages of those of a queue's tasks that are waiting, in any order."""
 
 
 def label_of(limit: Limit) -> str:
@@ -119,6 +90,6 @@ def rules_in(text: str) -> Rules:
     return Rules(text)
 
 
-def stored_rules(store: object) -> Rules:
+def stored_rules(store: Store) -> Rules:
     """Return the rules of a store, which are empty if it does not apply any."""
-    return rules_in(store.limit_definitions().rules if is_full(store) else "")
+    return rules_in(store.limit_definitions().rules)

@@ -3,7 +3,7 @@
 Running workers store their schedules and queue settings again if the store has lost them. A deletion by an operator
 must stay, so it leaves a named lease behind. That lease disappears with the rest if the store loses its data.
 
-A *named lease* is a lock with an owner and an expiry time (``Transport.lock``).
+A *named lease* is a lock with an owner and an expiry time (``Store.lock``).
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import hashlib
 from typing import Literal
 
 from taskmq.transport.base import Store
-from taskmq.transport.protocols.scheduling import keeps_schedules
 
 Kind = Literal["schedule", "queue"]
 
@@ -28,19 +27,19 @@ def lease_name(prefix: str, subject: str) -> str:
 
 def record_deletion(store: Store, kind: Kind, name: str) -> None:
     """Keep running workers from storing this schedule or queue again."""
-    if keeps_schedules(store):  # the other stores keep a lease only as long as its owner's connection or token
+    if store.facts.schedules:  # the other stores keep a lease only as long as its owner's connection or token
         store.lock(lease_name(f"deleted-{kind}", name), _OWNER, _DELETION_TTL)
 
 
 def forget_deletion(store: Store, kind: Kind, name: str) -> None:
     """Undo ``record_deletion``, because the schedule or queue exists again."""
-    if keeps_schedules(store):
+    if store.facts.schedules:
         store.unlock(lease_name(f"deleted-{kind}", name), _OWNER)
 
 
 def was_deleted(store: Store, kind: Kind, name: str) -> bool:
     """Return whether an operator has deleted this schedule or queue."""
-    if not keeps_schedules(store):
+    if not store.facts.schedules:
         return False
     lease, reader = lease_name(f"deleted-{kind}", name), "reader"
     # A lease cannot be read, so try to acquire it under another owner, for one microsecond.

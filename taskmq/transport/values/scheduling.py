@@ -1,4 +1,4 @@
-"""The store protocol for schedules: one row for each schedule, changed by compare-and-swap.
+"""Stored schedules: one row for each schedule, changed by compare-and-swap.
 
 A store keeps a schedule as opaque strings that only ``taskmq.scheduler`` reads. A scheduler writes the row back with
 the revision that it read, together with the tasks to enqueue. The store accepts both, or neither if another process
@@ -8,14 +8,11 @@ changed the row first. This alone prevents duplicate ticks; no leader or lock is
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Protocol
 
 import msgspec
 
-from taskmq.errors import ConfigError
 from taskmq.message import Message
-from taskmq.transport.base import Transport
-from taskmq.transport.markers import marked_by, supports
 
 
 class ScheduleRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,35 +81,3 @@ class ScheduleTable(Protocol):
 
     def schedules(self, names: Sequence[str] = ()) -> list[ScheduleRow]:
         """Return the named schedules, or all schedules, ordered by name."""
-
-
-@marked_by("write_schedules")
-class Scheduling(ScheduleTable, Protocol):
-    """A store that keeps schedules. Every operation may raise TransportError."""
-
-    def schedule_names(self) -> list[str]:
-        """Return the sorted names of all schedules."""
-
-    def due_schedules(self, params: LookForDue) -> DueSchedules:
-        """Return the schedules that must be evaluated now, without changing anything."""
-
-
-@marked_by("schedules_within")
-class TransactionalSchedules(Protocol):
-    """A store that can change schedules in the caller's database transaction."""
-
-    def schedules_within(self, connection: Any) -> ScheduleTable:
-        """Return the schedules as the open transaction of ``connection`` reads and writes them."""
-
-
-def keeps_schedules(store: Transport) -> bool:
-    """Return whether the store supports schedules. An older third-party store may not."""
-    return supports(store, Scheduling)
-
-
-def scheduling(store: Transport) -> Scheduling:
-    """Return the store as ``Scheduling``, or raise ConfigError if it does not support schedules."""
-    if not supports(store, Scheduling):
-        why = store.limitations.get("schedules", "upgrade it, or use another one for them")
-        raise ConfigError(f"the store {store.name} keeps no schedules: {why}")
-    return store

@@ -9,16 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import fields, replace
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from taskmq._utils.text import counted
 from taskmq.errors import QueueFull
 from taskmq.queue import QueueConfig
 from taskmq.transport.base import Store
+from taskmq.transport.common.named_leases import forget_deletion, record_deletion
 from taskmq.transport.common.reordering import ORDER_SETTINGS, sorting_settings, without_blocking_reorders
-from taskmq.transport.markers import marked_by, supports
-from taskmq.transport.protocols.named_leases import forget_deletion, record_deletion
-from taskmq.transport.traits import traits_of
+from taskmq.transport.values.settings import Difference
 
 
 class StoredConfig(NamedTuple):
@@ -28,47 +27,9 @@ class StoredConfig(NamedTuple):
     marked: frozenset[str] | None = frozenset()
 
 
-class Difference(NamedTuple):
-    """A stored setting that differed from the app's.
-
-    ``held``: the stored value stays, because an operator has set it or because a change would sort too many tasks.
-    """
-
-    queue: str
-    setting: str
-    stored: Any
-    wanted: Any
-    held: bool
-
-
-@marked_by("follow_apps")
-class FollowsApps(Protocol):
-    """A store that marks the settings that operators change. Optional for third-party stores."""
-
-    def follow_apps(self, queues: Mapping[str, QueueConfig]) -> list[Difference]:
-        """Apply the app's queue settings, except those that operators have changed, and return the differences."""
-
-
-@marked_by("queue_names")
-class NamesQueues(Protocol):
-    """A store that can list its queues without counting their tasks. Optional for third-party stores."""
-
-    def queue_names(self) -> list[str]:
-        """Return the names of all queues in a stable order."""
-
-
-def queue_names(store: Store) -> list[str]:
-    """Return the names of all queues in a stable order."""
-    if supports(store, NamesQueues):
-        return store.queue_names()
-    return [stats.name for stats in store.stats()]
-
-
 def queues_with_rates(store: Store, queues: Sequence[str]) -> set[str]:
-    """Return the queues among ``queues`` that have a rate. The stores that can do so count no tasks for this."""
-    read_configs = traits_of(store)._queue_configs
-    configs = read_configs(queues) if read_configs else {stats.name: stats.config for stats in store.stats(queues)}
-    return {name for name, config in configs.items() if config.rate is not None}
+    """Return the queues among ``queues`` that have a rate."""
+    return {name for name, config in store.queue_configs(queues).items() if config.rate is not None}
 
 
 def delete_queue(store: Store, name: str) -> bool:
@@ -95,15 +56,7 @@ def set_queues(store: Store, queues: Mapping[str, QueueConfig], *, force: bool) 
             for name, declared in queues.items()
             for setting in config_drift(declared, allowed[name], declared.paused)
         ]
-    if supports(store, FollowsApps):
-        return store.follow_apps(queues)
-    drift = store.configure_queues(queues)
-    stored = {stats.name: stats.config for stats in store.stats(list(drift))} if drift else {}
-    return [
-        Difference(name, setting, getattr(stored[name], setting), getattr(queues[name], setting), held=True)
-        for name, settings in drift.items()
-        for setting in settings
-    ]
+    return store.follow_apps(queues)
 
 
 def follow(

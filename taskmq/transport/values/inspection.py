@@ -1,10 +1,10 @@
-"""The part of the store interface that operators use: ``Inspect`` and its values. Import them from ``base``."""
+"""The values of the store operations that operators use."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, Protocol
+from typing import Literal
 
 import msgspec
 
@@ -336,7 +336,7 @@ class LimitInfo:
     spent: int = 0
     """The costs that count against the key's budget now."""
     backlogs: tuple[Backlog, ...] = ()
-    """The parked tasks by handler and queue. ``Inspect.limits`` omits them."""
+    """The parked tasks by handler and queue. ``Store.limits`` omits them."""
 
     @property
     def waiting_since(self) -> int | None:
@@ -364,110 +364,3 @@ class Finding:
 
 
 Order = Literal["code", "turn"]
-
-
-class Inspect(Protocol):
-    """The store operations that operators use. Every operation may raise TransportError."""
-
-    def get(self, task_ids: Sequence[str]) -> list[TaskInfo | None]:
-        """Return the tasks with these ids, in order, with None for each unknown id."""
-
-    def find(self, params: Find) -> Found:
-        """Return one page of matching tasks."""
-
-    def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
-        """Cancel waiting tasks and ask running ones to stop. Return each task's state, or None if it is unknown."""
-
-    def replay(self, task_ids: Sequence[str], queue: str | None = None) -> list[bool]:
-        """Requeue failed tasks with a new retry budget, in ``queue`` or in their original queue.
-
-        The tasks of one queue are requeued in the order of ``task_ids``.
-        Returns one flag for each id, which is False if the task has not failed.
-        """
-
-    def purge(self, task_ids: Sequence[str]) -> int:
-        """Delete the records of finished tasks, and the keys that expire with them. Return the number deleted."""
-
-    def stats(self, queues: Sequence[str] = ()) -> list[QueueStats]:
-        """Return statistics for the named queues, or for all queues, ordered by name."""
-
-    def line(self, params: Line) -> Found:
-        """Return one page of a queue's tasks in one state, read from an index in the order that ``Line`` describes."""
-
-    def partitions(
-        self,
-        queue: str,
-        codes: Sequence[str] = (),
-        *,
-        stopped: bool = False,
-        after: str | None = None,
-        limit: int | None = None,
-        by: Order = "code",
-    ) -> list[PartitionInfo]:
-        """Return the live partitions of a queue, or only those in ``codes``, ordered by code.
-
-        * ``stopped``: return only partitions that are paused, held by a dead task or temporarily blocked.
-        * ``limit``: the page size, at most 200. With a limit, ``waiting`` is counted only up to 10,000.
-        * ``after``: the ``code`` or ``turn`` of the last partition on the previous page.
-        * ``by``: with ``"turn"``, return only claimable partitions, in the order in which they will be served.
-
-        Raises InvalidArgument for incompatible options.
-        """
-
-    def limits(self, keys: Sequence[str] = ()) -> list[LimitInfo]:
-        """Return the limit keys that have running or parked tasks or used tokens, or only ``keys``, ordered by key."""
-
-    def watch(self, task_id: str, timeout: float) -> bool:
-        """Block until the task has finished or been deleted and return True. Return False after ``timeout`` seconds.
-
-        A store without notifications polls, at an interval that grows from 10 ms to 250 ms.
-        """
-
-    def now(self) -> int:
-        """Return the current time by the store's clock."""
-
-    def checkup(self) -> list[Finding]:
-        """Return problems with the store's settings, durability and files, for ``taskmq doctor``."""
-
-    def workers(self) -> list[WorkerInfo]:
-        """Return the live workers, ordered by id."""
-
-    def keep_sample(self, slot: int, data: str) -> None:
-        """Store a dashboard sample of up to 64 KiB in a slot from 0 to 9,999, replacing the previous sample.
-
-        Raises InvalidArgument if the slot or the size is out of range.
-        """
-
-    def samples(self, slots: Sequence[int]) -> list[str | None]:
-        """Return the sample in each of up to 1,000 slots, with None for an empty slot."""
-
-    def change_queue(self, queue: str, changes: Mapping[str, Any]) -> QueueConfig:
-        """Atomically change only the given settings of a queue, and return its new settings.
-
-        Raises InvalidArgument for an invalid value.
-        """
-
-    def pause_queue(self, queue: str, paused: bool) -> None:
-        """Stop or resume claims from a queue."""
-
-    def delete_queue(self, queue: str) -> bool:
-        """Delete a queue with its history and keys. Do nothing and return False if it has unfinished tasks."""
-
-    def pause_partition(self, queue: str, code: str, paused: bool) -> None:
-        """Stop or resume claims from a partition, even one that currently has no tasks."""
-
-    def release_partition(self, queue: str, code: str) -> bool:
-        """Retry the dead head of a held partition, in its original position and with a new retry budget.
-
-        Returns False if the partition is not held.
-        """
-
-    def skip_head(self, queue: str, code: str) -> bool:
-        """Let an ordered partition continue without its head.
-
-        A held partition is released and its head stays dead. A waiting head, blocked or not, becomes a failed task with
-        ``reason="skipped"``. Does nothing and returns False if there is no head or the head is running.
-        """
-
-    def flush(self) -> None:
-        """Delete all queues, tasks, history and keys of this namespace. Intended for tests and operators."""

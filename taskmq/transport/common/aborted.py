@@ -8,15 +8,12 @@ retention cannot delete them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Protocol
-
 from msgspec.structs import replace
 
 from taskmq._utils import envelope
 from taskmq.message import Message
 from taskmq.policy.lease import DIED
-from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.state import UNKNOWN, TaskState
 
 TAG = "taskmq:report"
 """The tag of a task that is reported if it is aborted. ``redis/lua/include/ending.lua`` has a copy."""
@@ -28,16 +25,6 @@ HOLD_RECHECK_DELAY = 60_000_000
 """The microseconds by which retention postpones the deletion of a failed task that still holds its partition."""
 SKIPPED = "an operator skipped it"
 """The error of a task that ``skip_head`` has made FAILED."""
-
-
-class ReportsAborted(Protocol):
-    """A store that keeps aborted tasks until they are reported. This protocol is optional for third-party stores."""
-
-    def aborted(self, queues: Sequence[str], limit: int) -> list[TaskInfo]:
-        """Return up to ``limit`` unreported tasks of these queues."""
-
-    def mark_reported(self, task_ids: Sequence[str]) -> None:
-        """Give unreported tasks their normal deletion time. Ignore any other id."""
 
 
 def is_aborted(state: TaskState, error: str | None) -> bool:

@@ -3,16 +3,14 @@
 ``tests/transport/amqp`` covers those with the reason ``CLOCK`` in real time.
 
 Each table maps a reason to the names that it covers, separated by whitespace. The tables are inverted at the end of
-this module into the ``limitations`` of the two stores, which the conformance suite skips.
+this module into the limitations of the two stores, which the conformance suite omits.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-SUPPORTING_STORES = "redis://, postgresql://, mysql:// and sqlite:// support this"
-
-STATE = "add ?state=postgresql://… to the URL"
+from taskmq.transport.amqp.unsupported import STATE, SUPPORTING_STORES
 
 CLOCK = "the broker's clock cannot be faked; tests/transport/amqp checks this in real time"
 NO_RECORDS = "a broker cannot list waiting tasks or look them up by id, and keeps no record of finished tasks"

@@ -1,0 +1,1 @@
+"""The values that stores take and return. ``base.Store`` has the operations."""

@@ -1,0 +1,34 @@
+"""The holders of keys, and the result of replacing them. ``common/replacing.py`` has the rules."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from taskmq.state import TaskInfo
+from taskmq.transport.values.requests import Receipt
+
+QueueKey = tuple[str, str]
+"""A queue's name, and a key in that queue."""
+
+
+class KeyHolder(NamedTuple):
+    """The task that holds a key. ``task`` is None if the key has outlived the record."""
+
+    queue: str
+    key: str
+    task_id: str
+    digest: str
+    task: TaskInfo | None
+    is_replaceable: bool
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether a cancellation can still change the task."""
+        return self.task is not None and not self.task.state.terminal
+
+
+class Replaced(NamedTuple):
+    """A receipt for each message, and the ids of the tasks that were cancelled or asked to stop."""
+
+    receipts: list[Receipt]
+    cancelled_ids: list[str]
