@@ -63,7 +63,7 @@ def test_raised_budget_applies_to_the_backlog() -> None:
 def test_resumed_key_starts_the_task_that_paused_it_but_no_failed_one() -> None:
     app, responses = App("memory://"), [500, 429]
 
-    @app.task(limit=Limit("provider", 1), retry=Retry(base="30m", cap="30m"))
+    @app.task(limit=Limit("provider", 1), retry=Retry(max_attempts=3, base="30m", cap="30m"))
     def call() -> None:
         response = responses.pop(0) if responses else 200
         if response != 200:

@@ -72,8 +72,8 @@ def test_option_tables_name_existing_fields() -> None:
     assert ATTEMPT_LIMITS.keys() <= PublishOptions.__annotations__.keys()
 
 
-def test_default_retry_policy_is_the_same_everywhere() -> None:
-    retry = Retry()
+def test_stored_and_submitted_policies_have_the_same_defaults() -> None:
+    retry = Retry(cap=300.0)
     assert tasks.RetryPolicy().wire() == RetryWire() == RetryWire(retry.backoff, retry.base, retry.cap, retry.jitter)
 
 

@@ -7,7 +7,7 @@ import pytest
 from taskmq import App, Limit, Retry
 from taskmq.message import Message
 
-send = App("memory://").ref("h", queue="q", key="k")
+send = App("memory://", retry=Retry(max_attempts=3)).ref("h", queue="q", key="k")
 BARE = "353f8e695fb16a99af75a877d183ff72"
 LABELLED = send.using(headers={"traceparent": "1"}, tags=["t", "u"], timeout=5)
 LADEN = send.using(
@@ -15,7 +15,7 @@ LADEN = send.using(
     delay=5,
     partition="!p",
     limit=Limit("l", 2),
-    retry=Retry(max_attempts=4),
+    retry=Retry(max_attempts=4, cap="5m"),
     expires=60,
     retention=9,
     headers={"a": "b"},

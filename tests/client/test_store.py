@@ -80,7 +80,7 @@ def test_retry_with_new_arguments_and_external_id_work_through_a_server(app: App
 def test_the_same_handlers_run_behind_a_server(app: App, tenant: Running) -> None:
     """Tasks of an app at a server run in its worker, are retried, and look alike from both sides."""
 
-    @app.task(name="add", queue="sums", retry=Retry(base=0))
+    @app.task(name="add", queue="sums", retry=Retry(max_attempts=3, base=0))
     def add(a: int, b: int) -> int:
         current().progress(a, b)
         if current().attempt == 1:

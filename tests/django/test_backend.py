@@ -108,7 +108,7 @@ def test_complete_uses_the_current_transaction(
     with backend(database=alias) as app:
         call_command("migrate", database=alias, verbosity=0)
 
-        @app.task(name="sign_up", retry=Retry(base=0.001))
+        @app.task(name="sign_up", retry=Retry(max_attempts=3, base=0.001))
         def sign_up() -> None:
             with pytest.raises(TaskMQError, match=r"inside transaction\.atomic"):
                 current().complete()

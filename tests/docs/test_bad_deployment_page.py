@@ -37,7 +37,7 @@ def test_commands_of_the_page_recover_every_task(tmp_path, monkeypatch):
     with app, app.worker():
         once = sync.using(retry=Retry(max_attempts=1))
         ordered = once.using(partition="acme", ordered_by="user-7")
-        slow = sync.using(retry=Retry(base="1h", cap="1h", jitter=False))
+        slow = sync.using(retry=Retry(max_attempts=3, base="1h", cap="1h", jitter=False))
         ids = [task.enqueue(USER).id for task in (sync, slow, once, ordered, ordered)]
         until(lambda: "shop.sync keeps failing with KeyError" in run("doctor"), "doctor is silent", 60)
         run("handler pause shop.sync")

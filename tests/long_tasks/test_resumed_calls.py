@@ -200,6 +200,6 @@ def test_error_names_the_own_retries_that_a_throttled_gather_needs(app):
     with pytest.raises(TaskFailed, match=r"using\(retry=…\)"):
         run(app, payroll)
     calls.clear()
-    options["retry"] = Retry()
+    options["retry"] = Retry(max_attempts=3)
     run(app, payroll)
     assert calls == [0, 0, 1, 2]

@@ -51,7 +51,7 @@ def test_each_attempt_has_its_own_lines(store: str, tmp_path: Path) -> None:
     folder.mkdir()
     with App("memory://", task_log=True) as app:
         app._store = STORES[store](SystemClock(), folder)
-        task = app.task(name="talk", retry=Retry(base=0))(talk)
+        task = app.task(name="talk", retry=Retry(max_attempts=3, base=0))(talk)
         first, second = task.enqueue("first", failures=1), task.enqueue("second\0")
         with app.worker():
             first.result(timeout=30), second.result(timeout=30)

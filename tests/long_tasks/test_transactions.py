@@ -42,7 +42,7 @@ def book(connection, cents):
 
 
 def test_checkpoint_counts_only_if_its_transaction_commits(app, begin):
-    @app.task(retry=Retry(base=0.001))
+    @app.task(retry=Retry(max_attempts=3, base=0.001))
     def credit():
         task = current()
         with begin() as connection:
@@ -89,7 +89,7 @@ def test_coroutine_stores_a_checkpoint_through_an_async_connection(tmp_path):
     calls = []
     with App(f"sqlite:///{tmp_path}/q.db") as app:
 
-        @app.task(retry=Retry(base=0.001))
+        @app.task(retry=Retry(max_attempts=3, base=0.001))
         async def credit():
             engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/q.db")
             try:

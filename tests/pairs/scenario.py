@@ -218,7 +218,7 @@ class Scenario:
         self.release += 1
         settings = {name: value for feature in self.active for name, value in feature.app_settings.items()}
         if any(feature.needs_few_attempts for feature in self.features):
-            settings["retry"] = Retry()
+            settings["retry"] = Retry(max_attempts=3)
         self.app = app = self._release_stack.enter_context(self.backend.open_app(**settings))
         self._define_handlers(app)
         for feature in self.active:

@@ -14,7 +14,7 @@ KILLS = -1
 time.sleep(float(os.environ.get("BATCH_IMPORT_SECONDS", "0")))
 
 
-@app.batch(name="double", size=8, wait=0.2, retry=Retry(base=0.01, jitter=False))
+@app.batch(name="double", size=8, wait=0.2, retry=Retry(max_attempts=3, base=0.01, jitter=False))
 def double(numbers: list[int]) -> list[int]:
     with open(os.environ["BATCH_LOG"], "a") as log:
         print(json.dumps(numbers), file=log)

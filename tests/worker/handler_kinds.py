@@ -117,7 +117,7 @@ app.task(name="helper", retry=LATER)(cancels_its_helper)
 app.task(name="decorated_helper", retry=LATER)(ordinary(cancels_its_helper))
 app.task(name="future", retry=LATER)(raises(concurrent.futures.CancelledError))
 app.task(name="own_loop", retry=LATER)(raises(asyncio.CancelledError))
-app.task(name="never", retry=Retry(never=(asyncio.CancelledError,)))(cancels_its_helper)
+app.task(name="never", retry=Retry(max_attempts=3, never=(asyncio.CancelledError,)))(cancels_its_helper)
 
 
 async def careless() -> object:

@@ -8,7 +8,7 @@ from taskmq import App, Dead, Debounce, InvalidArgument, Limit, QueueConfig, Ret
 from taskmq._app import workflow_deadlines
 from taskmq.testing import Sandbox
 
-UNTIL_SUPERSEDED = Retry(max_attempts=50, cap="30m", until_superseded=True)
+UNTIL_SUPERSEDED = Retry(until_superseded=True)
 HOUR = 3_600_000_000
 
 
@@ -40,9 +40,10 @@ def test_long_task_keeps_its_attempts_after_a_stored_timeout():
         assert handle.result(0) == "shipped"
 
 
-def test_an_outage_is_reported_once_and_without_its_message(caplog):
+@pytest.mark.parametrize("policy", [{}, {"retry": Retry(never=(KeyError,))}])
+def test_an_outage_is_reported_once_and_without_its_message(caplog, policy):
     app = make_app()
-    broken = app.task(name="broken")(fail)
+    broken = app.task(name="broken", **policy)(fail)
     with Sandbox(app) as sandbox:
         app.enqueue_many([broken.message() for _ in range(20)])
         sandbox.run("10s", raise_errors=False)
@@ -55,7 +56,7 @@ def test_an_outage_is_reported_once_and_without_its_message(caplog):
     ("overlap", "on_dead", "reasons"),
     [("skip", "hold", ["superseded"]), ("queue", "continue", ["superseded"]), ("queue", "hold", [])],
 )
-def test_a_failing_run_is_superseded_by_the_next(overlap, on_dead, reasons):
+def test_a_failing_run_is_superseded_by_the_next(overlap, on_dead, reasons, caplog):
     app, ticks = make_app(retry=UNTIL_SUPERSEDED, queues={"default": QueueConfig(on_dead=on_dead)}), {}
 
     @app.every("5m", overlap=overlap)
@@ -67,6 +68,7 @@ def test_a_failing_run_is_superseded_by_the_next(overlap, on_dead, reasons):
         sandbox.run("6h", raise_errors=False)
         assert [task.reason for task in app.tasks(state="failed")] == reasons
     assert len(ticks) == 72
+    assert policy_warnings(caplog) == []
 
 
 def test_a_nightly_run_still_outlasts_an_outage():
@@ -183,17 +185,16 @@ def test_parent_that_reads_a_failure_again_is_logged(caplog):
     assert "failure of the child" in text
 
 
-def test_eager_app_warns_once_and_reports_only_final_failures(caplog):
+def test_eager_app_reports_only_final_failures(caplog):
     broken = make_app(eager=True).task(name="broken")(fail)
     broken.enqueue()
     broken.enqueue()
-    (text,) = policy_warnings(caplog)
-    assert "without a pause" in text
+    assert policy_warnings(caplog) == []
     assert sum(record.levelno == logging.ERROR for record in caplog.records) == 2
 
 
 @pytest.mark.parametrize("is_returned", [False, True])
-@pytest.mark.parametrize("options", [{}, {"retry": Retry()}, {"deadline": "10m"}])
+@pytest.mark.parametrize("options", [{}, {"retry": Retry(max_attempts=3)}, {"deadline": "10m"}])
 def test_workflow_warns_if_it_would_expire_before_its_refund(caplog, options, is_returned):
     workflow_deadlines._warn_once.cache_clear()
     app, refunds = make_app(), []
