@@ -11,10 +11,10 @@ app = App(os.environ["TASKMQ_URL"])
 CUSTOMERS = ("acme", "bolt")
 
 
-def record(*words: object) -> None:
+def record(*fields: object) -> None:
     """Append a call to the ledger."""
     with open(os.environ["LEDGER"], "a") as ledger:
-        ledger.write(" ".join(map(str, (*words, os.environ["RELEASE"]))) + "\n")
+        ledger.write(" ".join(map(str, (*fields, os.environ["RELEASE"]))) + "\n")
 
 
 @app.task(name="book")
@@ -68,17 +68,21 @@ def wait_until(is_done) -> None:
 
 def store() -> None:
     """Leave a suspended task in each customer's order, with tasks behind it, and waiting tasks. Print the ids."""
-    keyed_ids, heads, others = [handle.id for handle in start_keyed_jobs()], [], []
+    keyed_ids, heads, entries = [handle.id for handle in start_keyed_jobs()], [], []
     for customer in CUSTOMERS:
         position = {"partition": customer, "ordered_by": f"account-{customer}"}
         heads.append(order.using(**position).enqueue(customer))
-        others += [book.using(**position).enqueue(customer, f"entry-{number}") for number in range(3)]
+        entries += [book.using(**position).enqueue(customer, f"entry-{number}") for number in range(3)]
     with app.worker(queues=["default"]):
         wait_until(lambda: all(head.status().waiting_for == ["resume"] for head in heads))
         wait_until(lambda: all(head.state() == "RETRYING" for head in heads))
         wait_until(lambda: not any(app.store.get(keyed_ids)))
-    others += [book.enqueue("nobody", "waiting"), book.using(delay=0.1).enqueue("somebody", "delayed")]
-    ids = {"heads": [head.id for head in heads], "others": [other.id for other in others], "flaky": flaky.enqueue().id}
+    entries += [book.enqueue("cato", "waiting"), book.using(delay=0.1).enqueue("dune", "delayed")]
+    ids = {
+        "heads": [head.id for head in heads],
+        "entries": [entry.id for entry in entries],
+        "flaky": flaky.enqueue().id,
+    }
     print(json.dumps(ids | {"keyed": keyed_ids}))
 
 
@@ -89,7 +93,7 @@ def finish(ids: dict) -> None:
         attempts = app.handle(ids["flaky"]).result(60)
         for task_id in ids["heads"]:
             app.handle(task_id).send("resume", True)
-        for task_id in ids["heads"] + ids["others"]:
+        for task_id in ids["heads"] + ids["entries"]:
             app.handle(task_id).result(60)
     print(json.dumps({"attempts": attempts, "keyed": keyed_ids}))
 

@@ -45,5 +45,5 @@ def test_stored_tasks_finish_once_and_in_sequence(store, settings, package_folde
         customer, call = line.split(" ", 1)
         calls[customer].append(call)
     sequence = ["charge old", "pick old", "pack old", "ship new", "entry-0 new", "entry-1 new", "entry-2 new"]
-    assert calls == {"acme": sequence, "bolt": sequence, "nobody": ["waiting new"], "somebody": ["delayed new"]}
+    assert calls == {"acme": sequence, "bolt": sequence, "cato": ["waiting new"], "dune": ["delayed new"]}
     assert results == {"attempts": 5, "keyed": json.loads(ids)["keyed"]}
