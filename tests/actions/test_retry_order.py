@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from taskmq import App, Dead, InvalidArgument, TaskState, control, current, outcome
+from taskmq import App, Dead, InvalidArgument, Retry, TaskState, control, current, outcome
 from taskmq._utils.clock import SECOND, SystemClock
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve, Settle, Settlement
@@ -95,7 +95,7 @@ class Shop:
                 raise Dead("the bank is down")
             self.payments.append(order)
 
-        @self.app.task(name="checkout")
+        @self.app.task(name="checkout", retry=Retry(max_attempts=3))
         def checkout(order):
             current().result(current().spawn("pay", pay.using(**child_options(order)).message(order)))
 

@@ -32,7 +32,7 @@ def page(open_example) -> dict:
         ("load_offers", "500", "131s", "FAILED", 5),
         ("load_stock", "404", "1h", "FAILED", 1),
         ("load_discount", "200", "1h", "FAILED", 1),
-        ("load_discount", "500", "1h", "FAILED", 10),
+        ("load_discount", "500", "1d", "FAILED", 50),
         ("load_catalogue", "429", "250s", "RETRYING", 3),
         ("load_catalogue", "429", "2h", "FAILED", 50),
     ],

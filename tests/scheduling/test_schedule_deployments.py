@@ -234,8 +234,8 @@ def test_schedule_keeps_the_options_that_its_call_has_named(store):
     tasks = {name: app.schedule(name).info().version.definition.task for name in ("named", "unnamed", "named-later")}
     assert {name: (task.queue, task.priority, task.max_attempts) for name, task in tasks.items()} == {
         "named": ("old", 2, 5),
-        "unnamed": ("new", 3, 3),
-        "named-later": ("old", 3, 3),
+        "unnamed": ("new", 3, 50),
+        "named-later": ("old", 3, 50),
     }
 
 

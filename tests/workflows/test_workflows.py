@@ -15,6 +15,7 @@ from taskmq import App, QueueFull, Retry, TaskFailed, TaskState, current, ended,
 from taskmq._endings.workflow_recovery import recover_workflows
 from taskmq.errors import IdempotencyConflict, OutcomeUnknown, TransportUnavailable
 from taskmq.transport.registry import open_store
+from taskmq.transport.sql.operations.workflows import schedule_review
 from tests.stores.factories import STORES
 from tests.support.signals import TIMEOUT
 
@@ -377,7 +378,7 @@ def test_steps_of_a_worker_that_died_are_deleted(shop: Shop) -> None:
         assert album.enqueue().result(TIMEOUT) == []
     (workflow,) = flows
     assert [task.state for task in shop.app.tasks(handler=shop.resize.name)] == [TaskState.WAITING]
-    store._review_times[workflow] = 0
+    store._engine.write(lambda session: schedule_review(session, workflow, 0))
     recover_workflows(store)
     assert [*shop.app.tasks(handler=shop.resize.name)] == []
     assert store.stages(workflow) == []
