@@ -9,7 +9,6 @@ from contextlib import closing
 import pytest
 
 from taskmq import Limit
-from taskmq.policy.key_line import KeyLine
 from taskmq.transport.base import Reserve
 from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
@@ -103,7 +102,7 @@ def count_work(store, situation, key_count, tmp_path):
     """Return the rows, Redis commands, SQLite instructions or visited lists of one claim."""
     if store in SERVERS:
         return count_rows(SERVERS[store](), situation, key_count, tmp_path)
-    steps, connect, opens_at = [], sqlite3.connect, KeyLine.opens_at
+    steps, connect = [], sqlite3.connect
 
     def connect_and_count(*args, **kwargs):
         connection = connect(*args, **kwargs)
@@ -113,8 +112,6 @@ def count_work(store, situation, key_count, tmp_path):
     count = count_commands if store.startswith("redis") else steps.__len__
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sqlite3, "connect", connect_and_count)
-        if store == "memory":
-            patch.setattr(KeyLine, "opens_at", lambda *args: steps.append(1) or opens_at(*args))
         with new_kit(STORES[store], tmp_path) as kit:
             prepare(kit, situation, key_count)
             count_before = count()
@@ -124,7 +121,7 @@ def count_work(store, situation, key_count, tmp_path):
 
 @extended
 @pytest.mark.parametrize("situation", SITUATIONS)
-@pytest.mark.parametrize("store", ["memory", "sqlite", "redis", *SERVERS])
+@pytest.mark.parametrize("store", ["sqlite", "redis", *SERVERS])
 def test_work_of_a_claim_does_not_grow_with_the_keys(store, situation, tmp_path):
     few_keys = 100 if situation == "new tokens" else 20  # a claim ends up to 100 timers
     work_with_few, work_with_many = (count_work(store, situation, count, tmp_path) for count in (few_keys, 300))

@@ -126,7 +126,7 @@ def test_a_fork_can_use_a_store_that_was_in_use() -> None:
         is_locked, done = threading.Event(), threading.Event()
 
         def hold() -> None:
-            with app.store._lock, app._lock, app._registry._lock:  # type: ignore[attr-defined]
+            with app.store._engine._lock, app._lock, app._registry._lock:  # type: ignore[attr-defined]
                 is_locked.set()
                 done.wait(TIMEOUT)
 

@@ -309,6 +309,6 @@ def test_the_worker_is_listed_while_it_lives(site: MakeSite) -> None:
     with app.worker(concurrency=3, name="w-1"):
         deployment.faulty.calls.wait_until(lambda _: deployment.faulty.answered("heartbeat"), "the first heartbeat")
         (row,) = app.store.workers()
-        assert (row.id, row.queues, row.pool, row.concurrency) == ("w-1", ("mail",), "threads", 3)
+        assert (row.id, row.queues, row.pool, row.concurrency) == ("w-1", ["mail"], "threads", 3)
         assert work.name in row.handlers
     assert app.store.workers() == []

@@ -8,6 +8,7 @@ import sqlite3
 import threading
 import time
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -156,14 +157,14 @@ def test_shutdown_hands_back_tasks_that_wait_to_run_alone(site, clock):
 def reject_settles(site, is_bad, error=RequestRejected):
     """Make the store fail every settle for whose outcomes ``is_bad`` is true."""
     store = site.faulty.inner
-    settle = store.settle
 
-    def checked_settle(params):
+    def checked_call(operation, params, *claim):
         if is_bad([item.outcome for item in params.items]):
             raise error("the store does not like this")
-        return settle(params)
+        return operation(params, *claim)
 
-    store.settle = checked_settle
+    store.settle = partial(checked_call, store.settle)
+    store.settle_and_reserve = partial(checked_call, store.settle_and_reserve)
 
 
 def test_only_the_task_with_the_rejected_result_fails(site):
