@@ -20,6 +20,7 @@ from taskmq._scheduling.scheduler import change, decide_due, declare, read_all
 from taskmq.policy.schedule import Cron, Definition, define
 from taskmq.testing.clock import FakeClock
 from taskmq.transport.base import PUBLISH_BATCH, Reserve
+from taskmq.transport.facts import Facts
 from taskmq.transport.sql.sqlite.memory import MemoryTransport
 from taskmq.transport.values.scheduling import WriteSchedule
 
@@ -219,8 +220,7 @@ def test_duplicate_schedule_name_is_rejected(app: App) -> None:
 
 
 def test_store_without_schedule_support_rejects_schedules(monkeypatch: pytest.MonkeyPatch) -> None:
-    for operation in ("write_schedules", "schedules", "due_schedules"):
-        monkeypatch.setattr(MemoryTransport, operation, None)
+    monkeypatch.setattr(MemoryTransport, "facts", Facts(records=True, fairness=True, complete=True))
     app = App("memory://")
     task = app.task(name="h")(lambda: None)
     with app.worker(concurrency=1) as worker:
