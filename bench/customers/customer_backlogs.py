@@ -37,7 +37,6 @@ def prepare(app: App, count: int) -> None:
     store = app.store
     fields = {"host": "h", "pid": 1, "pool": "threads", "concurrency": 100, "version": "1", "started_at": 0}
     store.heartbeat(WorkerInfo(id="w", queues=["*"], fairness=True, **fields), HOUR)  # type: ignore[arg-type]
-    app.queue("default").configure(on_dead="hold")
     templates = [
         app.ref(
             "deliver", partition=Partition(f"customer-{order % CUSTOMERS}", max_running=2), ordered_by=order

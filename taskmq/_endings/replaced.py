@@ -1,7 +1,8 @@
 """Recognize the failed tasks that a call with ``replace=True`` or ``cancel_key`` has made obsolete (model.md §7).
 
 The store gives the key's task the value ``REPLACED``. If that task has failed, its retry would send an outdated
-reminder. So would the retry of a failed step or child, whatever the state of the key's task.
+reminder. So would the retry of a failed step or child, whatever the state of the key's task. Since no such task
+is retried, none holds its order.
 """
 
 from __future__ import annotations
@@ -9,7 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 
+from taskmq._endings.members import children_of, step_counts, step_ids_of
 from taskmq._endings.owner_chains import OwnerChains, family_of
+from taskmq._utils.paging import pages_of
+from taskmq._workflows.runtime import PAGE
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Store
@@ -33,6 +37,21 @@ def replaced_ids(store: Store, tasks: Iterable[TaskInfo]) -> set[str]:
                 task.id for task in failed_tasks if task.id in marked_ids or family_of(task.id, task.parent) in families
             }
     return set()
+
+
+def end_holds_of_replaced(store: Store, tasks: Iterable[TaskInfo]) -> None:
+    """Let the orders continue that the replaced ones among these tasks, or their failed steps and children, hold."""
+    ended_tasks = [task for task in tasks if task.epoch and task.state in (TaskState.FAILED, TaskState.CANCELLED)]
+    marked_ids = _marked_ids(store, ended_tasks)
+    level = [task for task in ended_tasks if task.id in marked_ids]
+    while level:
+        holder_ids = [task.id for task in level if task.state is TaskState.FAILED and (task.partition or "")[:1] == "!"]
+        for page in pages_of(holder_ids, PAGE):
+            store.end_holds(page)
+        counts = step_counts(store, [task.returned.workflow for task in level if task.returned is not None])
+        member_ids = children_of(store, [task.id for task in level if task.epoch])
+        member_ids += (step_id for workflow, count in counts.items() for step_id in step_ids_of(workflow, count))
+        level = [task for page in pages_of(member_ids, PAGE) for task in store.get(page) if task and task.epoch]
 
 
 def _distinct_owners(store: Store, members: Iterable[TaskInfo]) -> list[TaskInfo]:

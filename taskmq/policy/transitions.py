@@ -16,6 +16,9 @@ from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
 from taskmq.policy.lease import DIED, reason_of_death
 from taskmq.state import TaskState
 
+DEADLOCK = "deadlock"
+"""The reason of a failure that resolves a deadlock."""
+
 To = Literal["ended", "line", "aside", "enter"]
 
 
@@ -43,6 +46,11 @@ class End(NamedTuple):
 SUCCESS = End("ended", TaskState.SUCCEEDED)
 
 
+def can_hold(code: str | None) -> bool:
+    """Return whether a failure may hold this partition. The orders of debounce keys and schedules always continue."""
+    return code is not None and not code.startswith(("!debounce:", "!schedule:"))
+
+
 def settled(
     outcome: Outcome, now: int, *, ordered: bool, partitioned: bool, hold: bool, forced: TaskState | None
 ) -> End:
@@ -55,7 +63,7 @@ def settled(
     if isinstance(outcome, Dead):
         if forced is not None:
             return End("ended", forced)
-        holds = ordered and hold
+        holds = ordered and hold and outcome.reason != DEADLOCK  # a hold would keep the deadlock
         details = (outcome.reason, outcome.error, outcome.traceback)
         return End("ended", TaskState.FAILED, *details, rest_goes_back=holds, holds=holds)
     if forced is not None:

@@ -129,9 +129,9 @@ class QueueEntry(msgspec.Struct):
         try:
             if values.get("rate") is not None:
                 values["rate"] = Rate(**values["rate"])
-            return StoredConfig(QueueConfig(**values), frozenset(self.marked))
+            return StoredConfig(QueueConfig(**values | {"on_dead": "continue"}), frozenset(self.marked))
         except (InvalidArgument, TypeError):
-            return StoredConfig(QueueConfig())
+            return StoredConfig(QueueConfig(on_dead="continue"))
 
     def set(self, stored: StoredConfig) -> None:
         """Replace the queue's settings."""

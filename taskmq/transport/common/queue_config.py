@@ -21,10 +21,29 @@ from taskmq.transport.values.settings import Difference
 
 
 class StoredConfig(NamedTuple):
-    """Stored queue settings. ``marked`` names those set by operators, or is None if an older version wrote them."""
+    """Stored queue settings. ``marked`` names those set by operators, or is None if an older version wrote them.
+
+    ``has_old_default`` says that ``on_dead`` is ``"continue"``, as releases before 2.0 stored it by default.
+    """
 
     config: QueueConfig
     marked: frozenset[str] | None = frozenset()
+    has_old_default: bool = False
+
+    @classmethod
+    def decoded(cls, config: QueueConfig, values: Mapping[str, Any]) -> StoredConfig:
+        """Return the settings with the marks in ``values``, which is their stored JSON."""
+        if "marked" not in values:
+            return cls(config, None)
+        marked = frozenset(values["marked"])
+        has_old_default = config.on_dead == "continue" and "continues" not in values and "on_dead" not in marked
+        # Pausing and resuming do not change the JSON, so a pause that differs from it was set by an operator.
+        return cls(config, marked if config.paused == values["paused"] else marked | {"paused"}, has_old_default)
+
+    def marks(self) -> dict[str, Any]:
+        """Return the fields that are stored in the JSON beside the settings."""
+        marks: dict[str, Any] = {} if self.marked is None else {"marked": sorted(self.marked)}
+        return marks | {"continues": True} if self.config.on_dead == "continue" else marks
 
 
 def queues_with_rates(store: Store, queues: Sequence[str]) -> set[str]:
@@ -59,6 +78,13 @@ def set_queues(store: Store, queues: Mapping[str, QueueConfig], *, force: bool) 
     return store.follow_apps(queues)
 
 
+def replace_old_defaults(store: Store, queues: Sequence[str]) -> None:
+    """Let these queues hold their orders if they continue only because an earlier release has stored its default."""
+    for name, config in store.queue_configs(queues).items() if queues and store.facts.complete else ():
+        if config.on_dead == "continue":
+            store.change_queue(name, {})
+
+
 def follow(
     queue: str, declared: QueueConfig, previous: StoredConfig | None, keep_order: bool = False
 ) -> tuple[StoredConfig, list[Difference]]:
@@ -71,7 +97,7 @@ def follow(
         if not keep_order:
             return StoredConfig(declared), []
         previous = StoredConfig(replace(declared, **{name: getattr(QueueConfig(), name) for name in ORDER_SETTINGS}))
-    stored, marked = previous
+    stored, marked, _ = previous
     drift = config_drift(declared, stored, stored.paused)
     marked = frozenset(drift if marked is None else marked.intersection(drift))
     protected_settings = marked | sorting_settings(stored) if keep_order else marked
@@ -86,7 +112,8 @@ def follow(
 def change(previous: StoredConfig, changes: Mapping[str, Any]) -> StoredConfig:
     """Return the settings after an operator's change."""
     marked = None if previous.marked is None else previous.marked.union(changes)
-    return StoredConfig(replace(previous.config, **changes), marked)
+    config = replace(previous.config, on_dead="hold") if previous.has_old_default else previous.config
+    return StoredConfig(replace(config, **changes), marked)
 
 
 def config_drift(declared: QueueConfig, stored: QueueConfig, paused: bool) -> list[str]:

@@ -69,7 +69,7 @@ class Replacement:
     @property
     def cancelled_ids(self) -> list[str]:
         """The ids of the tasks to cancel."""
-        return [holder.task_id for holder in self.holders.values() if holder.is_unfinished]
+        return [holder.task_id for holder in self.holders.values() if holder.is_cancellable]
 
     def result(self, stored: Iterable[Receipt]) -> Replaced:
         """Return the result for the whole batch, given the receipts for ``messages``."""

@@ -58,7 +58,10 @@ class RedisReplacing(RedisInspect):
         holders = holders_to_cancel(self._await_server(lambda: self.holders_in_all_queues(key)), queue, handlers)
         if task_ids := [holder.task_id for holder in holders if holder.task is not None]:
             self._await_server(lambda: self._run_per_key_group(CANCEL, ("replaced",), task_ids, b""))
-        return [holder.task_id for holder in holders if holder.is_unfinished]
+        return [holder.task_id for holder in holders if holder.is_cancellable]
+
+    def end_holds(self, task_ids: Sequence[str]) -> None:
+        self._run_per_key_group(CANCEL, ("holds",), task_ids, b"")
 
     def _await_server(self, work: Callable[[], T]) -> T:
         """Call ``work``, and wait for a server that is restarting as long as an enqueue does."""

@@ -12,7 +12,7 @@ from taskmq.transport.base import Receipt
 from taskmq.transport.connections.reconnect import retry_while_unreachable, until_stored
 from taskmq.transport.sql.engine import Engine
 from taskmq.transport.sql.inspect import task_info
-from taskmq.transport.sql.operations import replacing
+from taskmq.transport.sql.operations import control, replacing
 from taskmq.transport.sql.operations.publish import REJECTIONS
 from taskmq.transport.sql.session import Session
 from taskmq.transport.values.keys import KeyHolder, QueueKey, Replaced
@@ -48,6 +48,10 @@ class SqlReplacing:
         if task_ids := retry_while_unreachable(lambda: self._engine.write(work), self._engine.restart):
             self._engine.signal()
         return task_ids
+
+    def end_holds(self, task_ids: Sequence[str]) -> None:
+        self._engine.write(partial(control.end_holds, task_ids=task_ids))
+        self._engine.signal()
 
     def _change_within(self, connection: Any, queues: Sequence[str], work: Callable[[Session], T]) -> T:
         def work_or_rejection(session: Session) -> T | TaskMQError:

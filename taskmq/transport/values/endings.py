@@ -9,7 +9,8 @@ are several kinds, so that a slow hook or step delays no other task:
 * ``ORDER``: the task's order stays blocked until its steps and children have stopped
   (``Store.keep_orders``). If the task has started in that order, the write that ends it blocks the order for
   ``ORDER_LEASE``.
-* ``CANCEL``: a caller's transaction has replaced or cancelled the task by its key, and the task has yet to end.
+* ``CANCEL``: a caller's transaction has replaced or cancelled the task by its key. The task has yet to end, or
+  to let its order continue.
 """
 
 from __future__ import annotations

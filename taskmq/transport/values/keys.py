@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from taskmq.state import TaskInfo
+from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.values.requests import Receipt
 
 QueueKey = tuple[str, str]
@@ -26,9 +26,14 @@ class KeyHolder(NamedTuple):
         """Whether a cancellation can still change the task."""
         return self.task is not None and not self.task.state.terminal
 
+    @property
+    def is_cancellable(self) -> bool:
+        """Whether the task is unfinished, or has failed and may hold an order or have waiting steps."""
+        return self.task is not None and (self.task.state is TaskState.FAILED or not self.task.state.terminal)
+
 
 class Replaced(NamedTuple):
-    """A receipt for each message, and the ids of the tasks that were cancelled or asked to stop."""
+    """A receipt for each message, and the ids of the tasks that were cancelled, were asked to stop or had failed."""
 
     receipts: list[Receipt]
     cancelled_ids: list[str]

@@ -14,7 +14,7 @@ from taskmq.errors import ConfigError, TransportError
 from taskmq.queue import QueueConfig
 from taskmq.task import Task
 from taskmq.transport.base import Store
-from taskmq.transport.common.queue_config import set_queues
+from taskmq.transport.common.queue_config import replace_old_defaults, set_queues
 from taskmq.transport.common.reordering import ORDER_KEPT, ORDER_SETTINGS
 from taskmq.worker.core.options import Options, unenforced_timeouts
 from taskmq.worker.execution import soft_timeout
@@ -52,6 +52,7 @@ def configure_queues(
     """
     queues = {name: config for name, config in configured.items() if name in names}
     try:
+        replace_old_defaults(store, [name for name in names if name not in queues])
         for name in names:
             weight = options.weight(name)
             if weight is not None:

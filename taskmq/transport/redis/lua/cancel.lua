@@ -1,13 +1,14 @@
 -- Cancel waiting tasks and ask running ones to stop.
 --
 -- ARGV   3 "" or an outcome (line 5 of a record) for the waiting tasks, then the ids. With an outcome, running
---        tasks are unaffected. "replaced" is like "", for the holders of a key
+--        tasks are unaffected. "replaced" is like "", for the holders of a key. "holds" only ends the holds of failed
+--        tasks
 -- reply  for each id, its new state letter (format.lua), or "" if there is no such task. With an outcome, 1 if
 --        the task was cancelled and 0 otherwise.
 --        The reply is shorter than the list of ids if the records are large; the caller sends the rest again.
 
-local is_replaced = ARGV[3] == 'replaced'
-local outcome, ids = not is_replaced and ARGV[3] ~= '' and ARGV[3], load_batch(ARGV, 4)
+local action = ARGV[3] == 'replaced' and cancel_replaced or ARGV[3] == 'holds' and end_hold
+local outcome, ids = not action and ARGV[3] ~= '' and ARGV[3], load_batch(ARGV, 4)
 
 local reply = {}
 for i = 1, #ids do
@@ -16,7 +17,7 @@ for i = 1, #ids do
     reply[i] = outcome and 0 or ''
   else
     local queue, state = load_queue(task.texts.queue), task.state
-    if is_replaced then cancel_replaced(queue, task) else cancel_task(queue, task, outcome) end
+    if action then action(queue, task) else cancel_task(queue, task, outcome) end
     reply[i] = not outcome and task.state or task.state ~= state and 1 or 0
     if task.deleted then tasks[task.id] = false end
   end

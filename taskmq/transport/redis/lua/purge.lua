@@ -12,13 +12,7 @@ for i = 1, #ids do
   reply[i] = 0
   if task and match(task.state, '[SFCE]') then
     local queue = load_queue(task.texts.queue)
-    local partition = get_partition(queue, partition_code(task))
-    if partition.exists and partition.held_by == task.id then
-      promote(queue)
-      partition.held_by = nil
-      touch(queue, partition)
-      update_eligibility(queue, partition)
-    end
+    end_hold(queue, task)
     delete(queue, task)
     reply[i] = 1
   end

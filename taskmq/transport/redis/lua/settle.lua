@@ -129,7 +129,8 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for)
     endings.log_attempt(task, 'retry', error_text, traceback, again_at)
   end
   if action == 'fail' then endings.log_attempt(task, 'dead', error_text, traceback) end
-  local holds_partition = action == 'fail' and partition.ordered and queue.hold and not forced
+  local holds_partition = action == 'fail' and not forced and endings.can_hold(queue, partition)
+    and ARGV[position] ~= '"deadlock"'
   if partition.ordered and (holds_partition or not (acked or action == 'fail')) then
     hand_back_rest(queue, task, partition)
   end

@@ -1,6 +1,6 @@
 -- Cancel one task, for cancel.lua and for the replacements of publish.lua.
 --
--- @export cancel_task cancel_replaced
+-- @export cancel_task cancel_replaced end_hold
 
 -- Cancel a waiting task, with `outcome` if that is set. Without an outcome, ask a running task to stop.
 local function cancel_task(queue, task, outcome)
@@ -21,8 +21,20 @@ local function cancel_task(queue, task, outcome)
   end
 end
 
+-- Let the task's order continue, if the task has failed and holds it.
+local function end_hold(queue, task)
+  local partition = task.state == 'F' and get_partition(queue, partition_code(task))
+  if partition and partition.exists and partition.held_by == task.id then
+    promote(queue)
+    partition.held_by = nil
+    touch(queue, partition)
+    update_eligibility(queue, partition)
+  end
+end
+
 -- Cancel the holder of a key, and store the value that prevents a retry (REPLACED in common/replacing.py).
 local function cancel_replaced(queue, task)
   cancel_task(queue, task)
+  end_hold(queue, task)
   if not task.deleted then write('HSET', shared_prefix .. 'values:' .. task.id, 'task:replaced', '{"value":true}') end
 end
