@@ -9,7 +9,7 @@ from sqlalchemy import MetaData
 
 import taskmq
 from taskmq.server.database.tables import metadata as of_a_server
-from taskmq.transport.sql.schema.tables import metadata as of_every_store
+from tests.transport.sql.tables import metadata as of_every_store
 
 LUA = Path(taskmq.__file__).parent / "transport" / "redis" / "lua"
 KEY = re.compile(r"-- ([a-z]+(?::<\S*(?:<[^>]*>\S*)*)?)(?:\s{2,}(\S.*))?")

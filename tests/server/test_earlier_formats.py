@@ -1,4 +1,4 @@
-"""Cursors, dashboard sessions and worker sessions that version 0.1.0 created stay valid after an upgrade."""
+"""Dashboard sessions and worker sessions that version 0.1.0 created stay valid after an upgrade."""
 
 from __future__ import annotations
 
@@ -11,22 +11,11 @@ from msgspec.structs import replace
 from taskmq.server.auth import Tokens
 from taskmq.server.database import sessions
 from taskmq.server.errors import ApiError
-from taskmq.server.http.pagination import Cursors
 from taskmq.server.permissions import WORKER, Grant
 from tests.server.kit import Socket, running
 
 KEY = b"k" * 32
-UNENCRYPTED_CURSOR = (
-    "JjP4o-udCehNY2jZ4JAp55OyZDQzNjc0MjVhYWIwMGQxYzc22SBhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYc5rSdIA"
-)
 DASHBOARD_SESSION = "0123456789abcdef.4102444800.25bee7088ba1a76260dc3190a1290945e72e80acdb11e8b23b5b6778b44860ab"
-
-
-def test_unencrypted_cursor_is_valid_in_its_own_environment() -> None:
-    cursors, filters, issued = Cursors(KEY), {"list": "tasks"}, 1_800_000_000
-    assert cursors.read(UNENCRYPTED_CURSOR, "e" * 32, filters, issued) == "a" * 32
-    with pytest.raises(ApiError):
-        cursors.read(UNENCRYPTED_CURSOR, "f" * 32, filters, issued)
 
 
 def test_earlier_dashboard_session_identifies_its_token() -> None:

@@ -1,4 +1,4 @@
-"""Server migrations: intermediate versions, a future step and concurrent runs."""
+"""Server migrations: intermediate versions and concurrent runs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sqlalchemy import text
 from taskmq.server.database import migrations
 from taskmq.server.database.engine import Database
 from taskmq.transport.registry import open_store
-from taskmq.transport.sql.schema.migrations import Step
+from taskmq.transport.sql.constants import LINE_INDEX
 from tests.server.databases import KINDS, database, shape
 from tests.sizes import extended
 
@@ -57,31 +57,12 @@ def test_unversioned_table_is_added(url: str) -> None:
     assert shape(url) == new
 
 
-@pytest.fixture
-def new_step(monkeypatch: pytest.MonkeyPatch) -> int:
-    """What a new version brings, as one would write it."""
-    step = Step(
-        version=migrations.LATEST + 1,
-        title="notes of tokens",
-        statements=("ALTER TABLE taskmq_tokens ADD COLUMN note TEXT",),
-        back=("ALTER TABLE taskmq_tokens DROP COLUMN note",),
-    )
-    monkeypatch.setattr(migrations, "STEPS", (*migrations.STEPS, step))
-    monkeypatch.setattr(migrations, "LATEST", step.version)
-    return step.version
-
-
-def test_new_migration_is_applied_and_reverted(url: str, new_step: int) -> None:
-    migrations.up(url, new_step - 1)
-    old = shape(url)
-    assert migrations.status(url).pending == 1
+def test_server_is_not_ready_without_an_index_that_its_store_needs(url: str) -> None:
+    migrations.up(url)
+    run_by_hand(url, [f"DROP INDEX {LINE_INDEX}" + " ON taskmq_tasks" * url.startswith(("mysql", "mariadb"))])
+    assert not migrations.status(url).ready
     assert migrations.up(url) == 1
-    assert shape(url)["taskmq_tokens"][0] - old["taskmq_tokens"][0] == {"note"}
-    assert migrations.down(url, new_step - 1) == 1
-    assert shape(url) == old
-    with closing(Database(url)) as database, database.write() as connection:
-        connection.execute(text(migrations.STEPS[-1].statements[0]))
-    assert migrations.up(url) == 1
+    assert migrations.status(url).ready
 
 
 def test_concurrent_migrations_run_once(url: str) -> None:

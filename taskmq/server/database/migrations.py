@@ -1,8 +1,7 @@
 """Apply the numbered migrations of a server's database. Step 1 is the store's schema; the others are server tables.
 
-To add a migration, add an entry to ``STEPS``, define its tables in ``tables.py``, and run ``make schema`` to generate
-their SQL. A change to an existing table goes into ``tables.py`` for new databases, and into the step's ``statements``
-for existing ones.
+To add a table, define it in ``tables.py``, list it in ``ADDED``, and run ``make schema``. Add no step, because earlier
+releases refuse a database with a higher number.
 """
 
 from __future__ import annotations
@@ -11,12 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, cast
 
-from taskmq._utils.clock import SystemClock
 from taskmq.errors import TaskMQError
 from taskmq.transport.registry import open_schema
-from taskmq.transport.sql.constants import ADDED_TABLES
+from taskmq.transport.sql.constants import REQUIRED_NAMES
 from taskmq.transport.sql.schema.contents import read_contents
-from taskmq.transport.sql.schema.migrations import ADD_COLUMN, ADD_TABLE, Migrator, Plan, Step
+from taskmq.transport.sql.schema.migrations import ADD_COLUMN, ADD_INDEX, ADD_TABLE, Migrator, Plan, Step
 from taskmq.transport.sql.schema.scripts import read_script
 from taskmq.transport.values.schema import Schema, SchemaStatus
 
@@ -46,18 +44,11 @@ def server_plan(to: int | None, engine: str, collation: str = "") -> Plan:
         book="taskmq_migrations",
         version=steps[-1].version,
         tables=tables,
-        begun=tuple(_done(step) for step in steps),
-        done=_done,
-        undone=lambda step: f"DELETE FROM taskmq_migrations WHERE version={step.version}",  # noqa: S608 - a number of ours
+        begun=tuple(step.record("taskmq_migrations") for step in steps),
         steps=steps,
         added=ADDED,
         contents=read_contents(engine, tables),
     )
-
-
-def _done(step: Step) -> str:
-    row = f"{step.version}, '{step.title}', {SystemClock().now()}"
-    return f"INSERT INTO taskmq_migrations(version, name, applied_at) VALUES ({row})"  # noqa: S608 - as above
 
 
 class NewerDatabase(TaskMQError):
@@ -83,8 +74,8 @@ class Status(NamedTuple):
 
     @property
     def ready(self) -> bool:
-        """Whether this release can use the database, which may still lack indexes and optional tables."""
-        required_steps = {f"{ADD_TABLE} {name}" for name in (*ADDED_TABLES, *ADDED)}
+        """Whether this release can use the database, which may still lack optional indexes and tables."""
+        required_steps = {f"{add} {name}" for add in (ADD_TABLE, ADD_INDEX) for name in (*REQUIRED_NAMES, *ADDED)}
         steps = (*self.store.steps, *self.steps.steps)
         is_incomplete = any(step in required_steps or step.startswith(ADD_COLUMN) for step in steps)
         return self.current == LATEST and self.store.found == self.store.needed and not is_incomplete

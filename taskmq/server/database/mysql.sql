@@ -1,4 +1,4 @@
--- Written by `make schema` from tables.py, which says more about the tables.
+-- Written by `make schema` from taskmq/server/database/tables.py, which says more about the tables.
 
 CREATE TABLE IF NOT EXISTS taskmq_migrations (
     version INTEGER NOT NULL COMMENT 'number of the migration',

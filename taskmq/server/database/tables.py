@@ -1,4 +1,4 @@
-"""The server's tables. Tasks and ready lists are in the store's tables (``transport/sql/schema/tables.py``).
+"""The server's tables. Tasks and ready lists are in the store's tables (``transport/sql/schema/``).
 
 An application, the unit of quotas and fairness, owns namespaces, and a namespace has environments. Each environment is
 a namespace of the store, named by its id, and its queues are also named by their ids there. A queue that is deleted and

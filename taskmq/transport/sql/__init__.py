@@ -9,5 +9,5 @@
 * ``sqlite``, ``postgresql`` and ``mysql``: the engines.
 * ``networked``: code shared by PostgreSQL and MySQL.
 
-``rows/`` defines the terms that these modules share, and ``schema/tables.py`` explains the short column names.
+``rows/`` defines the terms that these modules share, and ``rows/columns.py`` explains the short column names.
 """

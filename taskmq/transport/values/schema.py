@@ -28,5 +28,5 @@ class Schema(Protocol):
     def down(self, to: int) -> None:
         """Revert the migrations above version ``to``, deleting the data in their tables. 0 removes everything."""
 
-    def sql(self, found: int | None = None) -> list[str]:
-        """Return the statements that ``up`` would run from version ``found``, or from an empty database for None."""
+    def sql(self) -> list[str]:
+        """Return the statements that ``up`` would run on an empty database."""

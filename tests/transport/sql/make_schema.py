@@ -1,4 +1,4 @@
-"""``make schema``: write the SQL files that create a database, one for each engine next to each ``tables.py``.
+"""``make schema``: write the SQL files that create a database, one for each engine and ``tables.py``.
 
 Each paragraph of a file creates one table and is idempotent.
 """
@@ -16,20 +16,25 @@ from sqlalchemy.dialects import mysql, postgresql, sqlite
 from sqlalchemy.dialects.sqlite.base import SQLiteTypeCompiler
 from sqlalchemy.schema import CreateIndex, CreateSequence, CreateTable, SetColumnComment, SetTableComment
 
-from taskmq.transport.sql.schema.tables import ENGINES
+import taskmq
+from tests.transport.sql.tables import ENGINES
 
-MODULES = ("taskmq.transport.sql.schema.tables", "taskmq.server.database.tables")
-HEAD = "-- Written by `make schema` from tables.py, which says more about the tables."
+PACKAGE = Path(taskmq.__file__).parent
+MODULES = {
+    "tests.transport.sql.tables": PACKAGE / "transport/sql/schema",
+    "taskmq.server.database.tables": PACKAGE / "server/database",
+}
+"""The modules that define tables, and the folders of their SQL files."""
+HEAD = "-- Written by `make schema` from {}.py, which says more about the tables."
 
 
 def files(module: ModuleType) -> dict[Path, str]:
     """Return the paths and contents of the SQL files for a module's tables."""
-    assert module.__file__ is not None
-    return {Path(module.__file__).with_name(f"{engine}.sql"): _script(engine, module) for engine in ENGINES}
+    return {MODULES[module.__name__] / f"{engine}.sql": _script(engine, module) for engine in ENGINES}
 
 
 def _script(engine: str, module: ModuleType) -> str:
-    paragraphs = [HEAD]
+    paragraphs = [HEAD.format(module.__name__.replace(".", "/"))]
     if engine == "postgresql":
         sequences = (CreateSequence(sequence, if_not_exists=True) for sequence in getattr(module, "SEQUENCES", ()))
         paragraphs += [f"{element.compile(dialect=POSTGRESQL)};" for element in sequences]

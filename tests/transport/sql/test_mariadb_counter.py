@@ -20,7 +20,6 @@ from taskmq.transport.registry import open_schema
 from taskmq.transport.sql.id_ranges import SPARE_IDS
 from taskmq.transport.sql.mysql import counter_repair
 from taskmq.transport.sql.operations import workflows
-from taskmq.transport.sql.schema import migrations
 from tests.releases.upgrade import extract
 from tests.support.mariadb_server import mariadb_server
 
@@ -168,7 +167,7 @@ def test_damage_is_reported_until_migrate_up_repairs_it(damaged_url, run_release
 
 def test_interrupted_repair_can_be_repeated(damaged_url, monkeypatch):
     """Interrupt the repair before each of its writes in turn."""
-    monkeypatch.setattr(migrations, "PAGE", 7)
+    monkeypatch.setattr(counter_repair, "PAGE", 7)
     execute, remaining_writes = pymysql.cursors.Cursor.execute, [0]
 
     def execute_or_interrupt(cursor, query, *arguments):

@@ -1,10 +1,8 @@
-"""Schema migrations, starting from a populated schema that exists only in the tests (earlier_schema.py)."""
+"""Schema migrations on database servers, while workers use the tables."""
 
 from __future__ import annotations
 
-import itertools
 import sqlite3
-import threading
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -21,21 +19,23 @@ from taskmq.cli.main import cli
 from taskmq.errors import ConfigError, TransportError
 from taskmq.transport.connections.reconnect import RecoverableConfigError
 from taskmq.transport.registry import open_schema, open_store
-from taskmq.transport.sql.constants import ADDED_TABLES
-from taskmq.transport.sql.schema.tables import ENGINES, metadata
+from taskmq.transport.sql.constants import ADDED_TABLES, LINE_INDEX, ORDER_INDEX
+from taskmq.transport.sql.schema.migrations import Plan
+from taskmq.transport.sql.schema.plan import store_plan
 from tests.sizes import extended
 from tests.support.mariadb_server import MariadbServer
 from tests.support.sql_fill import Server
 from tests.support.waiting import until
-from tests.transport.sql.earlier_schema import FIRST, MARIADB, POSTGRESQL, EarlierWorker, make_earlier
 from tests.transport.sql.helpers import acknowledge, claim, publish, work_off
-from tests.transport.sql.online_migration import migrator, run
 from tests.transport.sql.server_faults import FaultableServer, shared_server
+from tests.transport.sql.tables import ENGINES, metadata
 
 pytestmark = extended
 
 TASKS = 1500
-"""More than are filled in at a time."""
+COLUMN = "taskmq_tasks.failed_retention"
+STEPS = [f"add column {COLUMN}", f"add index {LINE_INDEX}", f"add index {ORDER_INDEX}"]
+"""What the fixture ``old`` lacks."""
 
 
 @pytest.fixture(params=["postgresql", "mariadb"])
@@ -66,9 +66,18 @@ def empty(server: Server) -> Iterator[str]:
 
 @pytest.fixture
 def old(server: Server, empty: str) -> str:
-    """Schema 1, which knew no priorities, with tasks in it."""
-    make_earlier(server, empty, TASKS)
+    """A schema with tasks in it, which lacks a column and two indexes, as that of an earlier release does."""
+    open_schema(server.url(empty)).up()
+    with closing(open_store(server.url(empty))) as store:
+        publish(store, TASKS)
+    server.execute("ALTER TABLE {} DROP COLUMN {}".format(*COLUMN.split(".")), empty)
+    for index in (LINE_INDEX, ORDER_INDEX):
+        _drop_index(server, empty, index)
     return empty
+
+
+def _drop_index(server: Server, location: str, name: str) -> None:
+    server.execute(f"DROP INDEX {name}" + " ON taskmq_tasks" * isinstance(server, MariadbServer), location)
 
 
 def test_an_empty_database_gets_the_newest_schema(server: Server, empty: str) -> None:
@@ -217,47 +226,32 @@ def test_everything_is_commented(server: Server, empty: str) -> None:
     assert server.execute(FOREIGN[engine].format(place=empty)) == []
 
 
-def test_the_database_checks_the_priority(server: Server, empty: str) -> None:
-    """Rows that other programs write are covered too, in both new and migrated schemas."""
-    make_earlier(server, empty, 1)
-    migrator(server, empty).up()
-    with _place(server) as new:
-        open_schema(server.url(new)).up()
-        with closing(open_store(server.url(new))) as store:
-            publish(store)
-        for location, priority in itertools.product((empty, new), (-1, 10)):
-            with pytest.raises((psycopg.errors.CheckViolation, pymysql.OperationalError), match="priority"):
-                server.execute(f"UPDATE taskmq_tasks SET priority={priority}", location)
-
-
-@pytest.mark.parametrize("side", ["postgresql", "mariadb"], indirect=True)
-def _steps(server: Server) -> list[str]:
-    """What the older schema lacks: priorities, and the indexes without a number that go by them."""
-    indexes = ["urgent", "moment", "due_line"] if isinstance(server, MariadbServer) else ["urgent", "due_line"]
-    return ["2: priorities", *(f"add index ix_taskmq_tasks_{name}" for name in ["aging_turn", *indexes])]
+def test_the_database_checks_the_priority(server: Server, old: str) -> None:
+    for priority in (-1, 10):
+        with pytest.raises((psycopg.Error, pymysql.Error), match="priority"):
+            server.execute(f"UPDATE taskmq_tasks SET priority={priority}", old)
 
 
 def test_tasks_from_older_schema_are_processed(server: Server, old: str) -> None:
-    """They have priority 0 and are dispatched when they fall due; none is lost, and their order is the old one."""
-    with pytest.raises(ConfigError, match="run taskmq migrate up"):
+    """None is lost, and their order is the old one."""
+    with pytest.raises(RecoverableConfigError, match=f"lacks {LINE_INDEX}, {ORDER_INDEX}: run taskmq migrate up"):
         open_store(server.url(old))
-    assert migrator(server, old).status().steps == _steps(server)
-    assert migrator(server, old).up() == _steps(server)
-    as_before = "SELECT count(*) FROM taskmq_tasks WHERE priority=0 AND dispatch_at=available_at AND version=''"
-    assert server.execute(as_before, old) == [(TASKS,)]
+    seqs = [seq for (seq,) in server.execute("SELECT seq FROM taskmq_tasks ORDER BY seq", old)]
+    assert open_schema(server.url(old)).status().steps == STEPS
+    assert open_schema(server.url(old)).up() == STEPS
     with closing(open_store(server.url(old))) as store:
         publish(store, 5)
         deliveries = claim(store, 100)
-        assert [delivery.token for delivery in deliveries] == list(range(FIRST + 1, FIRST + 101))
+        assert [delivery.token for delivery in deliveries] == seqs[:100]
         assert all(acknowledge(store, deliveries))
         assert len(work_off(store)) == TASKS + 5 - len(deliveries)
 
 
 def test_a_migrated_table_has_what_a_new_one_has(server: Server, old: str) -> None:
-    migrator(server, old).up()
+    open_schema(server.url(old)).up()
     with _place(server) as new:
         open_schema(server.url(new)).up()
-        assert _shape(server, old) - {"ix_taskmq_tasks_first"} == _shape(server, new)
+        assert _shape(server, old) == _shape(server, new)
 
 
 def _shape(server: Server, location: str) -> set[str]:
@@ -272,60 +266,55 @@ def _shape(server: Server, location: str) -> set[str]:
     return {row[0] for row in [*server.execute(columns + of_tasks), *server.execute(indexes + index_filter)]}
 
 
-def test_a_step_that_was_interrupted_is_done_again(server: Server, old: str) -> None:
-    step = MARIADB if isinstance(server, MariadbServer) else POSTGRESQL
-    for broken in (
-        replace(step, statements=(*step.statements, "SELECT no_such_thing")),
-        replace(step, alone=(step.alone[0], "SELECT no_such_thing")),
-        replace(step, alone=(*step.alone, "SELECT no_such_thing")),
-    ):
-        with pytest.raises((TransportError, ConfigError)):
-            migrator(server, old, broken).up()
-        assert migrator(server, old).status().found == 1
-    migrator(server, old).up()
-    assert migrator(server, old).status().found == 2
+@pytest.mark.parametrize("index", [LINE_INDEX, ORDER_INDEX])
+def test_interrupted_migration_continues(server: Server, old: str, index: str) -> None:
+    def broken_plan(engine: str, collation: str = "") -> Plan:
+        plan = store_plan(engine, collation)
+        return replace(plan, indexes={**plan.indexes, index: ("SELECT no_such_thing",)})
+
+    with pytest.raises((TransportError, ConfigError)):
+        open_schema(server.url(old), broken_plan).up()
+    assert open_schema(server.url(old)).up() == STEPS[STEPS.index(f"add index {index}") :]
+    assert open_schema(server.url(old)).status().steps == []
 
 
 def test_two_migrations_take_turns(server: Server, old: str) -> None:
     """The second one waits, in the way of no index that the first one builds, and finds nothing to do."""
     with ThreadPoolExecutor(2) as pool:
-        done = list(pool.map(lambda _: migrator(server, old).up(), range(2)))
-    assert sorted(done) == [[], _steps(server)]
+        done = list(pool.map(lambda _: open_schema(server.url(old)).up(), range(2)))
+    assert sorted(done) == [[], STEPS]
 
 
-def test_work_continues_while_a_table_changes(server: Server, empty: str) -> None:
-    """Old workers enqueue and claim during the migration, and then alongside a new worker.
-
-    Each task runs once, and the new version's urgent tasks come first. To try a million tasks, run ``python -m
-    tests.transport.sql.online_migration``.
-    """
-    seen = run(server, empty, 5000)
-    assert seen.calls > 0
-    assert seen.longest < 4.0, "1 s at most for a lock, and what a machine adds that is busy with other tests"
-    assert seen.urgent == [9] * 5
-    done = [*seen.old, *seen.new]
-    assert len(done) == len(set(done))
-    remaining_seqs = {seq for (seq,) in server.execute("SELECT seq FROM taskmq_tasks", empty)}
-    assert set(range(FIRST + 1, FIRST + 5001)) <= remaining_seqs | set(done), "tasks that are gone"
+def test_work_continues_while_an_index_is_built(server: Server, empty: str) -> None:
+    open_schema(server.url(empty)).up()
+    index = "ix_taskmq_tasks_aging_turn"
+    _drop_index(server, empty, index)
+    with closing(open_store(server.url(empty))) as store, ThreadPoolExecutor(1) as pool:
+        ids, done_ids = [receipt.id for receipt in publish(store, TASKS)], []
+        migration = pool.submit(open_schema(server.url(empty)).up)
+        while not done_ids or not migration.done():
+            ids += [receipt.id for receipt in publish(store, 10)]
+            deliveries = claim(store)
+            assert all(acknowledge(store, deliveries))
+            done_ids += [delivery.id for delivery in deliveries]
+        assert migration.result() == [f"add index {index}"]
+        assert sorted([*done_ids, *work_off(store)]) == sorted(ids)
 
 
 def test_migration_yields_to_active_transactions(
     side: FaultableServer, server: Server, old: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A change waits at most a second at a time for a table in use, and completes once the table is free."""
-    worker = EarlierWorker(server, old)
-    with closing(worker.connection):
-        with side.connect(old) as user:
-            user.execute("SELECT count(*) FROM taskmq_tasks")
-            thread = threading.Thread(target=migrator(server, old).up)
-            thread.start()
-            until(lambda: _waits(side, server), "the change does not wait")
-            worker.publish()  # behind the waiting change
-            assert worker.longest < 4.0, "as above"
-            until(lambda: "the migration is waiting for an open transaction (" in caplog.text)
-            user.commit()
-        thread.join(60)
-    assert migrator(server, old).status().found == 2
+    """A change waits only briefly at a time for a table in use, and completes once the table is free."""
+    with ThreadPoolExecutor(2) as pool, side.connect(old) as user:
+        user.execute("SELECT count(*) FROM taskmq_tasks")
+        migration = pool.submit(open_schema(server.url(old)).up)
+        until(lambda: _waits(side, server), "the change does not wait")
+        write = pool.submit(server.execute, "UPDATE taskmq_tasks SET replays=1", old)  # behind the waiting change
+        write.result(30)
+        until(lambda: "the migration is waiting for an open transaction (" in caplog.text)
+        assert not migration.done()
+        user.commit()
+        assert migration.result(60) == STEPS
 
 
 def _waits(side: FaultableServer, server: Server) -> bool:
@@ -339,10 +328,8 @@ def _waits(side: FaultableServer, server: Server) -> bool:
 
 
 def test_downgrade_reverts_migrations(server: Server, old: str) -> None:
-    old_migrator = migrator(server, old)
+    old_migrator = open_schema(server.url(old))
     old_migrator.up()
-    old_migrator.down(1)
-    assert old_migrator.status().found == 1
     old_migrator.down(0)
     assert old_migrator.status().found is None
     assert server.execute(f"SELECT table_name FROM information_schema.tables WHERE table_schema='{old}'") == []
@@ -357,15 +344,6 @@ def test_the_script_makes_the_same_schema(server: Server, empty: str) -> None:
     with closing(open_store(server.url(empty))) as store:
         publish(store, 3)
         assert len(work_off(store)) == 3
-
-
-def test_the_script_of_a_step_says_how_to_run_it(server: Server, old: str) -> None:
-    script = migrator(server, old).sql(1)
-    assert "-- 2: priorities" in script
-    assert script[-1] == "UPDATE taskmq_schema SET version=2"
-    before = {script[index + 1].split()[0]: line for index, line in enumerate(script[:-1]) if line.startswith("-- ")}
-    assert "a few thousand rows at a time" in before["UPDATE"]
-    assert any("outside of a transaction" in line for line in script)
 
 
 def test_migrate_status_up_and_down_commands(server: Server, empty: str) -> None:

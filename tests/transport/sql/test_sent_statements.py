@@ -28,7 +28,7 @@ HEADER = f"""-- The statements that PostgreSQL receives for one enqueue and one 
 -- A comment such as "statements.LOCK" names the source in taskmq/transport/sql/postgresql/.
 -- A task's state is 0 (scheduled, or due and not promoted), 1 (ready), 2 (running) or 3 (parked).
 -- A flow is a partition, and an order's code begins with "!". A lane is a ready list, sorted by s1, s2 and seq.
--- :now is NULL except in tests. statements.py explains ctid, "+0" and generate_series; schema/tables.py the columns.
+-- :now is NULL except in tests. statements.py explains ctid, "+0" and generate_series; rows/columns.py the columns.
 """
 KINDS = {"a plain task": {}, "a task with a customer and an order": {"partition": "acme", "ordered_by": "acme/7"}}
 SOURCES = {

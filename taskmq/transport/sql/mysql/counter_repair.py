@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from taskmq.errors import ConfigError
 from taskmq.transport.sql.constants import RUNNING
@@ -26,12 +26,13 @@ from taskmq.transport.sql.mysql.drivers import MysqlCursor
 from taskmq.transport.sql.mysql.errors import CONFLICTS, number
 from taskmq.transport.sql.mysql.sequences import read_counter
 from taskmq.transport.sql.mysql.statements import CLOCK
-from taskmq.transport.sql.schema.migrations import Fill
 
 log = logging.getLogger("taskmq")
 
 LOCK_TIMEOUT = 10
 """Seconds to wait for the transactions that use the tables."""
+PAGE = 1000
+"""The number of rows that one statement renumbers."""
 PROGRESS_INTERVAL = 2.0
 """Seconds between two reports of progress."""
 _ACCESS_DENIED = 1044
@@ -114,6 +115,20 @@ def _read_highest_value(cursor: MysqlCursor, below: int) -> int:
     return highest_value
 
 
+def _pages(table: str, read_value: Callable[[str], object]) -> Iterator[str]:
+    """Yield a condition for each page of a table. The keys are numbers or ids that taskmq has generated."""
+    key = _TEXT_KEYS.get(table, _COLUMNS[table][0])
+    after: object = "" if table in _TEXT_KEYS else 0
+    end = read_value(f"SELECT max({key}) FROM {table}")
+    while end is not None:
+        page = f"SELECT {key} AS k FROM {table} WHERE {key}>{after!r} AND {key}<={end!r} ORDER BY {key} LIMIT {PAGE}"
+        last = read_value(f"SELECT max(k) FROM ({page}) page")
+        if last is None:
+            return
+        yield f"{key}>{after!r} AND {key}<={last!r}"
+        after = last
+
+
 def _renumber(cursor: MysqlCursor, table: str, offset: int) -> None:
     """Update a table page by page. A row whose key changes moves behind the current page."""
 
@@ -123,17 +138,12 @@ def _renumber(cursor: MysqlCursor, table: str, offset: int) -> None:
 
     columns = _COLUMNS[table]
     conditions = {column: f"{column} BETWEEN {SPARE_IDS} AND {CUSTOMER_IDS - 1}" for column in columns}
-    fill = Fill(
-        table=table,
-        assignments=", ".join(f"{name}=if({conditions[name]}, {name}-{offset}, {name})" for name in columns),
-        missing=f"({' OR '.join(conditions.values())})",
-        key=_TEXT_KEYS.get(table, columns[0]),
-        start="" if table in _TEXT_KEYS else 0,
-    )
-    total, changed_count, report_at = read_value(f"SELECT count(*) FROM {table} WHERE {fill.missing}"), 0, 0.0
-    for page in fill.pages(read_value) if total else ():
+    assignments = ", ".join(f"{name}=if({conditions[name]}, {name}-{offset}, {name})" for name in columns)
+    is_damaged = f"({' OR '.join(conditions.values())})"
+    total, changed_count, report_at = read_value(f"SELECT count(*) FROM {table} WHERE {is_damaged}"), 0, 0.0
+    for page in _pages(table, read_value) if total else ():
         if time.monotonic() >= report_at:
             log.warning("repairing the task counter: %d of %d rows of %s", changed_count, total, table)
             report_at = time.monotonic() + PROGRESS_INTERVAL
-        cursor.execute(f"UPDATE {table} SET {fill.assignments} WHERE {page}")
+        cursor.execute(f"UPDATE {table} SET {assignments} WHERE {page} AND {is_damaged}")
         changed_count += cursor.rowcount

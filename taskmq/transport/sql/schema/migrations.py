@@ -1,27 +1,18 @@
 """Online schema migrations.
 
-A database records its schema version. A new database gets the latest schema directly, and an older one is upgraded step
-by step. Workers of the old version keep running during a migration, so a step only adds things and must not hold locks
-that others wait for. A step has these parts:
+A database records its schema version, which does not change, because earlier releases refuse a newer one. A new table,
+index or nullable column has no version number, and is added wherever it is missing.
 
-* ``tables``: new tables.
-* ``statements``: quick catalog changes, in the same transaction as the new tables. They wait at most one second for a
-  lock, because other sessions queue behind a waiting ALTER TABLE, and are retried if they time out.
-* ``fills``: backfills of existing rows, in primary key order, with one transaction for each bounded batch.
-* ``alone``: statements that cannot run in a transaction, such as CREATE INDEX CONCURRENTLY. Each must be repeatable: it
-  uses IF NOT EXISTS, and the remains of a failed attempt are dropped first.
-
-A step can be interrupted at any point and run again, because existing tables, indexes and columns are skipped. The
-version is written last.
-
-A table, index or nullable column that older versions can ignore needs no step, so they can still start after
-the migration. It has no version number and is added wherever it is missing.
+Workers keep running during a migration, so it only adds things and must not hold locks that others wait for. A catalog
+change waits at most one second for a lock, because other sessions queue behind a waiting ALTER TABLE, and is retried if
+it times out. Indexes are built outside a transaction, after the remains of a failed build are dropped. A migration can
+be interrupted at any point and run again.
 
 A partial restore can leave any object out, so each one is checked (contents.py). Keys, indexes, functions and triggers
 are created again. Any other missing table, column or sequence is an error, because an empty one would hide lost data.
 
 There are two plans, each with its own version table: one for the store (``plan.py``) and one for the server's tables
-(``server/database/migrations.py``).
+(``server/database/migrations.py``). Only the server's plan has numbered steps, each of which creates tables.
 """
 
 from __future__ import annotations
@@ -31,6 +22,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
+from taskmq._utils.clock import SystemClock
 from taskmq.errors import ConfigError
 from taskmq.transport.sql.schema.contents import Contents
 from taskmq.transport.sql.schema.scripts import drops
@@ -48,10 +40,8 @@ TRIES = 60
 """How often a schema change tries to get its locks."""
 FOREIGN_TABLES = (("taskmq_messages", "taskmq_jobs"), ("messages", "jobs", "idempotency", "leases", "workers"))
 """The tables of taskmq-py, an unrelated task queue, on a database server and in a SQLite file."""
-PAGE = 1000
-"""Rows that one backfill transaction updates. They stay locked for a few hundredths of a second."""
-ADD_TABLE, ADD_COLUMN = "add table", "add column"
-"""How the description of a step begins if the step adds an unversioned table or column."""
+ADD_TABLE, ADD_COLUMN, ADD_INDEX = "add table", "add column", "add index"
+"""How the description of a step begins if the step adds an unversioned table, column or index."""
 COLLATIONS = {"mariadb": "utf8mb4_nopad_bin", "mysql": "utf8mb4_0900_bin"}
 """Each server's name for the collation that compares bytes."""
 _EXISTING_NAMES = {
@@ -80,62 +70,24 @@ def missing_names(engine: str, read_rows: Callable[[str], Iterable[Sequence[Any]
     A column or a trigger is named ``table.name``, and a primary key ``table_pkey``.
     """
     names = dict.fromkeys(names)
-    literals = ", ".join(sorted({_literal(name.partition(".")[0]) for name in names}))
+    literals = ", ".join(sorted({f"'{name.partition('.')[0]}'" for name in names}))
     queries = _EXISTING_NAMES[engine].format(literals).split(";")
     existing_names = {name for query in queries for (name,) in read_rows(query)}
     return [name for name in names if name not in existing_names]
 
 
 @dataclass(frozen=True, kw_only=True)
-class Fill:
-    """A backfill: ``UPDATE table SET assignments WHERE missing``, in ascending order of ``key`` after ``start``.
-
-    Rows that old workers add during the backfill must get their value from a default, a trigger or the reader.
-    """
-
-    table: str
-    assignments: str
-    missing: str
-    key: str = "seq"
-    start: int | str = 0
-
-    @property
-    def statement(self) -> str:
-        """The whole backfill as one statement."""
-        return f"UPDATE {self.table} SET {self.assignments} WHERE {self.missing}"
-
-    def pages(self, query: Callable[[str], Any]) -> Iterator[str]:
-        """Yield a condition for each page of rows to backfill. ``query`` returns the first value of a query.
-
-        Rows added in the meantime are excluded, so that the backfill terminates.
-        """
-        after: int | str = self.start
-        end = query(f"SELECT max({self.key}) FROM {self.table}")
-        while end is not None:
-            rows = f"{self.key}>{_literal(after)} AND {self.key}<={_literal(end)}"
-            page = f"SELECT {self.key} AS k FROM {self.table} WHERE {rows} ORDER BY {self.key} LIMIT {PAGE}"
-            last = query(f"SELECT max(k) FROM ({page}) page")
-            if last is None:
-                return
-            yield f"{self.key}>{_literal(after)} AND {self.key}<={_literal(last)} AND {self.missing}"
-            after = last
-
-
-def _literal(value: int | str) -> str:
-    return str(value) if isinstance(value, int) else f"'{value}'"  # safe: only ids and numbers that taskmq generated
-
-
-@dataclass(frozen=True, kw_only=True)
 class Step:
-    """A migration to ``version``. ``back`` reverts it, except for the new ``tables``, which are dropped for it."""
+    """A migration to ``version``, which creates ``tables``."""
 
     version: int
     title: str
-    tables: tuple[str, ...] = ()
-    statements: tuple[str, ...] = ()
-    fills: tuple[Fill, ...] = ()
-    alone: tuple[str, ...] = ()
-    back: tuple[str, ...] = ()
+    tables: tuple[str, ...]
+
+    def record(self, book: str) -> str:
+        """Return the statement that records the step as applied in the version table."""
+        row = f"{self.version}, '{self.title}', {SystemClock().now()}"
+        return f"INSERT INTO {book}(version, name, applied_at) VALUES ({row})"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -145,7 +97,6 @@ class Plan:
     * ``book``: the name of the version table.
     * ``tables``: the engine's statements that create each table of the latest schema.
     * ``begun``: the statements that complete a new database and record its version.
-    * ``done`` and ``undone``: return the statement that records a step as applied or reverted.
     * ``added``: unversioned tables.
     * ``grants``: the statements that give an existing database's users their privileges on each of those tables.
     * ``columns``: unversioned columns as ``table.column``, with the statements that add them.
@@ -157,8 +108,6 @@ class Plan:
     version: int
     tables: Mapping[str, tuple[str, ...]]
     begun: tuple[str, ...]
-    done: Callable[[Step], str]
-    undone: Callable[[Step], str]
     steps: tuple[Step, ...] = ()
     added: tuple[str, ...] = ()
     grants: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
@@ -224,9 +173,6 @@ class MigrationBackend(Protocol):
     def together(self, statements: Sequence[str]) -> None:
         """Run statements in one transaction, retrying if a lock times out."""
 
-    def fill(self, fill: Fill) -> None:
-        """Run a backfill, with one transaction for each page."""
-
     def alone(self, statements: Sequence[str]) -> None:
         """Run statements outside a transaction. A retry may start again with the first one."""
 
@@ -288,11 +234,11 @@ class Migrator:
             elif name in plan.columns:
                 yield f"{ADD_COLUMN} {name}"
             elif name in plan.indexes:
-                yield f"add index {name}"
+                yield f"{ADD_INDEX} {name}"
             elif is_latest:
                 yield f"{'restore' if name in plan.contents.data else 'add'} {name}"
 
-    def _changes(self, backend: MigrationBackend, stored_version: int | None) -> Iterator[Change | Fill]:
+    def _changes(self, backend: MigrationBackend, stored_version: int | None) -> Iterator[Change]:
         """Yield everything that the database lacks, in order. Every way to upgrade runs or prints this list."""
         plan = self._plan
         if stored_version is None:
@@ -304,10 +250,7 @@ class Migrator:
         else:
             new_tables = []
             for step in plan.above(stored_version):
-                yield Change([*plan.make(step.tables), *step.statements])
-                yield from step.fills
-                yield Change(step.alone, is_alone=True)
-                yield Change([plan.done(step)])
+                yield Change([*plan.make(step.tables), step.record(plan.book)])
                 new_tables += step.tables
         if not backend.lacks([plan.book]):  # otherwise, the creation of the whole schema was only printed
             yield from self._additions(backend, new_tables)
@@ -339,9 +282,7 @@ class Migrator:
             backend.lock()
             status = self._inspect(backend)  # another migration may have held the lock
             for change in self._changes(backend, status.found):
-                if isinstance(change, Fill):
-                    backend.fill(change)
-                elif change.is_alone:
+                if change.is_alone:
                     backend.alone(change.statements)
                 else:
                     backend.together(change.statements)
@@ -349,12 +290,9 @@ class Migrator:
 
     def pending_sql(self) -> list[str]:
         """Return a script of the statements that ``up`` would run on this database now."""
-        script = []
         with self._connect() as backend:
-            for item in self._changes(backend, self._inspect(backend).found):
-                change = Change([item.statement]) if isinstance(item, Fill) else item
-                script += change.script(backend.engine) if change.statements else []
-        return script
+            changes = self._changes(backend, self._inspect(backend).found)
+            return [statement for change in changes for statement in change.script(backend.engine)]
 
     def down(self, to: int) -> None:
         """Revert the steps above version ``to``, deleting the data in their tables. 0 removes everything."""
@@ -367,24 +305,9 @@ class Migrator:
             stored_version = self._inspect(backend).found or 0
             for step in reversed(plan.steps):
                 if to < step.version <= stored_version:
-                    backend.together([*step.back, *drops(plan.make(step.tables)), plan.undone(step)])
+                    forget = f"DELETE FROM {plan.book} WHERE version={step.version}"
+                    backend.together([*drops(plan.make(step.tables)), forget])
 
-    def sql(self, found: int | None = None) -> list[str]:
-        """Return the statements that ``up`` would run from version ``found``, or from an empty database for None."""
-        plan = self._plan
-        if found is None:
-            return [*plan.make(plan.tables), *plan.begun]
-        script = ["-- where they are missing:"]
-        script += [statement for statements in plan.additions().values() for statement in statements]
-        if plan.indexes:
-            script += ["-- where they are missing, outside of a transaction:"]
-            script += [statement for statements in plan.indexes.values() for statement in statements]
-        for step in plan.above(found):
-            script += [f"-- {step.version}: {step.title}", *plan.make(step.tables), *step.statements]
-            for fill in step.fills:
-                script.append(f"-- along {fill.key}, a few thousand rows at a time:")
-                script.append(fill.statement)
-            for statement in step.alone:
-                script += ["-- outside of a transaction:", statement]
-            script.append(plan.done(step))
-        return script
+    def sql(self) -> list[str]:
+        """Return the statements that ``up`` would run on an empty database."""
+        return [*self._plan.make(self._plan.tables), *self._plan.begun]

@@ -11,12 +11,12 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from taskmq.errors import TransportUnavailable
-from taskmq.transport.sql.schema.migrations import ALLOW_LOCK_WAITS, LIMIT_LOCK_WAITS, LOCK, TRIES, Fill, missing_names
+from taskmq.transport.sql.schema.migrations import ALLOW_LOCK_WAITS, LIMIT_LOCK_WAITS, LOCK, TRIES, missing_names
 
 log = logging.getLogger("taskmq")
 
-PASSES, PAUSE = 2400, 0.05
-"""How often a backfill returns to a page with locked rows, and the seconds between attempts to get a lock."""
+PAUSE = 0.05
+"""The seconds between two checks of the open transactions."""
 
 _LOCK_ADVICE = "a long transaction is open (taskmq doctor names it); try again, completed steps are kept"
 _POSTGRESQL_DEADLOCK, _LOCK_NOT_AVAILABLE, _DUPLICATE_COLUMN = "40P01", "55P03", "42701"
@@ -127,25 +127,6 @@ class PostgresqlBackend(_CursorBackend):
             self._cursor.execute(ending)
         return True
 
-    def fill(self, fill: Fill) -> None:
-        """Backfill, skipping locked rows and returning to them later.
-
-        Never waiting for a row avoids deadlocks, which take a second to detect.
-        """
-        for rows in fill.pages(self.query):
-            self._fill_page(fill, rows)
-
-    def _fill_page(self, fill: Fill, rows: str) -> None:
-        free_keys = f"SELECT {fill.key} FROM {fill.table} WHERE {rows} ORDER BY {fill.key} FOR UPDATE SKIP LOCKED"
-        update = f"UPDATE {fill.table} SET {fill.assignments} WHERE {fill.key} = ANY(ARRAY({free_keys}))"
-        for _ in range(PASSES):
-            if self._attempt_transaction([update]) and not self.query(
-                f"SELECT 1 FROM {fill.table} WHERE {rows} LIMIT 1"
-            ):
-                return
-            time.sleep(PAUSE)
-        raise TransportUnavailable(f"rows of {fill.table} were locked for {PASSES * PAUSE:.0f} s: {_LOCK_ADVICE}")
-
     def alone(self, statements: Sequence[str]) -> None:
         """Run statements outside a transaction, without a lock timeout, and start again after a deadlock.
 
@@ -185,11 +166,6 @@ class MysqlBackend(_CursorBackend):
     def alone(self, statements: Sequence[str]) -> None:
         """Run each statement with retries. An online index build still locks the table at its start and end."""
         self.together(statements)
-
-    def fill(self, fill: Fill) -> None:
-        """Run a backfill. The server detects deadlocks immediately, and the statement is then retried."""
-        for rows in fill.pages(self.query):
-            self.together([f"UPDATE {fill.table} SET {fill.assignments} WHERE {rows}"])
 
     def _execute_with_retries(self, statement: str) -> None:
         for _ in range(TRIES):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from taskmq.transport.sql.schema.migrations import Fill, Migrator, missing_names, others_tasks
+from taskmq.transport.sql.schema.migrations import Migrator, missing_names, others_tasks
 from taskmq.transport.sql.schema.plan import store_plan
 
 
@@ -44,9 +44,6 @@ class SqliteBackend:
     def alone(self, statements: Sequence[str]) -> None:
         for statement in statements:
             self.together([statement])
-
-    def fill(self, fill: Fill) -> None:
-        self.together([fill.statement])
 
 
 def make_tables(connection: sqlite3.Connection, begin: Callable[[sqlite3.Connection], object]) -> None:

@@ -11,20 +11,7 @@ id, so that a claim can find the first task that it can run. It is NULL until th
 partition may have no row yet. A partition's id is the ``seq`` of the task that created it, which is unique without a
 second counter.
 
-Short column names, whose fields in Python are listed in rows/columns.py:
-
-* ``s1``, ``s2``, ``seq``: a task's sort key in its ready list (policy/order.py).
-* ``code``: a partition's name. ``tag``: its position in virtual time; the smallest tag is served next.
-* ``rtag``: the tag of a *parked* task, which waits outside its ready list for room at its key (policy/key_line.py).
-* ``h1``, ``h2``, ``hseq``, ``hhandler``: the sort key and handler of a partition's first task.
-* ``p1``, ``p2``, ``pseq``: the sort key of an ordered partition's first parked task.
-* ``k2``, ``k3``: the serving order of partitions after ``h1``.
-* ``clocks``: a queue's virtual time for each priority (policy/partition_fairness.py).
-* ``utags``, ``ulive``: the unpartitioned tasks' tag for each priority, and whether they are in the serving order.
-* ``v``, ``j``, ``utag``: the single virtual time, join counter and tag that only versions up to 1.1 write.
-* ``elig``: whether a partition's head may be claimed.
-* ``n_run``, ``n_wait``: a partition's running tasks, and its tasks waiting outside the ready list.
-* ``pweight``, ``pmax``, ``prate``: the weight, max_running and rate that a task sets on its partition.
+``rows/columns.py`` explains the short column names. Paths here are relative to ``taskmq/transport/sql/``.
 
 ``taskmq_count_deltas`` exists only on database servers. Count changes made without the queue lock go to one of a few
 rows there, so that producers do not contend with each other or with claims. The true count is the sum of both tables.
@@ -36,8 +23,7 @@ no schema version. SQLite files get them when they are opened, and database serv
 
 Timestamps are microseconds since the epoch. There are no foreign keys.
 
-This module needs SQLAlchemy and is not imported at run time. Databases are created from the SQL files next to it, one
-for each engine. Run ``make schema`` to regenerate them after a change here.
+Databases are created from the SQL files in ``schema/``. Run ``make schema`` to regenerate them after a change here.
 """
 
 from __future__ import annotations
