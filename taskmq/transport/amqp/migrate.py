@@ -57,7 +57,8 @@ class AmqpMigrator:
             if registry.has_marker(self._names.migrating):
                 layout = 1
             else:
-                registry.read()
+                registry.read_layout()
+                registry.read()  # creates a new namespace
                 layout = registry.read_layout()
         return SchemaStatus(found=layout, needed=LAYOUT, steps=[] if layout == LAYOUT else [_UPGRADE])
 

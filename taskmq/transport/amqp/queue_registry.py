@@ -66,8 +66,6 @@ MAX_CONFLICTS = 30
 """The maximum number of times that a change is postponed for another holder. A limit is needed because the broker keeps
 counting a holder whose node has crashed, although it has requeued that holder's message."""
 CONFLICT_DELAY = 0.1
-MAX_READS = 100_000
-"""In layout 1, the message is published again after this many reads, before it reaches the queue's delivery limit."""
 MIN_RELIABLE_RELAY_VERSION = (3, 12)
 """In earlier versions, a queue that first dead-letters while its target has no leader keeps addressing the former
 leader, and so forwards nothing until that node returns."""
@@ -167,8 +165,8 @@ class QueueRegistry:
     def __init__(self, link: BrokerConnection, names: Names) -> None:
         self._link = link
         self._names = names
-        self.layout = 1
-        """Layout 1, in which the registry's message is never rejected, is assumed until ``read_layout`` is called."""
+        self.layout = LAYOUT
+        """Only migrate.py reads a registry in layout 1, which has no relay."""
         self._declared_queues: set[str] = set()
         """Broker queues that are known to be declared and registered."""
         self._suspected_queues: set[str] = set()
@@ -187,7 +185,7 @@ class QueueRegistry:
         return self.change(lambda _: False)
 
     def read_layout(self) -> int:
-        """Read which layout the namespace has, and declare later queues in that layout."""
+        """Read which layout the namespace has."""
         self.layout = LAYOUT if self.has_marker(self._names.layout) else 1
         return self.layout
 
@@ -308,7 +306,7 @@ class QueueRegistry:
         names = self._names
         method, properties, body = reply
         returns = (properties.headers or {}).get("x-delivery-count", 0)
-        if returns < (MAX_RETURNS if self.layout == LAYOUT else MAX_READS):
+        if returns < MAX_RETURNS or self.layout != LAYOUT:
             channel.basic_nack(method.delivery_tag, requeue=True)
         elif (yield from self._should_publish_copy(link, channel)):
             publish = publish_requests(channel)
@@ -325,8 +323,6 @@ class QueueRegistry:
 
     def _should_publish_copy(self, link: BrokerConnection, channel: Channel) -> Steps[bool]:
         """Return whether to reset the delivery count by publishing a copy, instead of through the relay."""
-        if self.layout != LAYOUT:  # there is no relay
-            return True
         # A message in the relay is not counted, so the holder of a second message would detect no conflict.
         is_relay_reliable = link.release >= MIN_RELIABLE_RELAY_VERSION
         if is_relay_reliable and (yield from _holds_sole_message(channel, self._names.directory)):
@@ -379,12 +375,13 @@ class QueueRegistry:
 
         The replacement has revision 0. If the old message was merely held by a slow client, the old one prevails.
         """
+        self.read_layout()
         try:
             self.read()
             lost = False
         except (_RegistryEmpty, _RegistryMissing):
             lost = True
-        self.read_layout()
+        self.read_layout()  # another client may have created the namespace meanwhile
         self._link.ask(partial(self._create_steps, directory=lost))
         return lost
 

@@ -26,8 +26,8 @@ BOUNDED = {**TASK_QUEUE, "x-overflow": "reject-publish"}
 """At a policy's ``max-length``, reject new messages. RabbitMQ's default would drop the oldest ones."""
 
 LAYOUT = 2
-"""The queue arguments that new namespaces get. RabbitMQ cannot change the arguments of an existing queue, so a
-namespace keeps layout 1, which has no protection against policies, until ``migrate.py`` rebuilds its queues."""
+"""The version of the queues' arguments. RabbitMQ cannot change the arguments of an existing queue, so a namespace in
+layout 1, which has no protection against policies, does not open until ``migrate.py`` rebuilds its queues."""
 MAX_RETURNS = 5
 """After this many returns, readers renew a message and workers stop buffering it, because each return counts
 against a policy's ``delivery-limit``."""
@@ -69,15 +69,13 @@ class Names:
     def arguments(self, name: str, queue: str | None, layout: int) -> dict[str, Any]:
         """Return the arguments of a broker queue. ``queue`` is the queue whose waiting tasks it holds, if any.
 
-        In layout 2, a task that a policy removes becomes a dead letter.
+        A task that a policy removes becomes a dead letter. Only the repair of a registry needs ``layout``.
         """
         if name == self.directory:
             return QUORUM if layout < LAYOUT else QUORUM | dead_lettering(self.relay)
         if name == self.relay:
             return QUORUM | dead_lettering(self.directory) | {"x-message-ttl": 1}
         shard = {"x-single-active-consumer": True} if ".!" in name else {}  # only shards have ".!" in their names
-        if layout < LAYOUT:
-            return TASK_QUEUE | shard
         return BOUNDED | shard | ({} if queue is None else dead_lettering(self.dead(queue)))
 
     def ready_list(self, ready_list: ReadyList) -> str:

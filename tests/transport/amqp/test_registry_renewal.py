@@ -85,10 +85,3 @@ def test_renewal_loses_no_concurrent_change(store, monkeypatch, timeout):
     with ThreadPoolExecutor(3) as pool:
         list(pool.map(read_and_add, names))
     assert store.queue_names() == ["mail", *names]
-
-
-def test_layout_1_resets_the_delivery_count_without_a_relay(store, monkeypatch):
-    monkeypatch.setattr(queue_registry, "MAX_READS", MAX_RETURNS)
-    store._delete([store._names.relay], [store._names.layout])
-    assert store._queue_registry.read_layout() == 1
-    assert_stays_readable(store)

@@ -1,4 +1,4 @@
-"""Namespaces in layout 1 keep working, and keep their tasks through ``taskmq migrate up``."""
+"""Namespaces in layout 1 do not open, and keep their tasks through ``taskmq migrate up``."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from taskmq.state import TaskState
 from taskmq.transport.amqp import migrate
 from taskmq.transport.amqp.connection import BrokerConnection, message
 from taskmq.transport.amqp.settings import Settings
+from taskmq.transport.amqp.transport import AmqpTransport
 from taskmq.transport.base import Find
 from tests.sizes import extended
 from tests.support.rabbitmq_server import GROUP, rabbitmq_server, suspend_queues
@@ -28,8 +29,11 @@ TASK_QUEUE = {**QUORUM, "x-consumer-timeout": 10**10}
 
 
 @pytest.fixture
-def old(tmp_path):
-    """Yield a namespace whose broker queues were declared as layout 1 has them, under a max-length policy."""
+def old(tmp_path, monkeypatch):
+    """Yield a namespace whose broker queues were declared as layout 1 has them, under a max-length policy.
+
+    The kit's first store stands in for an earlier release: it opens without checks, and declares queues in layout 1.
+    """
     folder = tmp_path / f"short-{uuid.uuid4().hex[:12]}"
     folder.mkdir()
     prefix = f"taskmq.{folder.name}"
@@ -43,11 +47,19 @@ def old(tmp_path):
         yield partial(channel.queue_declare, f"{prefix}.roll.q", durable=True)
         yield partial(channel.exchange_declare, f"{prefix}.news", "fanout", durable=True)
 
+    def open_in_layout_1(store):
+        store._publish_link.connect()
+        store._queue_registry.read_layout()
+        store._names.arguments = lambda name, *_: queues[name.removeprefix(f"{prefix}.")]
+
     with closing(BrokerConnection(Settings(rabbitmq_server().url()), "test")) as link:
         link.ask(declare)
         contents = json.dumps({"revision": 3, "queues": {"q": entry}, "steps": 0}).encode()
         link.publish([message(f"{prefix}.directory", contents, "")])
-    with RealTime(folder) as kit:
+    with ExitStack() as stack:
+        with monkeypatch.context() as patch:
+            patch.setattr(AmqpTransport, "open", open_in_layout_1)
+            kit = stack.enter_context(RealTime(folder))
         kit.namespace = folder.name
         yield kit
 
@@ -56,13 +68,14 @@ def run(kit, operation):
     return CliRunner().invoke(command, [operation, "--url", rabbitmq_server().url(), "--namespace", kit.namespace])
 
 
-def test_layout_1_works_unchanged_and_migration_refuses_while_a_worker_consumes(old):
+def test_layout_1_does_not_open_and_migration_refuses_while_a_worker_consumes(old):
     old.publish("A", partition="!a")
     old.publish("B", delay=0.1)
     assert sorted(old.soon(2)) == ["A", "B"]
-    for _ in range(8):
-        assert "layout" in [finding.check for finding in old.store.checkup()]
-    assert "current=000001" in run(old, "status").output
+    with pytest.raises(ConfigError, match=r"created by an earlier release.*run taskmq migrate up"):
+        old.open()
+    for _ in range(8):  # more reads than MAX_RETURNS
+        assert "current=000001" in run(old, "status").output
     with pytest.raises(ConfigError, match="still has consumers: stop all workers"):
         migrate.AmqpMigrator(rabbitmq_server().url(), old.namespace).up()
 
@@ -93,7 +106,6 @@ def test_interrupted_migration_continues_and_keeps_tasks_in_order(old, monkeypat
     assert run(old, "up").output.endswith("applied=0 current=000002\n")
 
     old.store = old.open()
-    assert "layout" not in [finding.check for finding in old.store.checkup()]
     assert [task.id for task in old.store.find(Find(states=[TaskState.FAILED])).tasks] == [old.id("dead")]
     ran = []
     for _ in range(7):
@@ -120,7 +132,8 @@ def test_migration_does_not_begin_while_a_queue_is_unresponsive(old, name):
         pytest.raises(TransportUnavailable, match="its tasks cannot be counted"),
     ):
         migrator.up()
-    old.open().close()  # an interrupted migration would reject this
+    with pytest.raises(ConfigError, match="created by an earlier release"):  # not an interrupted migration
+        old.open()
     assert run(old, "up").output.endswith("applied=1 current=000002\n")
     old.store = old.open()
     assert old.soon(2) == ["A", "B"]
