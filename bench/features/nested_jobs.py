@@ -11,13 +11,11 @@ import time
 from contextlib import closing
 from functools import partial
 from typing import Any
-from unittest.mock import patch
 
 from bench.support.common import Median, duration, report, seconds
 from bench.support.stores import NAMES, SQL, each_store, new_url, redis_of, server_of
 from bench.support.worker_processes import tree_cpu_time
 from taskmq import App, current
-from taskmq._long_tasks import children
 from tests.support.counting_proxy import CountingProxy
 
 ROUNDS, PAGE_ROUNDS = 3, 5
@@ -57,8 +55,7 @@ def page_costs(store: str, link: str) -> tuple[float, float]:
     """Return the CPU seconds of the worker and the store for one page, around the early and the late page."""
     cpu_times: dict[int, float] = {}
     marks = [number + offset for number in (EARLY_PAGE, LATE_PAGE) for offset in (-WINDOW, WINDOW)]
-    # The periodic checks of waiting parents depend on the elapsed time, and are not part of a page's cost.
-    with patch.object(children, "MIN_RECHECK", children.MAX_RECHECK), App(new_url(store)) as app:
+    with App(new_url(store)) as app:
 
         @app.task(name="page")
         def page(number: int) -> Any:

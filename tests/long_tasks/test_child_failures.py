@@ -2,7 +2,7 @@
 
 import pytest
 
-from taskmq import App, Limit, Retry, TaskFailed, current
+from taskmq import App, Retry, TaskFailed, current
 from taskmq._endings.reactions import react_to
 from taskmq.outcome import Dead
 from taskmq.transport.base import Reserve, Settle, Settlement
@@ -10,16 +10,13 @@ from taskmq.transport.base import Reserve, Settle, Settlement
 pytestmark = pytest.mark.simulated
 
 
-def fail_child(app, reason, records_ending):
+def fail_child(app, reason):
     (delivery,) = app.store.reserve(Reserve(queues=["remote"], limit=1, worker="remote")).deliveries
     app.store.settle(Settle(items=[Settlement(delivery, Dead(reason))]))
-    if not records_ending:  # the report is lost
-        app.store.finish_endings(app.store.pending_links(10))
     return app.handle(delivery.id)
 
 
-@pytest.mark.parametrize(("records_ending", "timeout"), [(True, 10), (False, 660)])
-def test_parent_sees_the_second_failure_of_a_retried_child(records_ending, timeout):
+def test_parent_sees_the_second_failure_of_a_retried_child():
     with App("memory://") as app:
 
         @app.task(retry=Retry(max_attempts=1))
@@ -29,14 +26,14 @@ def test_parent_sees_the_second_failure_of_a_retried_child(records_ending, timeo
         handle = parent.enqueue()
         with app.worker() as worker:
             worker.drain()
-            fail_child(app, "declined", records_ending)
+            fail_child(app, "declined")
             with pytest.raises(TaskFailed, match="declined"):
-                handle.result(timeout)
+                handle.result(10)
             handle.retry()
             worker.drain()
-            fail_child(app, "expired card", records_ending)
+            fail_child(app, "expired card")
             with pytest.raises(TaskFailed, match="expired card"):
-                handle.result(timeout)
+                handle.result(10)
 
 
 def test_parent_of_a_retried_child_is_shown_as_waiting_for_that_child():
@@ -49,7 +46,7 @@ def test_parent_of_a_retried_child_is_shown_as_waiting_for_that_child():
         handle = parent.enqueue()
         with app.worker() as worker:
             worker.drain()
-        child = fail_child(app, "declined", records_ending=True)
+        child = fail_child(app, "declined")
         react_to(app.store, [child.id])  # reports the failure, but does not run the parent
         child.retry()
         with app.worker() as worker:
@@ -58,9 +55,8 @@ def test_parent_of_a_retried_child_is_shown_as_waiting_for_that_child():
         assert handle.status().waiting_for == ["charge"]
 
 
-@pytest.mark.parametrize("limit", [None, Limit("api", rate="100/s")], ids=["with rechecks", "without rechecks"])
 @pytest.mark.parametrize("state", ["CANCELLED", "FAILED"])
-def test_parent_wakes_if_its_child_ends_just_after_the_read_of_its_record(monkeypatch, state, limit):
+def test_parent_wakes_if_its_child_ends_just_after_the_read_of_its_record(monkeypatch, state):
     with App("memory://") as app:
         child_ids, get = [], app.store.get
 
@@ -71,11 +67,11 @@ def test_parent_wakes_if_its_child_ends_just_after_the_read_of_its_record(monkey
                 if state == "CANCELLED":
                     child.cancel()
                 else:
-                    fail_child(app, "declined", records_ending=True)
+                    fail_child(app, "declined")
                     react_to(app.store, [child.id])
             return tasks
 
-        @app.task(limit=limit)
+        @app.task
         def parent():
             child = current().spawn("charge", app.ref("charge", queue="remote").message())
             if current().epoch == 1:
