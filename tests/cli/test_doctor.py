@@ -99,7 +99,7 @@ def test_healthy_store_has_no_findings(taskmq: Taskmq, fault_setup: FaultSetup) 
     fault_setup.publish(store, count=2, partition="p")
     ran = taskmq("doctor", "shop")
     assert (ran.code, ran.out) == (0, "no problems found\n")
-    assert ran.err.startswith('hint: this app does not set defaults. App(defaults="1.6")')
+    assert ran.err == ""
     assert taskmq("doctor", "shop", "--json").out == ""
 
 

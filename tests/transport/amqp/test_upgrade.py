@@ -78,6 +78,9 @@ def test_layout_1_does_not_open_and_migration_refuses_while_a_worker_consumes(ol
         assert "current=000001" in run(old, "status").output
     with pytest.raises(ConfigError, match="still has consumers: stop all workers"):
         migrate.AmqpMigrator(rabbitmq_server().url(), old.namespace).up()
+    old.store.close()
+    assert run(old, "up").output.endswith("applied=1 current=000002\n")
+    old.store = old.open()
 
 
 def test_interrupted_migration_continues_and_keeps_tasks_in_order(old, monkeypatch):
