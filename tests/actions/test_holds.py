@@ -26,7 +26,11 @@ class Shop:
 
         @self.app.task(name="upload")
         def upload(kind: str) -> object:
-            return process.step("7", "bad") if kind == "step" else current().spawn("edit", process.message("7", "bad")).result()
+            return (
+                process.step("7", "bad")
+                if kind == "step"
+                else current().spawn("edit", process.message("7", "bad")).result()
+            )
 
         self.process, self.upload = process, upload
 

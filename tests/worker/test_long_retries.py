@@ -54,7 +54,7 @@ def test_an_outage_is_reported_once_and_without_its_message(caplog, policy):
 
 @pytest.mark.parametrize(
     ("overlap", "on_dead", "reasons"),
-    [("skip", "hold", ["superseded"]), ("queue", "continue", ["superseded"]), ("queue", "hold", [])],
+    [("skip", "hold", ["superseded"]), ("queue", "continue", ["superseded"]), ("queue", "hold", ["superseded"])],
 )
 def test_a_failing_run_is_superseded_by_the_next(overlap, on_dead, reasons, caplog):
     app, ticks = make_app(retry=UNTIL_SUPERSEDED, queues={"default": QueueConfig(on_dead=on_dead)}), {}
@@ -91,7 +91,7 @@ def test_a_nightly_run_still_outlasts_an_outage():
     [
         ({"retry": UNTIL_SUPERSEDED}, "FAILED"),
         ({}, "SUCCEEDED"),
-        ({"retry": UNTIL_SUPERSEDED, "queues": {"default": QueueConfig(on_dead="hold")}}, "CANCELLED"),
+        ({"retry": UNTIL_SUPERSEDED, "queues": {"default": QueueConfig(on_dead="continue")}}, "FAILED"),
     ],
 )
 def test_only_an_outdated_call_is_superseded(settings, state):

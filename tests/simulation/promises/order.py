@@ -36,7 +36,7 @@ def an_ordered_partition_runs_one_task(history: History) -> Iterator[str]:
 
 
 def a_failure_holds_its_partition(history: History) -> Iterator[str]:
-    """Under ``on_dead="hold"``, nothing starts between a failure and the operator's action."""
+    """With default settings, nothing starts between a failure and the operator's action."""
     for task_id, (task, *_) in history.final_records.items():
         if task.queue == "holding" and task.partition and task.state is TaskState.FAILED:
             actions = [item.time for item in history.observed("retry", task_id)]

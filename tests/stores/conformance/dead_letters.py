@@ -93,6 +93,7 @@ def replay_moves_to_another_queue(kit: Kit) -> None:
 
 def replay_keeps_the_partition(kit: Kit) -> None:
     """A replayed task keeps its partition, in the same queue or another one (§2)."""
+    kit.configure(on_dead="continue")
     kit.publish("A", "B", partition="!x")
     for _ in range(2):
         (name,) = kit.claim()

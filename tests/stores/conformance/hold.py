@@ -82,8 +82,8 @@ def cancel_and_expiry_with_hold_stop_nothing(kit: Kit) -> None:
 
 
 def hold_is_a_setting_of_the_queue(kit: Kit) -> None:
-    """A hold applies only in a queue that has on_dead="hold" (§6)."""
-    kit.configure("strictly", on_dead="hold")
+    """A queue without settings holds, and one with on_dead="continue" does not (§6)."""
+    kit.configure("lenient", on_dead="continue")
     for queue in ("strictly", "lenient"):
         kit.publish(f"{queue} A", f"{queue} B", queue=queue, partition="!x")
         kit.claim(1, queue)

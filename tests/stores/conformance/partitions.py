@@ -204,7 +204,8 @@ def retry_alone_blocks_no_parallel_partition(kit: Kit) -> None:
 
 
 def die_lets_an_ordered_partition_continue(kit: Kit) -> None:
-    """By default, an ordered partition continues with its next task after one is dead-lettered (§6)."""
+    """With on_dead="continue", an ordered partition continues with its next task after one is dead-lettered (§6)."""
+    kit.configure(on_dead="continue")
     _fill(kit, 2, "!x")
     kit.claim()
     kit.die("!x 1")

@@ -149,6 +149,7 @@ def hand_back_of_a_run_in_any_order_keeps_its_order(kit: Kit) -> None:
 
 def die_leaves_the_rest_of_a_run_in_hands(kit: Kit) -> None:
     """With on_dead="continue", the worker continues with the next task of its run (§6)."""
+    kit.configure(on_dead="continue")
     _run(kit)
     kit.die("T1")
     assert kit.claim(9) == []
