@@ -32,7 +32,7 @@ from taskmq._move.run import Move
 from taskmq.cli.main import cli
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Maintain
-from taskmq.transport.common.replacing import REPLACED
+from taskmq.transport.common.replacing import REPLACED, REPLACED_VALUE
 from tests.stores.factories import URLS
 from tests.support.waiting import until
 
@@ -203,13 +203,27 @@ def test_failed_task_is_replaced_only_if_the_transaction_commits(clinic, transac
     assert [handle.retry() for handle in handles] == [not commits] * 8
 
 
-def test_release_continues_without_a_failed_task_that_was_replaced(clinic):
+@on_sql
+@pytest.mark.parametrize("commits", [False, True])
+def test_replacement_ends_a_hold_only_if_the_transaction_commits(clinic, transaction, commits):
     outage = Outage(clinic)
-    clinic.app.queue("default").configure(on_dead="hold")
+    outage.book("send", "visit", "old", ordered_by="patient-7")
+    assert clinic.work_off() == []
+    outage.is_over = True
+    outage.book("send", "other", "next", ordered_by="patient-7")
+    with transaction(commits=commits) as connection:
+        outage.book("send", "visit", "new", ordered_by="patient-7", connection=connection)
+    react_to_all_pending(clinic.app.store)
+    assert clinic.work_off() == (["next", "new"] if commits else [])
+
+
+def test_release_continues_without_a_failed_task_that_an_earlier_release_has_replaced(clinic):
+    outage = Outage(clinic)
     old = outage.book("send", "visit", "old", ordered_by="patient-7")
     assert clinic.work_off() == []
     outage.is_over = True
-    explanation = str(clinic.app.why(outage.book("send", "visit", "new", ordered_by="patient-7").id))
+    clinic.app.store.replace_checkpoints("", {old.id: {REPLACED: REPLACED_VALUE}})
+    explanation = str(clinic.app.why(outage.book("send", "other", "new", ordered_by="patient-7").id))
     assert "was replaced or cancelled by its key" in explanation
     assert "partition skip" in explanation
     assert clinic.app.partition("default", old.info().partition).release()

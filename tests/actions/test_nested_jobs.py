@@ -288,6 +288,7 @@ def retry_page_by_page(shop, monkeypatch):
 @pytest.mark.parametrize("links", [[CHILD, CHILD], [CHILD, STEP], [STEP, CHILD, CHILD]], ids="-".join)
 @pytest.mark.parametrize("route", ["query", "dashboard"])
 def test_members_of_a_large_retry_wait_for_the_turn_of_their_job(shop, monkeypatch, links, route):
+    shop.app.queue("default").configure(on_dead="continue")
     handle = fail_job(shop, links)
     shop.follow(partition="acme")
     (successor,) = shop.claim()
@@ -302,6 +303,7 @@ def test_members_of_a_large_retry_wait_for_the_turn_of_their_job(shop, monkeypat
 
 def test_members_of_a_large_retry_through_a_server_wait_for_the_turn_of_their_job(served_shop, monkeypatch):
     shop = served_shop
+    shop.app.queue("default").configure(on_dead="continue")
     handle = fail_job(shop, [CHILD, CHILD])
     shop.follow(partition="acme")
     (successor,) = shop.claim()
@@ -317,6 +319,7 @@ def test_members_of_a_large_retry_through_a_server_wait_for_the_turn_of_their_jo
 
 @on_each_kind
 def test_turn_of_a_retried_parent_ends_the_delays_of_its_children(shop):
+    shop.app.queue("default").configure(on_dead="continue")
     handle = fail_job(shop, [CHILD, CHILD])
     shop.follow(partition="acme")
     (successor,) = shop.claim()

@@ -242,8 +242,8 @@ FAULTS = {
     ),
     "policy: a failure does not hold its partition": PlantedFault(
         "policy/transitions.py",
-        "holds = ordered and hold\n",
-        "holds = False\n",
+        "holds = ordered and hold and ",
+        "holds = False and ",
         seeds("a_failure_holds_its_partition", "calm", "Hold"),
     ),
     "policy: a retry lets the next task of its order pass": PlantedFault(
@@ -333,7 +333,7 @@ FAULTS = {
     ),
     "a replaced task is not cancelled": PlantedFault(
         "transport/sql/operations/replacing.py",
-        "control.cancel(session, replacement.cancelled_ids)\n    return replacement.result(receipts)",
+        "_cancel(session, replacement.holders.values())\n    return replacement.result(receipts)",
         "return replacement.result(receipts)._replace(cancelled_ids=[])",
         seeds("a_replaced_task_never_starts", "calm", "Replacing"),
     ),
