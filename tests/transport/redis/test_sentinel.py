@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
+from redis import Redis, ResponseError
 
+from taskmq import App
 from taskmq.errors import ConfigError, TransportUnavailable
+from taskmq.transport.redis.client.sentinels import POLL_INTERVAL
 from taskmq.transport.registry import open_store
 from tests.sizes import every_nth_case, extended
+from tests.support.redis_cluster import wait_until
 from tests.support.servers import free_port
 from tests.transport.redis.cluster_load import nothing_is_wrong
 from tests.transport.redis.helpers import certificates, publish, work_off
 from tests.transport.redis.promotions import CASES, promotion
-from tests.transport.redis.sentinels import NAME, Watched
+from tests.transport.redis.sentinels import NAME, TIMEOUT, Watched
 
 pytestmark = extended
 
@@ -36,6 +41,34 @@ def test_work_continues_after_a_promotion(address: str, failure: str) -> None:
     """
     log, _ = promotion(address, failure)
     nothing_is_wrong(log)
+
+
+@pytest.mark.parametrize("options", [{}, {"min_replicas": 1}, {"min_replicas": 1, "lua": "off"}], ids=str)
+def test_planned_failover_loses_no_task_that_was_confirmed_or_enqueued_later(options) -> None:
+    watched = Watched(2, 3)
+    try:
+        with App(watched.url(**options)) as app:
+            invoice, old_primary = app.ref("invoice"), watched.primary()
+            invoice.enqueue()
+            with Redis("127.0.0.1", watched.sentinels[0]) as sentinel:
+                wait_until(lambda: _fail_over(sentinel), "no replica can be promoted", TIMEOUT)
+            task_ids, end = [], time.monotonic() + TIMEOUT
+            while watched.primary() == old_primary and time.monotonic() < end:
+                task_ids.append(invoice.enqueue().id)
+                time.sleep(0.005)
+            assert watched.primary() != old_primary
+            time.sleep(POLL_INTERVAL)
+            task_ids = [*(task_ids if options else ()), *(invoice.enqueue().id for _ in range(5))]
+        with closing(open_store(f"redis://127.0.0.1:{watched.primary()}")) as store:
+            assert None not in store.get(task_ids)
+    finally:
+        watched.stop()
+
+
+def _fail_over(sentinel: Redis) -> bool:
+    with suppress(ResponseError):  # the sentinel has no recent INFO of a replica yet
+        return bool(sentinel.sentinel_failover(NAME))
+    return False
 
 
 def test_doctor_reports_primary_sentinels_and_replicas(watched: Watched) -> None:

@@ -5,6 +5,9 @@ WAIT covers only the last write of its own connection. But enqueueing a task tha
 no replica may have that task yet. A marker write, the *trace*, therefore precedes WAIT: a replica that has the trace
 has everything before it. The trace and WAIT use the script's connection and round trip, because a new primary could
 confirm the trace without having the task.
+
+In a planned failover, the replicas that were not promoted still confirm the old primary's writes, and then discard
+them. Behind sentinels, a write therefore waits for every replica, and is confirmed by fewer only outside a failover.
 """
 
 from __future__ import annotations
@@ -39,9 +42,9 @@ def trace(key: bytes) -> Command:
     return ("SET", key + b":trace", 1, "PX", 1000)
 
 
-def wait_command(settings: Settings) -> Command:
+def wait_command(settings: Settings, replica_count: int = 0) -> Command:
     """Return the command that waits for replicas to confirm this connection's writes."""
-    return ("WAIT", settings.min_replicas, int(1000 * _confirm_timeout(settings)))
+    return ("WAIT", max(settings.min_replicas, replica_count), int(1000 * _confirm_timeout(settings)))
 
 
 def _confirm_timeout(settings: Settings) -> float:
