@@ -17,7 +17,9 @@ from taskmq.policy.lease import DIED, reason_of_death
 from taskmq.state import TaskState
 
 DEADLOCK = "deadlock"
-"""The reason of a failure that resolves a deadlock."""
+"""The reason of a failure that resolves a deadlock. A hold would keep the deadlock."""
+SKIPPED = "an operator skipped it"
+"""The error of a task that an operator has made FAILED, so that its order continues."""
 
 To = Literal["ended", "line", "aside", "enter"]
 
@@ -63,7 +65,7 @@ def settled(
     if isinstance(outcome, Dead):
         if forced is not None:
             return End("ended", forced)
-        holds = ordered and hold and outcome.reason != DEADLOCK  # a hold would keep the deadlock
+        holds = ordered and hold and outcome.reason != DEADLOCK and outcome.error != SKIPPED
         details = (outcome.reason, outcome.error, outcome.traceback)
         return End("ended", TaskState.FAILED, *details, rest_goes_back=holds, holds=holds)
     if forced is not None:

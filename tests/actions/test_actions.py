@@ -19,7 +19,7 @@ CALLERS = {
     "revive": {"_endings/retries.py"},
     "release_partition": {"_endings/retries.py"},
     "skip_head": {"_endings/retries.py"},
-    "purge": {"_endings/deletions.py", "testing/key_rollbacks.py"},
+    "purge": {"_endings/deletions.py"},
     "delete_queue": {"_endings/deletions.py"},
 }
 STORES = "transport/"

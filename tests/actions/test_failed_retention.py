@@ -144,7 +144,7 @@ def test_bad_values_and_steps_are_rejected(app):
 
 
 def test_store_that_would_ignore_it_rejects_the_call():
-    with App("amqp://localhost") as app, Sandbox(app):
+    with App("amqp://localhost?state=sqlite:///state.db") as app, Sandbox(app):
         send = app.task(name="send", **OPTIONS)(lambda: None)
         for call in (send.enqueue, lambda: app.schedule("daily", send.message(), every="1d")):
             with pytest.raises(InvalidArgument, match="does not support failed_retention: pass only a retention"):

@@ -63,6 +63,7 @@ def test_retried_tasks_run_in_their_original_order(factory, tmp_path, monkeypatc
     folder.mkdir()
     with closing(App("memory://")) as app:
         app._store = store = factory(SystemClock(), folder)
+        app.queue("default").configure(on_dead="continue")
         task_ids = [app.ref("send").using(ordered_by="order-7").enqueue().id for _ in range(TASKS)]
         for retry in ROUTES.values():
             assert run_tasks(store, FAILURE) == task_ids
@@ -74,6 +75,7 @@ def test_retried_tasks_run_in_their_original_order(factory, tmp_path, monkeypatc
 @pytest.mark.parametrize("route", ROUTES)
 def test_orders_within_a_customer_follow_their_failures_instead_of_their_ids(route):
     with closing(App("memory://")) as app:
+        app.queue("default").configure(on_dead="continue")
         for number in range(TASKS):
             app.ref("send").using(partition="shop", ordered_by="order-7").enqueue(number)
         first_id, *other_ids = run_tasks(app.store, FAILURE)

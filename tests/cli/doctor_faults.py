@@ -373,7 +373,7 @@ FAULTS = [
     Fault(newer_schema, "error", "store", "has schema 99, made by a newer taskmq", "correct"),
     Fault(no_database, "error", "store", "not a SQLite database", "correct"),
     Fault(no_directory, "error", "store", "directory of .* does not exist", "correct", "sqlite:///no/x.db"),
-    Fault(old_library, "error", "store", "is too old; taskmq needs 3.37", "correct"),
+    Fault(old_library, "error", "store", "is too old: .* need 3.37", "correct"),
     Fault(locked, "error", "store", "is locked: .* holds it", "stop the process that locks it", f"{URL}?timeout=0"),
     Fault(
         nothing,

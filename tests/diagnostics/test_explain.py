@@ -22,8 +22,10 @@ from taskmq.transport.base import (
     Reserve,
     Settle,
     Settlement,
+    Store,
     WorkerInfo,
 )
+from taskmq.transport.facts import Facts
 
 Situation = Callable[[App], str]
 NOON = 4_102_488_000_000_000
@@ -235,6 +237,14 @@ def test_why_names_the_task_that_holds_the_only_slot(queue: str) -> None:
 
 class Gates:
     """A store in which a task of queue q waits at a gate."""
+
+    limit_definitions, paused_handlers = Store.limit_definitions, Store.paused_handlers
+    facts = offered = Facts(records=True)
+    load_checkpoints, allowances, uncounted_partition = (
+        Store.load_checkpoints,
+        Store.allowances,
+        Store.uncounted_partition,
+    )
 
     def __init__(
         self,

@@ -110,6 +110,8 @@ def test_tasks_of_an_app_arrive_with_all_their_arguments(server: Running) -> Non
 
 
 def test_an_ordered_partition_stays_in_order_when_one_fails(server: Running) -> None:
+    with App(server.url, credentials=server.credentials()) as app:
+        app.queue("initial").configure(on_dead="continue")
     retry = {"max_attempts": 2, "retry": {"base_ms": 0}}
     handlers = [("greet", {}), ("fail", retry), ("greet", {}), ("greet", {})]
     submitted = [

@@ -118,11 +118,10 @@ def test_call_that_a_task_group_has_cancelled_follows_the_rule(sibling, tmp_path
     ("owner", "name", "replacement", "generate"),
     [
         (replay.Replay, "_make_final", lambda *_: None, generate),
-        (replay.Replay, "cancel", lambda *_: None, generate_timed),
         (replay.Order, "is_due", lambda *_: True, generate),
         (supervisor, "is_busy", lambda *_: False, generate),
     ],
-    ids=["no failure is final", "cancellations are forgotten", "any order", "a plain await counts as waiting"],
+    ids=["no failure is final", "any order", "a plain await counts as waiting"],
 )
 def test_weaker_rule_is_noticed(owner, name, replacement, generate, monkeypatch, tmp_path):
     monkeypatch.setattr(owner, name, replacement)

@@ -333,8 +333,8 @@ class Scenario:
     def run(self) -> None:
         """Run until nothing more can happen. Raise the error of a call that taskmq has rejected."""
         self._deploy()
-        if settings := {name: value for feature in self.active for name, value in feature.queue_settings.items()}:
-            self.app.queue(QUEUE).configure(**settings)
+        settings = {name: value for feature in self.active for name, value in feature.queue_settings.items()}
+        self.app.queue(QUEUE).configure(**{"on_dead": "continue"} | settings)  # only the feature Hold releases an order
         for name in self.names:
             self.submit(name)
         idle_time = 0.0

@@ -46,7 +46,7 @@ def saved_addresses(call, pool="threads", *, cancels=False, queue=None, **option
         time.sleep(4 if address == "old" else 0)
         addresses.append(address)
 
-    with App("memory://", grace=0.5, lease=1.5, queues={"default": queue or QueueConfig()}) as app:
+    with App("memory://", grace=0.5, lease=1.5, queues={"default": queue or QueueConfig(on_dead="continue")}) as app:
 
         @app.task(name="set_address", retry=ONCE, **options)
         async def set_address(address: str):
@@ -99,7 +99,7 @@ def test_order_waits_for_a_thread_that_the_handler_has_given_up():
 @pytest.mark.parametrize(("timeout", "wait_end"), [(5, 5), (None, 61)])
 @pytest.mark.parametrize("raises", [False, True])
 def test_handler_that_ends_by_itself_waits_for_its_threads_until_its_timeout(pool, timeout, wait_end, raises, caplog):
-    with App("memory://") as app:
+    with App("memory://", queues={"default": QueueConfig(on_dead="continue")}) as app:
 
         @app.task(name="collect", ordered_by="device-7", retry=ONCE, timeout=timeout)
         async def collect(seconds: float):

@@ -61,6 +61,7 @@ def test_task_that_a_busy_worker_can_run_stays_in_its_partition(old_app: App) ->
 
 
 def test_outdated_arguments_stop_only_their_order_and_fail_after_the_wait(old_app: App) -> None:
+    old_app.queue("default").configure(on_dead="continue")
     outdated = old_app.ref("ship", partition="acme", ordered_by="old").enqueue(express=True)
     follower = old_app.ref("ship", partition="acme", ordered_by="old").enqueue()
     other = old_app.ref("ship", partition="acme", ordered_by="new").enqueue()

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from taskmq._utils import envelope
 from taskmq.message import Message
 from taskmq.policy.lease import DIED
+from taskmq.policy.transitions import SKIPPED
 from taskmq.state import UNKNOWN, TaskState
 
 TAG = "taskmq:report"
@@ -23,8 +24,6 @@ KEPT_FOR_ENDING = UNREPORTED - 1
 """The deletion time of any other record while it has a pending ending (endings.py)."""
 HOLD_RECHECK_DELAY = 60_000_000
 """The microseconds by which retention postpones the deletion of a failed task that still holds its partition."""
-SKIPPED = "an operator skipped it"
-"""The error of a task that ``skip_head`` has made FAILED."""
 
 
 def is_aborted(state: TaskState, error: str | None) -> bool:

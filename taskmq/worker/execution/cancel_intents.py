@@ -10,7 +10,7 @@ from taskmq._utils.clock import SECOND
 from taskmq.errors import TransportError
 from taskmq.message import Delivery
 from taskmq.outcome import Dead, Defer
-from taskmq.transport.common.aborted import SKIPPED
+from taskmq.policy.transitions import SKIPPED
 
 log = logging.getLogger("taskmq.worker")
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from taskmq.outcome import Dead
+from taskmq.policy.transitions import DEADLOCK, SKIPPED
+from taskmq.transport.base import Settle, Settlement
 from tests.stores.conformance.kit import Kit, needs
 
 
@@ -79,6 +82,23 @@ def cancel_and_expiry_with_hold_stop_nothing(kit: Kit) -> None:
     kit.cancel("A")
     kit.advance(10)
     assert kit.claim() == ["C"]
+
+
+def hold_is_not_caused_by_a_deadlock_or_a_skip(kit: Kit) -> None:
+    """A failure that resolves a deadlock, or that carries out an operator's skip, lets the order continue (§6)."""
+    kit.publish("A", "B", "C", partition="!x")
+    for name, outcome in (("A", Dead(DEADLOCK, "a cycle")), ("B", Dead("skipped", SKIPPED))):
+        assert kit.claim() == [name]
+        kit.store.settle(Settle(items=[Settlement(kit.delivery(name), outcome)]))
+    assert kit.claim() == ["C"]
+
+
+def hold_is_not_kept_by_the_orders_of_debounce_keys_and_schedules(kit: Kit) -> None:
+    """These orders continue after a failure (§6)."""
+    for code in ("!debounce:7", "!schedule:daily"):
+        kit.publish(f"{code} A", f"{code} B", partition=code)
+        kit.die(*kit.claim())
+        assert kit.work_off() == [f"{code} B"]
 
 
 def hold_is_a_setting_of_the_queue(kit: Kit) -> None:

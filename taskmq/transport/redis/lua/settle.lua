@@ -130,7 +130,7 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for)
   end
   if action == 'fail' then endings.log_attempt(task, 'dead', error_text, traceback) end
   local holds_partition = action == 'fail' and not forced and endings.can_hold(queue, partition)
-    and ARGV[position] ~= '"deadlock"'
+    and ARGV[position] ~= '"deadlock"' and error_text ~= '"an operator skipped it"'
   if partition.ordered and (holds_partition or not (acked or action == 'fail')) then
     hand_back_rest(queue, task, partition)
   end

@@ -138,7 +138,9 @@ class MemoryEngine:
         return result
 
     def within(self, connection: object, queues: Sequence[str], work: Callable[[SqliteSession], T]) -> T:
-        raise InvalidArgument("connection= requires a SQL store; memory cannot join your transaction")
+        raise InvalidArgument(
+            "connection= requires a SQL store in the same database; memory cannot join your transaction"
+        )
 
     def read(self, work: Callable[[Queries], T], *, long: bool = False) -> T:
         with self._lock, self._gate, map_errors():
