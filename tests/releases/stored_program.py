@@ -83,7 +83,7 @@ def store() -> None:
         "entries": [entry.id for entry in entries],
         "flaky": flaky.enqueue().id,
     }
-    print(json.dumps(ids | {"keyed": keyed_ids}))
+    print(json.dumps(ids | {"flaky": flaky.enqueue().id, "keyed": keyed_ids}))
 
 
 def finish(ids: dict) -> None:
