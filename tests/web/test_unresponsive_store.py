@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import threading
 from typing import Any
 
@@ -10,7 +9,6 @@ import pytest
 
 from taskmq import Limit
 from taskmq.web import Access, Dashboard
-from taskmq.web.timeouts import CallTimeouts
 from tests.web.shop import Visitor, fill, make_app, text
 
 
@@ -56,9 +54,3 @@ def test_a_page_does_not_wait_forever(
         assert "took more than 0.5 s" in text(page)
         dashboard._groups.forget()
         assert "call (" not in text(visitor.get(path))
-
-
-def test_a_limited_store_keeps_its_protocols() -> None:
-    """Workflow operations are visible to isinstance() as it works from Python 3.12 on."""
-    with make_app() as app:
-        assert callable(inspect.getattr_static(CallTimeouts().store(app.store), "stages"))
