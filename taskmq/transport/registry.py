@@ -9,6 +9,7 @@ from urllib.parse import parse_qs
 
 from taskmq._utils.clock import Clock
 from taskmq._utils.extras import how_to_install
+from taskmq._utils.hidden_frames import without_frames
 from taskmq._utils.urls import check_url, scheme_of, with_own_scheme, without_secrets
 from taskmq.errors import ConfigError
 from taskmq.transport import facts
@@ -44,6 +45,7 @@ _EXTRAS = {
 """The package extra that installs the driver for each scheme."""
 
 
+@without_frames
 def open_store(url: str, *, namespace: str = "default", clock: Clock | None = None, credentials: Any = None) -> Store:
     """Open and return the store at ``url``.
 
@@ -85,6 +87,7 @@ def import_driver(url: str) -> None:
         _import_factory(scheme, _STORES[scheme])
 
 
+@without_frames
 def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
     """Return the schema of the database at ``url``, for migration. ``plan`` selects tables other than the store's.
 
@@ -102,6 +105,7 @@ def open_schema(url: str, *plan: Callable[..., Any]) -> Schema:
     return cast(Schema, _import_factory(scheme, factory)(with_own_scheme(url), *plan))
 
 
+@without_frames
 def open_broker_migrator(url: str, namespace: str) -> Any:
     """Return the migrator of a namespace on RabbitMQ or Redis, or None if the URL names another store."""
     scheme = scheme_of(url)
@@ -115,6 +119,7 @@ def open_broker_migrator(url: str, namespace: str) -> Any:
     return _import_factory(scheme, factory)(with_own_scheme(url), namespace)
 
 
+@without_frames
 def open_database(url: str) -> Any:
     """Return a ``taskmq.transport.sql.database.Database`` with timeouts, for tables other than the store's."""
     return _import_factory(scheme_of(url), "taskmq.transport.sql.database:Database")(url, has_timeouts=True)

@@ -63,6 +63,17 @@ def test_a_client_that_is_closed_while_it_connects_leaves_nothing_open(
     assert [connection.fileno() for connection in sockets] == [-1]
 
 
+def test_credentials_file_is_read_again_after_a_refusal(tenant: Running, tmp_path: Path) -> None:
+    path = tmp_path / "shop.json"
+    path.touch(0o600)
+    path.write_text(json.dumps({"format": 1, "token": f"tmq_{'0' * 16}_{'x' * 43}"}))
+    with Client(tenant.url, str(path)) as client:
+        with pytest.raises(Unauthenticated):
+            client.submit_task("first", handler="h", queue="initial")
+        path.write_text(json.dumps({"format": 1, "token": tenant.token}))
+        assert client.submit_task("second", handler="h", queue="initial").state == "QUEUED"
+
+
 def test_a_task_is_submitted_found_and_cancelled(tenant: Running) -> None:
     with client(tenant) as api:
         task = api.submit_task("k", queue="initial", handler="h", payload={"n": 2**70}, priority=3, delay=60)

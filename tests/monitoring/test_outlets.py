@@ -138,11 +138,10 @@ def test_each_outlet_shows_only_the_secrets_that_the_manual_lists(tmp_path):
 
 
 @pytest.mark.parametrize("scheme", ["postgresql", "mysql", "redis", "amqp"])
-def test_password_of_a_store_that_is_down_does_not_reach_sentry_with_instrument(tmp_path, scheme):
+def test_password_of_a_store_that_is_down_does_not_reach_sentry(tmp_path, scheme):
     program = """
-        import reports, sentry_sdk, taskmq, taskmq.sentry
+        import reports, sentry_sdk, taskmq
         app = taskmq.App()
-        taskmq.sentry.instrument(app)
         reports.start_sentry()
 
         def view(order):
@@ -162,6 +161,27 @@ def test_password_of_a_store_that_is_down_does_not_reach_sentry_with_instrument(
     (event,) = project.lines("sentry-yes")
     assert SECRETS["QUOTED"] not in event
     assert "order-7" in event  # the program's own variables stay
+
+
+def test_password_does_not_reach_sentrys_logs(tmp_path):
+    program = """
+        import logging, os, sentry_sdk, taskmq, taskmq.sentry
+        from sentry_sdk.integrations.logging import LoggingIntegration
+
+        class FileTransport(sentry_sdk.Transport):
+            def capture_envelope(self, envelope):
+                with open("envelopes", "ab") as file:
+                    file.write(envelope.serialize())
+
+        sentry_sdk.init("http://key@sentry.invalid/1", transport=FileTransport, integrations=[LoggingIntegration()])
+        taskmq.sentry.instrument(taskmq.App("memory://"))
+        logging.getLogger("shop").warning("posting to %s", "https://acme:" + os.environ["QUOTED"] + "@hooks.example/")
+        sentry_sdk.flush()
+    """
+    Project(tmp_path, {}, **SECRETS).script(program)
+    envelopes = (tmp_path / "envelopes").read_text()
+    assert "posting to https://acme:***@hooks.example/" in envelopes
+    assert SECRETS["QUOTED"] not in envelopes
 
 
 @pytest.mark.parametrize("drops_copy", [False, True])

@@ -23,6 +23,7 @@ from redis.exceptions import AuthenticationError, NoPermissionError, RedisError
 from redis.retry import Retry
 
 from taskmq._utils.clock import monotonic
+from taskmq._utils.hidden_frames import without_frames
 from taskmq.errors import ConfigError, TransportError, TransportUnavailable
 from taskmq.transport.connections.reconnect import RecoverableConfigError, ServerUnreachable
 from taskmq.transport.redis.client.errors import error_for
@@ -187,6 +188,7 @@ class Sentinels:
         return settings.connection_class(**settings.sentinel, host=host, port=port, retry=Retry(NoBackoff(), 0))
 
 
+@without_frames
 def _exchange(connection: Any, commands: Sequence[Command]) -> list[Any]:
     address_text = f"{connection.host}:{connection.port}"
     try:
