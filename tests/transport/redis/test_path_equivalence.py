@@ -1,4 +1,4 @@
-"""On random programs, the fast path stores the same bytes as the general path and as the library of version 1.5.
+"""On random programs, the fast path stores the same bytes as the general path and as the library of version 1.6.
 
 ``tests/transport/test_partition_programs.py`` compares the results of the same programs with the memory store.
 """
@@ -98,9 +98,9 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[RedisServer]:
         yield started_server
 
 
-def exists_in_version_1_5(name: str, value: Any) -> bool:
-    """Return False for the keys that inheritance.lua adds to a new queue."""
-    return not (name.startswith("inherited:") or (name.startswith("served:") and value == b"0,,"))
+def is_read(name: str, value: Any) -> bool:
+    """Return False for the keys that 1.6 still writes, and that no version since reads."""
+    return not name.startswith("tags:")
 
 
 def run_programs(
@@ -145,9 +145,9 @@ def test_fast_path_stores_what_the_general_path_stores(server: RedisServer, kind
 
 
 @pytest.mark.parametrize("kind", [SameKeys, SameKeysWithCustomers])
-def test_fast_path_stores_what_version_1_5_stores(server: RedisServer, kind: type[SameKeys]) -> None:
+def test_fast_path_stores_what_version_1_6_stores(server: RedisServer, kind: type[SameKeys]) -> None:
     """A third of the tested store's calls use the old library too, as in a fleet with both versions."""
-    fast, released = load(server, changed_library("fast")), load(server, released_library("1.5"))
+    fast, released = load(server, changed_library("fast")), load(server, released_library("1.6"))
     random, seeds = Random(0), range(1000, 1000 + len(SEEDS))
 
     def old_library(call: ScriptCall) -> Library:
@@ -156,7 +156,7 @@ def test_fast_path_stores_what_version_1_5_stores(server: RedisServer, kind: typ
     def either_library(call: ScriptCall) -> Library:
         return old_library(call) if random.random() < 1 / 3 else fast
 
-    run_programs(server, kind, seeds, either_library, old_library, exists_in_version_1_5)
+    run_programs(server, kind, seeds, either_library, old_library, is_read)
     require_fast_calls(server, share=0.5)
 
 

@@ -82,6 +82,7 @@ def test_interrupted_retry_can_be_repeated_and_keeps_the_order(app, work, monkey
     def die():
         raise Killed
 
+    app.queue(work.queue).configure(on_dead="continue")
     handles = app.enqueue_many(work.using(partition="large", ordered_by=1).message() for _ in range(7))
     fail_all(app.store)
     with monkeypatch.context() as patch:
