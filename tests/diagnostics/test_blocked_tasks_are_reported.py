@@ -37,13 +37,13 @@ from taskmq._workflows.blockers import WorkflowView, awaits_turn, partition_hold
 from taskmq._workflows.runtime import ROOT
 from taskmq.message import Delivery
 from taskmq.policy.workflow import parents_of
-from taskmq.testing.graphs import random_edges
 from taskmq.transport.base import Extend, Finding, Renewal, Reserve, Settle, Settlement, Wait, WorkerInfo
 from taskmq.worker.execution.executor import Executor
 from taskmq.worker.execution.loop import LoopThread
 from tests.sizes import every_nth_case, size
 from tests.stores.conformance.places import LEASE, Factory, Places, us
 from tests.stores.factories import STORES, rabbitmq_with_state
+from tests.stores.graphs import random_edges
 from tests.support.rabbitmq_server import GROUP
 from tests.support.signals import TIMEOUT
 

@@ -6,7 +6,7 @@ import pytest
 
 from taskmq._utils.ids import is_step, new_id, new_workflow, number_of, step_id, workflow_of
 from taskmq.policy.workflow import Edge, Ledger, Stage, arrange
-from taskmq.testing.graphs import GraphModel, next_change, random_edges
+from tests.stores.graphs import GraphModel, next_change, random_edges
 
 
 class Counted:

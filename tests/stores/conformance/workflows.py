@@ -17,10 +17,10 @@ from taskmq.message import Message
 from taskmq.outcome import Ack, Await, Dead
 from taskmq.policy.workflow import Edge, Stage, When, arrange
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.testing.graphs import GraphModel, next_change, random_edges
 from taskmq.transport.base import Maintain, Reserve, Settle, Settlement, Start, Store
 from tests.stores.conformance.claimers import TIMEOUT, answer, children, claim_and_settle, each_once, run_claimers
 from tests.stores.conformance.kit import LEASE, Kit, names, needs
+from tests.stores.graphs import GraphModel, next_change, random_edges
 
 UNKNOWN_TIME = Moment(UNKNOWN, relative=False)
 Graph = Mapping[str, Sequence[tuple[When, str]]]
