@@ -138,6 +138,11 @@ def _conflict(error: IdempotencyConflict) -> ApiError:
     differs = [_FIELDS.get(name, name) for name in error.differs]
     differences = ", ".join(differs) or "the differences are unknown because that task can no longer be read"
     message = f"the key belongs to a task with other content: {differences}"
+    if error._is_between_customers:
+        message = (
+            f"the key {error.key!r} belongs to a task of another customer: put the customer into the key, or leave out "
+            "partition for a job that customers share"
+        )
     return ApiError("IDEMPOTENCY_CONFLICT", message, details={"task_id": error.task_id, "differs": differs})
 
 

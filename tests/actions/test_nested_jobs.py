@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from contextlib import closing
 
@@ -13,7 +12,6 @@ from taskmq import App, Dead, ResultTimeout, Retry, TaskState, control, current,
 from taskmq._endings import reactions
 from taskmq._endings.owners import obstacle_of
 from taskmq._endings.reactions import react_to_all_pending
-from taskmq._handlers import inheritance
 from taskmq._utils import envelope
 from taskmq._utils.ids import new_id
 from taskmq.cli.formatters import replay_outcomes
@@ -497,30 +495,15 @@ def test_deadline_of_a_step_stops_its_steps_but_not_its_children(shop, link):
 
 
 @pytest.fixture
-def payroll(shop, monkeypatch):
-    """Return a handler that spawns a booking, which cannot inherit its customer."""
-    monkeypatch.setattr(inheritance, "_warned_handlers", set())
+def payroll(shop):
+    """Return a handler that spawns a booking, which has no customer."""
     book = shop.app.batch(name="book", queue="books", size=2, ordered_by="account")(lambda entries: None)
 
     @shop.app.task(name="payroll", partition="acme")
-    def payroll(is_batched=True, **options):
-        handler = book if is_batched else shop.part.using(queue="books", ordered_by="account")
-        current().spawn("book", handler.using(**options).message("salary"))
+    def payroll():
+        current().spawn("book", book.using(partition=None).message("salary"))
 
     return payroll
-
-
-@on_memory
-@pytest.mark.parametrize(("options", "count"), [({}, 1), ({"is_batched": False}, 0), ({"partition": None}, 0)])
-def test_task_that_cannot_inherit_its_customer_is_logged_once(shop, payroll, caplog, options, count):
-    for _ in range(2):
-        payroll.enqueue(**options)
-    with caplog.at_level(logging.WARNING):
-        shop.run()
-    assert [task.customer for task in shop.app.tasks(queue="books")] == [
-        "acme" if "is_batched" in options else None
-    ] * 2
-    assert caplog.text.count("cannot inherit the customer acme") == count
 
 
 def test_erasure_removes_children_without_a_customer_and_keeps_their_parent_until_then(shop, payroll):

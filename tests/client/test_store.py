@@ -17,7 +17,7 @@ from typing import Any
 import httpx2
 import pytest
 
-from taskmq import App, QueueConfig, Retry, RetryLater, current
+from taskmq import App, Debounce, QueueConfig, Retry, RetryLater, current
 from taskmq._utils.envelope import Envelope, encode
 from taskmq._utils.ids import new_id
 from taskmq.client import Client, Credentials
@@ -278,6 +278,31 @@ def test_a_key_with_other_content_is_refused_as_everywhere(app: App) -> None:
     with pytest.raises(IdempotencyConflict, match=r"of queue 'default' .*\(arguments\)") as caught:
         app.ref("h").using(key="k").enqueue(2)
     assert (caught.value.task_id, caught.value.differs) == (first.id, ("arguments",))
+
+
+def test_customers_do_not_share_keys(app: App) -> None:
+    acme, bolt = (app.ref("h").using(partition=name, ordered_by="user") for name in ("acme", "bolt"))
+    first = acme.using(key="k").enqueue(1)
+    with pytest.raises(IdempotencyConflict, match=r"key 'k' of queue 'default' .*partition=None.* share$") as caught:
+        bolt.using(key="k").enqueue(1)
+    assert (caught.value.key, caught.value.task_id) == ("k", first.id)
+    options: Any
+    for options in ({"key": "s", "key_until": "started"}, {"debounce": Debounce(7, wait="1h")}):
+        handles = [task.using(**options).enqueue(1) for task in (acme, bolt, acme, bolt)]
+        assert [handle.duplicate for handle in handles] == [False, False, True, True]
+
+
+def test_customers_do_not_share_keys_over_http(app: App, tenant: Running) -> None:
+    app.ref("h").enqueue()
+    with Client(tenant.url, tenant.credentials()) as client:
+        submit = partial(client.submit, "default", "h", idempotency_key="k")
+        task_ids = [submit(1, partition=name, key_until="started").task_id for name in ("acme", "bolt", "acme")]
+        assert task_ids[1] != task_ids[0] == task_ids[2]
+        with pytest.raises(IdempotencyConflict, match="other content"):
+            submit(2, partition="acme", key_until="started")
+        submit(1, partition="acme")
+        with pytest.raises(IdempotencyConflict, match="'k' belongs to a task of another customer"):
+            submit(1, partition="bolt")
 
 
 # ── what cannot work ──

@@ -128,6 +128,18 @@ def test_duplicates_and_rejections_show_at_the_call(shop):
             keyed.enqueue(2)
 
 
+@pytest.mark.parametrize("replace", [False, True])
+def test_key_of_another_customer_is_rejected_at_the_call(shop, replace):
+    acme, bolt = (shop.send.using(key="k", replace=replace, ordered_by=7, partition=name) for name in ("acme", "bolt"))
+    with shop.atomic():
+        first = acme.enqueue(1)
+        with pytest.raises(IdempotencyConflict, match="another customer"):
+            bolt.enqueue(1)
+    with shop.atomic(), pytest.raises(IdempotencyConflict, match="another customer"):
+        bolt.enqueue(1)
+    assert [(task.id, task.state) for task in shop.app.tasks()] == [(first.id, TaskState.QUEUED)]
+
+
 def test_schedules_follow_the_transaction(shop):
     app, message = shop.app, shop.send.message()
     with shop.rolled_back():
@@ -514,6 +526,23 @@ def test_another_store_gets_only_the_last_call_for_a_key(backend, last_call, arg
                     send.cancel_key("visit")
                 transaction.set_rollback(last_call == "undone")
         assert [task.args[0] for task in app.tasks()] == arguments
+
+
+def test_key_in_another_store_changes_its_customer_only_after_cancel_key(backend):
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
+        acme, bolt = (app.ref("send").using(key="visit", replace=True, partition=name) for name in ("acme", "bolt"))
+        with transaction.atomic():
+            acme.enqueue("first")
+            with pytest.raises(IdempotencyConflict, match="another customer"):
+                bolt.enqueue("second")
+        with transaction.atomic():
+            with pytest.raises(IdempotencyConflict, match="another customer"):
+                bolt.enqueue("third")
+            app.ref("send").cancel_key("visit")
+            bolt.enqueue("fourth")
+        assert {task.args[0]: task.state for task in app.tasks()} == {"first": "CANCELLED", "fourth": "QUEUED"}
 
 
 def test_key_that_cannot_be_replaced_in_another_store_is_rejected_before_the_commit(backend):

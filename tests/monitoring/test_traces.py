@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from taskmq import App, IdempotencyConflict, RetryLater
+from taskmq import App, IdempotencyConflict, PayloadTooLarge, RetryLater
 from taskmq.testing import Sandbox
 from taskmq.trace import instrument
 
@@ -183,8 +183,19 @@ def test_attempt_killed_at_its_timeout_has_a_span(
     assert span.end_time_unix_nano - span.start_time_unix_nano >= 0.1e9
 
 
-def test_omitted_carrier_headers_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_carried_headers_that_do_not_fit_lose_only_the_baggage() -> None:
     with App("memory://") as app:
-        app.carry(lambda messages: nullcontext({"user": "k" * 5000}))
-        assert [app.ref("oversized").enqueue().info().headers for _ in range(2)] == [{}, {}]
-    assert caplog.text.count("tasks of oversized are enqueued without the headers of app.carry") == 1
+        app.carry(lambda messages: nullcontext({"tenant": "acme", "traceparent": "00", "baggage": "b" * 3000}))
+        assert "baggage" in app.ref("send").enqueue().info().headers
+        task = app.ref("send").using(headers={"own": "o" * 2000}).enqueue().info()
+        assert task.headers == {"own": "o" * 2000, "tenant": "acme", "traceparent": "00"}
+
+
+def test_carried_headers_that_do_not_fit_without_baggage_are_rejected() -> None:
+    with App("memory://") as app:
+        send = app.task(name="send")(lambda: None)
+        app.carry(lambda messages: nullcontext({"user": "k" * 5000, "baggage": "b"}))
+        for call in (send.enqueue, lambda: app.start(send.step())):
+            with pytest.raises(PayloadTooLarge, match=r"app.carry \(user\) do not fit.*5,004 bytes"):
+                call()
+        assert list(app.tasks()) == []

@@ -142,6 +142,20 @@ def test_operations_stay_within_their_budgets(proxy, name):
     assert over_budget == {}
 
 
+@pytest.mark.parametrize("proxy", STORES, indirect=True)
+def test_comparing_the_customer_of_a_key_takes_no_round_trip(proxy):
+    with closing(Workload(proxy, "plain")) as workload:
+        workload.enqueue(3, partition="acme", ordered_by="user")
+
+        def count_trips(key, **options):
+            enqueue = partial(workload.enqueue, 1, key=key, ordered_by="user", **options)
+            return [proxy.count(enqueue) for _ in ("new", "duplicate")]
+
+        for number in range(3):
+            counts = count_trips(f"with-{number}", partition="acme"), count_trips(f"without-{number}")
+    assert counts[0] == counts[1]
+
+
 @pytest.mark.parametrize(("proxy", "expected"), [("postgresql", 4), ("mariadb", 10)], indirect=["proxy"])
 @pytest.mark.parametrize("name", ["full limits", "orders at full limits"])
 def test_claim_that_parks_appended_tasks_stays_within_its_budget(proxy, name, expected):

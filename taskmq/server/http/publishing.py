@@ -17,6 +17,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from taskmq._protocol.tasks import Submit
+from taskmq.debounce import scoped_to_customer
 from taskmq.errors import IdempotencyConflict, InvalidArgument, TransportError
 from taskmq.message import Message
 from taskmq.server.database.queues import QueueRecord
@@ -52,8 +53,8 @@ class Submission:
 
     @property
     def queue_key(self) -> QueueKey:
-        """The idempotency key with its queue."""
-        return self.queue.queue_id, self.key
+        """The stored form of a prepared submission's idempotency key, with its queue."""
+        return self.queue.queue_id, scoped_to_customer(self.prepared.message).key or ""
 
     def new_task(self, *, full: bool) -> dict[str, Any]:
         """Serialize the task that this submission has created, with its payload if ``full``."""
@@ -136,7 +137,7 @@ def _holders(store: ServingStore, submissions: Iterable[Submission]) -> dict[Que
     """Return the tasks that hold the keys of these submissions."""
     keys: dict[str, list[str]] = {}
     for submission in submissions:
-        keys.setdefault(submission.queue.queue_id, []).append(submission.key)
+        keys.setdefault(submission.queue.queue_id, []).append(submission.queue_key[1])
     return {(queue, key): holder for queue in keys for key, holder in store.keyed(queue, keys[queue]).items()}
 
 

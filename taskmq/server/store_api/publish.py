@@ -44,7 +44,9 @@ def _publish(call: Call, messages: Sequence[Message], queues: dict[str, QueueRec
         refusal = as_api_error(full)
         raise _with_queue_names(refusal, full, names, {"queue": names.get(full.queue, full.queue)}) from None
     except IdempotencyConflict as conflict:
-        details = {"holders": dict(conflict.holders), "differs": list(conflict.differs)}
+        details: dict[str, Any] = {"holders": dict(conflict.holders), "differs": list(conflict.differs)}
+        if conflict._is_between_customers:
+            details |= {"key": conflict.key, "is_between_customers": True}
         raise _with_queue_names(as_api_error(conflict), conflict, names, details) from None
     new = [message for message, receipt in zip(stored, receipts, strict=True) if not receipt.duplicate]
     notify_claims(node, call.identity.environment_id, new)

@@ -8,14 +8,14 @@ The holder also gets the value ``REPLACED``, so that no failed part of its job i
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
 from taskmq._utils.envelope import is_replaceable
 from taskmq.errors import IdempotencyConflict
 from taskmq.message import Message
 from taskmq.state import TaskState
-from taskmq.transport.base import Receipt
-from taskmq.transport.common.idempotency import digests_like
+from taskmq.transport.base import Receipt, Store
+from taskmq.transport.common.idempotency import are_different_customers, customer_refusal, digests_like
 from taskmq.transport.values.keys import KeyHolder, QueueKey, Replaced
 
 REPLACED, REPLACED_VALUE = "task:replaced", '{"value":true}'
@@ -24,6 +24,11 @@ REPLACED, REPLACED_VALUE = "task:replaced", '{"value":true}'
 def replaces(message: Message) -> bool:
     """Return whether the message was built with ``replace=True``."""
     return message.key is not None and is_replaceable(message.body)
+
+
+def has_replaced_value(store: Store, task_id: str) -> bool:
+    """Return whether a task was replaced or cancelled by its key."""
+    return bool(store.load_checkpoints([task_id], REPLACED)[0])
 
 
 def queue_key_of(message: Message) -> QueueKey:
@@ -43,8 +48,18 @@ class Replacement:
     * ``holders``: The holders that lose their keys, by the id of the message that takes the key.
     """
 
-    def __init__(self, batch: Sequence[Message], holders: Iterable[KeyHolder], existing_ids: Container[str]) -> None:
-        """Raise IdempotencyConflict if a holder is not replaceable. ``existing_ids`` reveal a resent batch."""
+    def __init__(
+        self,
+        batch: Sequence[Message],
+        holders: Iterable[KeyHolder],
+        existing_ids: Container[str],
+        is_replaced: Callable[[str], bool],
+    ) -> None:
+        """Raise IdempotencyConflict if a holder is not replaceable, or belongs to another customer.
+
+        ``existing_ids`` reveal a resent batch. ``is_replaced`` reads whether a task has the value ``REPLACED``.
+        """
+        self._is_replaced = is_replaced
         self.messages: list[Message] = []
         self.holders: dict[str, KeyHolder] = {}
         self._duplicates: list[Receipt | None] = []
@@ -59,12 +74,22 @@ class Replacement:
             if message.id in existing_ids:
                 return message.id
             if (holder := holders.get(queue_key_of(message))) is not None:
+                is_foreign = holder.task is not None and are_different_customers(
+                    message._customer, holder.task._customer
+                )
+                if is_foreign and not self._has_given_up_key(holder):
+                    raise customer_refusal(message, holder.task_id)
                 _require_replaceable(holder, holders={message.id: holder.task_id})
-                if _is_duplicate(message, holder):
+                if not is_foreign and _is_duplicate(message, holder):
                     return holder.task_id
                 self.holders[message.id] = holder
         self.messages.append(message)
         return None
+
+    def _has_given_up_key(self, holder: KeyHolder) -> bool:
+        """Return whether a holder was cancelled, so that another customer may take its key."""
+        task = holder.task
+        return task is None or task.state is TaskState.CANCELLED or task.cancel_requested or self._is_replaced(task.id)
 
     @property
     def cancelled_ids(self) -> list[str]:

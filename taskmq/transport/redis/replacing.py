@@ -7,6 +7,7 @@ key, and otherwise rejects the batch, so that the caller reads again.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from msgspec.structs import asdict
@@ -15,7 +16,13 @@ from taskmq._utils.envelope import is_replaceable
 from taskmq.errors import IdempotencyConflict, TransportUnavailable
 from taskmq.message import Message
 from taskmq.transport.base import Publish, Receipt
-from taskmq.transport.common.replacing import Replacement, holders_to_cancel, keys_to_replace, replaces
+from taskmq.transport.common.replacing import (
+    Replacement,
+    has_replaced_value,
+    holders_to_cancel,
+    keys_to_replace,
+    replaces,
+)
 from taskmq.transport.connections.reconnect import retry_while_unreachable
 from taskmq.transport.redis.inspect import CANCEL, RedisInspect
 from taskmq.transport.redis.records import ReplacingMessage
@@ -40,7 +47,7 @@ class RedisReplacing(RedisInspect):
         for _ in range(MAX_RACES):
             holders = self._await_server(lambda: self.key_holders(keys_to_replace(messages)))
             holders = [holder for holder in holders if holder.task_id not in stored_ids]
-            replacement = Replacement(messages, holders, existing_ids)
+            replacement = Replacement(messages, holders, existing_ids, partial(has_replaced_value, self))
             try:
                 receipts = self.publish(Publish(messages=_with_holder_ids(replacement)))
             except IdempotencyConflict as conflict:

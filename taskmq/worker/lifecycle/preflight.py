@@ -90,6 +90,21 @@ def reject_soft_timeouts(registered: Iterable[Task[..., Any]], options: Options)
         raise ConfigError(f"soft_timeout is set for {', '.join(sorted(names))}, but {problem}")
 
 
+def reject_split_limits(store: Store, registered: Iterable[Task[..., Any]], options: Options) -> None:
+    """Raise ConfigError if handlers share a constant limit key across queues that the store counts separately."""
+    queues_by_key: dict[str, set[str]] = {}
+    for task in registered if store.counts_limits_per_queue else ():
+        if (limit := task._handler_fields.get("limit")) is not None:
+            queues_by_key.setdefault(limit.key, set()).add(task.queue)
+    for key, queues in sorted(queues_by_key.items()):
+        if len(queues) > 1 and any(covers(options.queues, queue) for queue in queues):
+            raise ConfigError(
+                f"handlers of the queues {', '.join(sorted(queues))} share the limit key {key!r}, but Redis Cluster "
+                "counts a key separately for each queue, so the limit would be exceeded: give each queue its own key "
+                "with a part of the limit, or put these handlers into one queue"
+            )
+
+
 def warn_about_mismatches(store: Store, config: Config, registered: Iterable[Task[..., Any]], options: Options) -> None:
     """Warn about queues, handlers, the pool and the store that do not work together."""
     pool = options.pool

@@ -11,6 +11,7 @@
 --          x  its partition code, or "" if it has none or has a customer
 --          x  its idempotency key, or ""
 --          x  "digests;the key's TTL, or nothing". The first digest is stored, and any counts as the same content.
+--             The digests end with "@" if they omit the customer, which is then compared with the holder's.
 --             A key that is held until its task starts adds ";", and a debounced message ";max_wait".
 --             A message that replaces a task adds "=" and the id of the only holder that it may replace, if any
 --          x  its limit key, or ""
@@ -60,9 +61,9 @@ local function unfinished_holder(id)
   return task and task.numbers.key_life == 1 and task or nil
 end
 
--- Return the id of the task that holds this key, and whether its content differs. If the key is free, the message takes
--- it. in_batch has the keys of this call's messages by name, each with id and digests.
-local function holder_of(key, queue, id, digests_and_life, in_batch)
+-- Return the id of the task that holds this key, and whether its content or customer differs. If the key is free, the
+-- message takes it. in_batch has the keys of this call's messages by name, each with id, digests and record.
+local function holder_of(key, queue, id, digests_and_life, in_batch, text)
   local name = task_key.name(queue.name, key)
   local digests = match(digests_and_life, '^[^;]*')
   local holder, holder_digests, until_us = task_key.holder(name)
@@ -70,9 +71,14 @@ local function holder_of(key, queue, id, digests_and_life, in_batch)
     local task = unfinished_holder(holder)
     if task and task.epoch > 0 then holder = nil end
   end
-  if not holder and in_batch[name] then holder, holder_digests = in_batch[name][1], in_batch[name][2] end
-  if holder then return holder, not task_key.alike(digests, holder_digests) end
-  in_batch[name] = {id, digests}
+  local holder_text
+  if not holder and in_batch[name] then holder, holder_digests, holder_text = unpack(in_batch[name]) end
+  if holder then
+    if not task_key.alike(digests, holder_digests) then return holder, true end
+    return holder, byte(digests, -1) == 64 -- "@"
+      and task_key.has_other_customer(holder, task_key.customer_in(text), holder_text)
+  end
+  in_batch[name] = {id, digests, text}
 end
 
 -- Return the id of the key's holder, unless it is the expected one. That task is added to `replaced_tasks`.
@@ -228,7 +234,7 @@ for i = 1, n do
       holder = unexpected_holder(key, queue, id, expected_id, in_batch, replaced_tasks)
       conflict = holder
     else
-      holder, conflict = holder_of(key, queue, id, ARGV[positions[i] + DIGESTS], in_batch)
+      holder, conflict = holder_of(key, queue, id, ARGV[positions[i] + DIGESTS], in_batch, ARGV[positions[i]])
     end
     if conflict then
       conflicts[#conflicts + 1] = id

@@ -1,6 +1,7 @@
 -- Atomically store a workflow's steps and its new stages.
 --
--- ARGV   3 workflow, 4 the time of its next check, 5 queue and 6 key of its root or "", 7 the root's content digests
+-- ARGV   3 workflow, 4 the time of its next check, 5 queue and 6 key of its root or "", 7 the root's content digests,
+--        "@", and its customer if the digests omit it
 --        8 the number of stages, then for each: first, last, size, waits, opens (include/steps.lua), and root or ""
 --        then the arguments of publish.lua from its 3rd on
 -- reply  that of publish.lua. If the key is taken, the id of its holder, and nothing is stored
@@ -13,7 +14,10 @@ local first_publish_argument = first_stage + 6 * stage_count
 if root_key ~= '' then
   local holder, digest = task_key.holder(task_key.name(root_queue, root_key))
   if holder and sub(holder, 1, 26) ~= workflow_id then
-    if not task_key.alike(root_digests, digest) then return {'!key', workflow_id .. '000000', holder} end
+    local digests, customer = match(root_digests, '^([^@]*)@(.*)$')
+    if not task_key.alike(digests, digest) or (customer ~= '' and task_key.has_other_customer(holder, customer)) then
+      return {'!key', workflow_id .. '000000', holder}
+    end
     return {holder}
   end
 end

@@ -8,7 +8,8 @@ from typing import NamedTuple
 from taskmq.message import Message
 from taskmq.transport.base import Receipt
 from taskmq.transport.common.debouncing import claim_releases, key_expiry
-from taskmq.transport.common.idempotency import refusal
+from taskmq.transport.common.idempotency import are_different_customers, refusal
+from taskmq.transport.sql.operations.key_customers import ReadCustomers
 from taskmq.transport.sql.rows.tasks import KeyRow
 
 At = tuple[int, str]
@@ -55,15 +56,18 @@ def check_batch(
     existing_ids: Collection[str],
     holders: Holders,
     now: int,
+    read_customers: ReadCustomers,
     claimed: Mapping[At, int | None] = {},
 ) -> CheckedBatch:
     """Separate new messages from duplicates. Raise IdempotencyConflict if a key is taken by different content.
 
+    Another customer counts as different content.
     ``existing_ids`` has the task ids that already exist, because a batch may be resent. ``claimed`` has the expiry
     times of the keys that a claim may have released. Debounced messages must have been collapsed, and are all accepted.
     """
     existing_ids, holders, claimed = set(existing_ids), dict(holders), dict(claimed)
     batch, conflicts = CheckedBatch([], [], []), []
+    repeats: list[tuple[Message, str]] = []
     for message in messages:
         if message.id in existing_ids and message.debounce is None:
             batch.receipts.append(Receipt(message.id, duplicate=True))
@@ -77,6 +81,8 @@ def check_batch(
         if holder is not None:
             if not set(digests).intersection(holder[1]):
                 conflicts.append((message, holder[0]))
+            elif message.key_until != "started" and message._uncompared_customer is not None:
+                repeats.append((message, holder[0]))
             batch.receipts.append(Receipt(holder[0], duplicate=True))
             continue
         existing_ids.add(message.id)
@@ -85,6 +91,14 @@ def check_batch(
         if message.key is not None:
             holders[at] = (message.id, digests)
             batch.keys.append(KeyRow(*at, message.id, digests[0], key_expiry(message, now)))
+    if repeats:
+        customers = {message.id: message._customer for message in batch.accepted}
+        customers |= read_customers({task_id for _, task_id in repeats} - customers.keys())
+        conflicts += [
+            (message, task_id)
+            for message, task_id in repeats
+            if are_different_customers(message._customer, customers.get(task_id))
+        ]
     if conflicts:
         raise refusal(conflicts)
     return batch
