@@ -10,7 +10,7 @@ from datetime import date
 
 import pytest
 
-from taskmq import App, ConfigError, Dead, Defer, InvalidArgument, Limit, Retry, TaskFailed, current
+from taskmq import App, ConfigError, Dead, Defer, InvalidArgument, Limit, QueueConfig, Retry, TaskFailed, current
 from taskmq.testing import Sandbox
 
 UNUSABLE = "sqlite:////no/such/folder/q.db"
@@ -167,3 +167,30 @@ def test_eager_is_read_from_the_environment_and_a_sandbox_overrides_it(monkeypat
         assert task.enqueue().state() == "SUCCEEDED"
         with Sandbox(app):
             assert task.enqueue().state() == "QUEUED"
+
+
+@pytest.mark.parametrize(
+    ("remedy", "expected_runs"),
+    [
+        (None, ["pack"]),
+        ("continue", ["pack", "ship"]),
+        ("skip_head", ["pack", "ship"]),
+        ("release", ["pack", "pack", "ship"]),
+    ],
+)
+def test_a_failed_task_holds_its_order_until_a_remedy(remedy: str | None, expected_runs: list[str]) -> None:
+    queues = {"default": QueueConfig(on_dead="continue")} if remedy == "continue" else {}
+    app = App("memory://", eager=True, queues=queues)
+    runs: list[str] = []
+
+    @app.task(name="process", ordered_by=lambda stage: "parcel")
+    def process(stage: str) -> None:
+        runs.append(stage)
+        if len(runs) == 1:
+            raise Dead("no box")
+
+    process.enqueue("pack")
+    process.enqueue("ship")
+    if remedy in ("skip_head", "release"):
+        getattr(app.partition("default", "!parcel"), remedy)()
+    assert runs == expected_runs
