@@ -31,11 +31,10 @@ from taskmq.server.node import Node
 from taskmq.server.permissions import Identity
 from taskmq.web.access import Access, check_origin
 from taskmq.web.adapters import asgi
-from taskmq.web.context import link
 from taskmq.web.dashboard import Dashboard
-from taskmq.web.http import Refused, Request, Response, redirect
+from taskmq.web.http import Refused, Request, Response
 from taskmq.web.rendering import Renderer, static
-from taskmq.web.signin import cookie_header, read_cookie
+from taskmq.web.signin import cookie_header, read_cookie, signed_in, signed_out
 
 ROOT = "/ui"
 COOKIE = "taskmq-session"
@@ -120,6 +119,8 @@ class Ui:
         try:
             if request.method == "POST" and request.path == "/sign-in":
                 return self._signed_in(request)
+            if request.method == "POST" and request.path == "/sign-out":
+                return signed_out(request, COOKIE)
             session = read_cookie(request, COOKIE)
             return self._dashboard(session, self._identify(session)).answer(request)
         except ApiError:
@@ -136,7 +137,7 @@ class Ui:
         except ApiError:
             return self._sign_in_form(request, "The token is unknown, revoked or has expired")
         session = self._node.tokens.session(identity.token_id)
-        return redirect(link(request, "/"), **{"set-cookie": cookie_header(request, COOKIE, session, SESSION_SECONDS)})
+        return signed_in(request, cookie_header(request, COOKIE, session, SESSION_SECONDS))
 
     def _sign_in_form(self, request: Request, error: str) -> Response:
         body = self._renderer.plain(request, "token.html", "Sign in", error=error)
@@ -161,7 +162,9 @@ class Ui:
         app._store = ServerStore(partial(Client, INSIDE, _NO_TOKEN, transport=inside))
         user = Access(f"token {identity.token_id}", act=bool(ACTING & {*identity.by_scope}))
         title = f"{identity.namespace} {identity.environment}"
-        return app, Dashboard(app, access=lambda request: user, title=title)
+        dashboard = Dashboard(app, access=lambda request: user, title=title)
+        dashboard.renderer.has_sign_out = True
+        return app, dashboard
 
 
 def _close(opened: Iterable[tuple[App, Dashboard]]) -> None:

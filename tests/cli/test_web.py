@@ -28,6 +28,7 @@ FILE = "sqlite:///shop.db"
         (["--user-header", "X-User"], "must be used together"),
         (["--user-header", "X-User", "--proxy", "here"], "--proxy 'here' does not appear to be"),
         (["--user-header", "X-User", "--proxy", "10.0.0.2", "--password-file", "team"], "mutually exclusive"),
+        (["--full-access"], "--full-access needs --add-user"),
         (["--add-user", "kim"], "requires --password-file"),
         (["--add-user", "kim:x", "--password-file", "team"], "invalid user name 'kim:x'"),
     ],
@@ -71,3 +72,9 @@ def test_actions_are_logged_with_their_user(project: Path) -> None:
             web.terminate()
         assert b"taskmq.web: kim: pause_queue queue='default', 1" in web.communicate(timeout=30)[1]
         assert web.returncode == 0
+
+
+def test_role_changes_only_when_the_command_names_it(taskmq: Taskmq) -> None:
+    for options, role in ((["--read-only"], "read-only"), ([], "read-only"), (["--full-access"], "full"), ([], "full")):
+        ran = taskmq("web", "--password-file", "team", "--add-user", "lee", *options, stdin="secret\nsecret\n")
+        assert f"lee has {role} access" in ran.out

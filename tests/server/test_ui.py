@@ -56,7 +56,7 @@ def test_a_session_ends_with_its_token(server: Running) -> None:
     token, _ = server.grant(Grant("tasks:read"))
     with signed_in(server, token) as client:
         page = client.get("/ui/queues/initial")
-        assert (page.status_code, 'method="post"' in page.text) == (200, False)
+        assert (page.status_code, "/do/" in page.text) == (200, False)
         ((name, session),) = client.cookies.items()
         repeated = client.post("/ui/sign-in", data={"token": session}, headers=OWN)
         assert repeated.status_code == 403, "a session gets itself no other one"
@@ -91,5 +91,5 @@ def test_customer_pages_show_only_the_queues_of_the_token(server: Running) -> No
         for page in (listing, client.get("/ui/partitions?code=acme"), client.get("/ui/limits")):
             assert page.status_code == 200
             assert "payroll" not in page.text
-            assert 'method="post"' not in page.text
+            assert "/do/" not in page.text
         assert client.get("/ui/partitions?queue=payroll").status_code == 404

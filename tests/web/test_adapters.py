@@ -181,6 +181,29 @@ def test_people_sign_in_with_passwords(dashboard: Dashboard, tmp_path: Path) -> 
     assert sign_in.access(lee) is None, "a session ends with its password"
 
 
+@pytest.mark.parametrize(
+    ("back", "location"),
+    [
+        ("/partitions?code=acme", "/tasks/partitions?code=acme"),
+        ("//other.example/x", "/tasks/other.example/x"),
+        ("/queues/../../admin", "/tasks/"),
+        ("/queues/%2e%2e/%2e%2e", "/tasks/queues/%252e%252e/%252e%252e"),
+        ("/do/pause_queue", "/tasks/"),
+        ("/sign-in", "/tasks/"),
+    ],
+)
+def test_sign_in_leads_only_to_own_pages(dashboard: Dashboard, tmp_path: Path, back: str, location: str) -> None:
+    add_user(tmp_path / "team", "kim", "correct horse", read_only=False)
+    answer = AuthMiddleware(dashboard, Passwords(tmp_path / "team")).answer
+    form, headers = {"user": "kim", "password": "correct horse", "back": back}, dict(OWN)
+    for _ in ("first tab", "second tab"):
+        response = answer(Request(method="POST", path="/sign-in", root="/tasks", form=form, headers=headers))
+        assert response.headers["location"] == location
+        headers["cookie"] = response.headers["set-cookie"].partition(";")[0]
+    assert Visitor(answer).post("/sign-out", {"sec-fetch-site": "cross-site"}).status == 403
+    assert "Max-Age=0" in Visitor(answer).post("/sign-out", headers).headers["set-cookie"]
+
+
 def test_user_header_is_trusted_only_from_proxy(dashboard: Dashboard) -> None:
     sign_in = Proxy("X-Forwarded-User", ("10.0.0.0/30",))
     proxy_headers = {"x-forwarded-user": "kim"}
