@@ -91,6 +91,13 @@ class KeyUsage:
             self.spending.prune(self.now)
             self.spending.charge(budget, cost, self.now)
 
+    def return_token(self, limit: Limit, claimed_at: int) -> None:
+        """Return the token of a task whose handler was not called, before its slot is released."""
+        if (rate := limit.pace) is not None:
+            self.booked_until, self.windows = key_rate.return_token(
+                rate, self.booked_until, self.windows, claimed_at, self.now
+            )
+
     def correct_cost(self, limit: Limit, cost: int | None, claimed_at: int, started_ago: int | None) -> None:
         """Replace the charge of a finished attempt, before its slot is released. A cost of None keeps the estimate."""
         if budget := limit._budget:

@@ -1,9 +1,8 @@
 """A queue's rate limit (model.md §8), as a token bucket in integer arithmetic.
 
-A bucket holds at most ``burst`` tokens and gains ``count`` of them every ``per``. Each started task takes a token,
-which is never returned. The level is scaled so that it grows by ``count`` units per microsecond and a token costs
-``per`` (in microseconds) units. The arithmetic is thus exact, and the same in Python, Lua and SQL. A level of None
-means an unused, full bucket.
+A bucket holds at most ``burst`` tokens and gains ``count`` of them every ``per``. Each started task takes a token.
+The level is scaled so that it grows by ``count`` units per microsecond and a token costs ``per`` (in microseconds)
+units. The arithmetic is thus exact, and the same in Python, Lua and SQL. A level of None means an unused, full bucket.
 
 For a sliding-window rate, the level and its time are the two integers of ``window.py``.
 """
@@ -29,6 +28,18 @@ def take(rate: Rate, level: int | None, since: int, now: int, started: int) -> t
         window = _window(rate, level, since).add(started, now)
         return window.starts, window.last
     return level_at(rate, level, since, now) - started * rate.per_us, now
+
+
+def return_token(rate: Rate, level: int | None, since: int, claimed_at: int, now: int) -> tuple[int | None, int]:
+    """Return the level and its time without the start at ``claimed_at``, as ``key_rate.return_token`` does."""
+    if level is None:
+        return level, since
+    if rate.is_window:
+        return _window(rate, level, since).without_start(claimed_at).starts, since
+    full = rate.per_us * (rate.burst or rate.count)
+    if (now - claimed_at) * rate.count >= full:
+        return level, since
+    return min(full, level_at(rate, level, since, now) + rate.per_us), now
 
 
 def next_token_at(rate: Rate, level: int | None, since: int, now: int) -> int | None:

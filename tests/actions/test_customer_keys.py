@@ -171,7 +171,7 @@ def test_each_customer_has_its_own_key_until_started(clinics, form):
 def test_longest_keys_until_started_stay_distinct(clinics):
     sends = [clinics.send.using(key="é" * 255 + end, key_until="started", partition="acme") for end in "aba"]
     assert [send.enqueue("text").duplicate for send in sends] == [False, False, True]
-    with pytest.raises(IdempotencyConflict, match=r"key 'é+' .*arguments"):
+    with pytest.raises(IdempotencyConflict, match=r"key 'é+a?' .*arguments"):
         sends[0].enqueue("other text")
 
 

@@ -33,6 +33,7 @@ from taskmq.cli.main import cli
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Maintain
 from taskmq.transport.common.replacing import REPLACED, REPLACED_VALUE
+from taskmq.transport.sql.operations import cancel_intents
 from tests.stores.factories import URLS
 from tests.support.waiting import until
 
@@ -312,6 +313,20 @@ def test_calls_follow_their_transaction(clinic, transaction):
     assert [handle.state() for handle in old_tasks] == [TaskState.CANCELLED] * 3 + [TaskState.QUEUED] * 2
     assert clinic.work_off() == ["old kept", "old restored", "new moved", "old rebooked"]
     assert clinic.app.by_key("unused") == clinic.app.store.pending_links(10) == []
+
+
+@on_servers
+def test_open_transaction_delays_only_the_tasks_whose_keys_it_has_changed(clinic, transaction, monkeypatch):
+    monkeypatch.setattr(cancel_intents, "LOCK_COUNT", 1)
+    moved = clinic.book("old", key="acme/7", partition="acme")
+    clinic.book("untouched", key="bolt/7", partition="bolt")
+    with transaction(commits=False) as connection:
+        clinic.book("new", key="acme/7", partition="acme", connection=connection)
+        with clinic.app.worker():
+            until(lambda: clinic.sent and "an open transaction has replaced" in str(clinic.app.why(moved.id)))
+        assert clinic.sent == ["untouched"]
+    clinic.app.store.end_delays([moved.id])
+    assert clinic.work_off() == ["untouched", "old"]
 
 
 @on_sql

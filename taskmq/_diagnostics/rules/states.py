@@ -62,6 +62,9 @@ def retry_reason(store: Store, task: TaskInfo) -> Reason:
     if not task.epoch:
         cause = f"it is set aside until a worker can run its handler {task.handler}"
         return Reason("due", cause, "not_due", task.available_at)
+    if is_deferred(task) and store.facts.transactions and store.read_cancel_intent(task.id) == "open":
+        cause = "an open transaction has replaced or cancelled it, so it starts only if that transaction is rolled back"
+        return Reason("due", cause, "not_due", task.available_at)
     if is_deferred(task):
         return Reason("due", f"its handler deferred it until {due}", "not_due", task.available_at)
     details = [f"it will be retried at {due}"]

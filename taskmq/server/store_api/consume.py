@@ -102,9 +102,10 @@ def _settlements(call: Call, ended: Sequence[store_api.Ended]) -> tuple[list[Sig
     ]
     return signed_deliveries, [
         Settlement(
-            signed_delivery.delivery(),
+            replace(signed_delivery.delivery(), _is_uncalled=item.is_uncalled),
             _limit_outcome(call, item.outcome),
             item.started_ago,
+            claimed_at=signed_delivery.claimed_at,
             reports_death=item.reports_death,
             ran_for=item.ran_for,
         )

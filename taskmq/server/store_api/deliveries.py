@@ -28,6 +28,7 @@ class SignedDelivery(msgspec.Struct, array_like=True, frozen=True):
     lease: int
     plain: bool
     parent: str | None = None
+    claimed_at: int | None = None
 
     def delivery(self) -> Delivery:
         """Return a delivery with the fields that the store needs to settle or renew it."""
@@ -49,6 +50,7 @@ def sign(key: bytes, environment_id: str, delivery: Delivery) -> str:
         delivery.lease,
         plain,
         envelope.parent_of(delivery.body),
+        delivery.lease_until - delivery.lease,
     )
     content = msgspec.msgpack.encode(signed_delivery)
     return base64.b64encode(_signature(key, environment_id, content) + content).decode()

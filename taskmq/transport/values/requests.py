@@ -123,10 +123,19 @@ class Settlement(msgspec.Struct, frozen=True, gc=False):
         """How long the handler ran. Without ``ran_for``, this includes the outcome's wait for its settle."""
         return self.started_ago if self.ran_for is None else self.ran_for
 
+    @property
+    def is_uncalled(self) -> bool:
+        """Whether the handler was not called, so that the claim uses no token of a rate and costs nothing."""
+        return self.delivery._is_uncalled or isinstance(self.outcome, Yield)
+
+    @property
+    def claim_time(self) -> int:
+        """The store's time at the claim."""
+        return self.claimed_at or self.delivery.lease_until - self.delivery.lease
+
     def correction(self) -> tuple[int | None, int, int | None]:
-        """Return the arguments of ``KeyUsage.correct_cost``. A task that was handed back has cost nothing."""
-        claimed_at = self.claimed_at or self.delivery.lease_until - self.delivery.lease
-        return 0 if isinstance(self.outcome, Yield) else self.cost, claimed_at, self.started_ago
+        """Return the arguments of ``KeyUsage.correct_cost``."""
+        return 0 if self.is_uncalled else self.cost, self.claim_time, self.started_ago
 
 
 class Settle(msgspec.Struct, frozen=True, kw_only=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from taskmq.control import PartitionControl
+from taskmq.outcome import Defer, Yield
 from taskmq.queue import Limit, Partition, Rate
 from tests.stores.conformance.kit import Kit, names, needs
 
@@ -28,6 +29,31 @@ def partition_rate_limits_only_its_own_starts(kit: Kit) -> None:
     assert kit.claim(5) == []
     kit.advance(2)
     assert kit.work_off(n=5) == ["c", "d"]
+
+
+@needs("complete")
+def tokens_return_if_the_handler_was_not_called(kit: Kit) -> None:
+    """The rates of a plan, a limit and a queue count only the claims that call the handler (§8)."""
+    for number, rate in enumerate((TWO_A_MINUTE, Rate(count=2, per=60, burst=2))):
+        for owner in ("plan", "order", "limit", "queue"):
+            queue = f"{owner}{number}"
+            kit.configure(queue, rate=rate if owner == "queue" else None)
+            plan = Partition("p", rate=rate)
+            options = {"limit": Limit(queue, rate=rate)} if owner == "limit" else {}
+            messages = [kit.message(f"{queue} {name}", queue=queue, **options) for name in "abc"]
+            if owner == "plan":
+                messages = [replace(message, partition=plan) for message in messages]
+            elif owner == "order":
+                messages = [replace(message, partition=Partition("!x"), customer=plan) for message in messages]
+            kit.publish_all(messages)
+            for outcome in (Yield(), Defer(0)) * 3:
+                (name,) = kit.claim(1, queue)
+                kit.delivery(name)._is_uncalled = True
+                assert kit.settle(name, outcome)
+            for _ in range(2):  # the handler defers the task itself
+                (name,) = kit.claim(1, queue)
+                kit.defer(name, 0)
+            assert kit.claim(1, queue) == [], queue
 
 
 @needs("fairness")

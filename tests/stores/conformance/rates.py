@@ -109,9 +109,9 @@ def rate_counts_followers(kit: Kit) -> None:
 
 
 def rate_takes_back_no_token(kit: Kit) -> None:
-    """No outcome returns a delivery's token, so the next start needs a new one (§8)."""
+    """No outcome of a handler returns its token, so the next start needs a new one (§8)."""
     ends: list[Callable[[], object]] = [
-        *(lambda: kit.ack("T1"), lambda: kit.retry("T1"), lambda: kit.defer("T1", 0), lambda: kit.hand_back("T1")),
+        *(lambda: kit.ack("T1"), lambda: kit.retry("T1"), lambda: kit.defer("T1", 0)),
         *(lambda: kit.die("T1"), lambda: kit.cancel("T1"), lambda: kit.lose_leases()),
     ]
     for end in ends:

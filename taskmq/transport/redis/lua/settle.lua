@@ -16,6 +16,8 @@
 --          X  dead, and the worker has a `dead` hook: the arguments of x
 --          w  wait for steps   workflow, new body
 --          c  no deliveries    "index cost,claimed_at,pause " for each delivery of the call that has a limit key
+--          u  no deliveries    "index claimed_at,uncalled " for each delivery of the call that may return tokens: its
+--                              own if `uncalled` is 1, and those of the rest of its run
 --        last, optionally: "t", and "index ran_for " for each delivery whose duration is known
 -- reply  a character for each delivery, "1" or "0" if the lease was lost, then "+" if steps remain to be opened
 --        (open.lua)
@@ -35,6 +37,7 @@ local OUTCOMES = {
   X = {argument_count = 3, action = 'fail', uses_attempt = true, reports_death = true},
   w = {argument_count = 2, action = 'wait_for_steps'},
   c = {argument_count = 1},
+  u = {argument_count = 1, has_claims = true},
 }
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
@@ -55,14 +58,29 @@ local function delay_task(queue, task, partition, delay, blocks_partition)
   end
 end
 
+-- Return the tokens that the claim of a running task has taken. Port of sql/operations/rate_tokens.py.
+local function return_tokens(queue, task, partition, claimed_at)
+  if task.texts.limit then limits.return_token(task, claimed_at) end
+  if not (queue.rate or partition.rate) or as_text.has_steps(task.text, task.body) then return end
+  return_queue_token(queue, claimed_at)
+  if partition.rate then
+    limits.partition_rate.return_token(partition, claimed_at)
+    partition_settings.end_idle_block(queue, partition)
+    touch(queue, partition)
+  end
+end
+
 -- Hand back the tasks behind this one in its run.
-local function hand_back_rest(queue, task, partition)
+local function hand_back_rest(queue, task, partition, claimed_at)
   local member, followers = ready_member(task), {}
   for i = #partition.run, 1, -1 do
     if partition.run[i][2] == member then break end
     followers[#followers + 1] = load_task(id_in(partition.run[i][2]))
   end
-  for i = 1, #followers do hand_back(queue, followers[i], partition) end
+  for i = 1, #followers do
+    return_tokens(queue, followers[i], partition, claimed_at)
+    hand_back(queue, followers[i], partition)
+  end
 end
 
 -- Change a task's `version` or `limit`, which moves it to another spec.
@@ -100,13 +118,16 @@ local function customer_blocked_until(outcome, argument)
 end
 
 -- Settle one delivery. The arguments of its kind begin at ARGV[position]. Port of policy/transitions.py.
-local function settle(task, outcome, ago, ARGV, position, correction, ran_for)
+local function settle(task, outcome, ago, ARGV, position, correction, ran_for, claim)
   local queue = load_queue(task.texts.queue)
   local partition, is_returned = get_partition(queue, partition_code(task)), outcome.returns_task
   local action = outcome.action
   -- a run is settled in order
   if partition.ordered and partition.run[1][2] ~= ready_member(task) and not is_returned then return '0' end
   time_share.record_duration(queue, task, tonumber(ran_for or ago))
+  local claimed_at, uncalled
+  if claim then claimed_at, uncalled = match(claim, '^(-?%d+),(%d)$') end
+  if uncalled == '1' then return_tokens(queue, task, partition, tonumber(claimed_at)) end
   if task.numbers.lent then
     customers.take_back(queue, task, customer_blocked_until(outcome, ARGV[position]))
     partition = get_partition(queue, task.texts.partition)
@@ -132,7 +153,7 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for)
   local holds_partition = action == 'fail' and not forced and endings.can_hold(queue, partition)
     and ARGV[position] ~= '"deadlock"' and error_text ~= '"an operator skipped it"'
   if partition.ordered and (holds_partition or not (acked or action == 'fail')) then
-    hand_back_rest(queue, task, partition)
+    hand_back_rest(queue, task, partition, tonumber(claimed_at or 0))
   end
   release(queue, task, partition)
   if acked then
@@ -198,7 +219,7 @@ local position = 4 + queue_count -- of the first group of deliveries
 
 load_queues(names)
 local ids, start_ages, positions, n = {}, {}, {}, 0
-local corrections = {}
+local corrections, claims = {}, {}
 if sub(ARGV[position], 1, 1) == 'c' then
   for index, text in gmatch(ARGV[position + 2], pattern.ID_AND_AGO) do corrections[tonumber(index)] = text end
 end
@@ -207,7 +228,11 @@ while ARGV[position + 1] do
     n = n + 1
     ids[n], start_ages[n], positions[n] = id, ago, position
   end
-  position = position + 2 + OUTCOMES[sub(ARGV[position], 1, 1)].argument_count
+  local outcome = OUTCOMES[sub(ARGV[position], 1, 1)]
+  if outcome.has_claims then
+    for index, text in gmatch(ARGV[position + 2], pattern.ID_AND_AGO) do claims[tonumber(index)] = text end
+  end
+  position = position + 2 + outcome.argument_count
 end
 local flows, shares_time, durations = false, false, {}
 for i = 1, #names do
@@ -231,7 +256,7 @@ for i = 1, n do
   else
     local task = load_task(id)
     local holds = task and task.state == 'R' and task.epoch == tonumber(epoch)
-    reply[i] = holds and settle(task, outcome, ago, ARGV, first + 2, corrections[i], durations[i]) or '0'
+    reply[i] = holds and settle(task, outcome, ago, ARGV, first + 2, corrections[i], durations[i], claims[i]) or '0'
   end
 end
 for i = 1, #queue_list do finish_operation(queue_list[i]) end

@@ -153,6 +153,7 @@ class Ended(msgspec.Struct, array_like=True, tag=2):
     reported_cost: int | None = None
     deaths: list[tuple[str, int]] | None = None
     """The id and epoch of each task whose context the child keeps until a ``Verdict``."""
+    is_uncalled: bool = False
 
 
 class Returned(msgspec.Struct, array_like=True, tag=3):
