@@ -12,6 +12,7 @@ from functools import cache
 from taskmq._endings.owner_chains import is_inner_step
 from taskmq._utils.ids import number_of, workflow_of
 from taskmq._workflows.blockers import WorkflowView
+from taskmq._workflows.runtime import failed_branches
 from taskmq.errors import ConfigError
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Store
@@ -79,6 +80,9 @@ def _required_steps(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
     if task.returned is not None:
         steps = WorkflowView(store, task.returned.workflow, ()).read(task.returned.required())
         yield from (step for _, step in steps if step is not None)
+        if task.returned.branches:
+            view = WorkflowView(store, task.returned.workflow)
+            yield from (branch for branch, _ in failed_branches(view, task.returned))
 
 
 def _is_cancelled_after_failure(step: TaskInfo, root: TaskInfo) -> bool:

@@ -34,7 +34,7 @@ from taskmq.transport.common import batching
 from taskmq.transport.common.customers import keep_partition_settings, require_partition_features
 from taskmq.transport.common.named_leases import record_deletion
 from taskmq.transport.common.requirements import require_schedules, require_transactions
-from taskmq.transport.common.retention import require_failed_retention
+from taskmq.transport.common.retention import require_failed_retention, with_failed_retention
 from taskmq.transport.values.scheduling import LookForDue, ScheduleRow, ScheduleTable, WriteSchedule
 
 log = logging.getLogger("taskmq.schedule")
@@ -292,7 +292,9 @@ def _decide_rows(
         except InvalidArgument as error:  # not written, so it stays due for a machine that knows its zone
             _log_once(logging.ERROR, f"schedule {row.name} does not run on this machine: {error}")
             continue
-        messages = keep_partition_settings(store, decided.messages)
+        messages = keep_partition_settings(
+            store, [with_failed_retention(store, message) for message in decided.messages]
+        )
         writes.append((stored, build_write(stored, row.name, decided.schedule, decided.due_at, messages)))
     return writes
 

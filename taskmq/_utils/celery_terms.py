@@ -19,7 +19,7 @@ _OPTIONS = {
     "soft_time_limit": "use soft_timeout=",
     "rate_limit": 'use limit=Limit("name", rate="100/m")',
     "acks_late": "use the default, which acknowledges a task after it has run, or retry=Retry(max_attempts=1)",
-    "ignore_result": 'use retention=0, and failed_retention="7d" to keep failed tasks',
+    "ignore_result": "use retention=0",
     "task_id": "use task.using(key=…) to prevent duplicates, or tags= to find the task",
 }
 

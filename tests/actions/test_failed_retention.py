@@ -55,12 +55,33 @@ def test_failures_can_be_retried_and_successes_leave_nothing(app, outage):
     app.enqueue_many([send.message(2), send.using(failed_retention="2h").message(3)])
     app.enqueue_many([send.using(failed_retention=None).message(4), app.handlers["render"].message(5)])
     app.run_worker(burst=True)
-    assert failed_hours(app) == [("send", 2), *[("send", 5)] * 3]
-    assert app.queue("default").stats().dead == len(app.store.recently_finished("default", HOUR, 9)) == 4
+    assert failed_hours(app) == [("send", 2), *[("send", 5)] * 3, ("send", 168)]
+    assert app.queue("default").stats().dead == len(app.store.recently_finished("default", HOUR, 9)) == 5
     outage.clear()
-    assert app.tasks(state="failed").retry_all() == 4
+    assert app.tasks(state="failed").retry_all() == 5
     app.run_worker(burst=True)
     assert (list(app.tasks()), app.queue("default").stats().dead) == ([], 0)
+
+
+@on_sqlite
+def test_short_retention_keeps_failures_for_seven_days_by_every_route(app):
+    notify = app.task(name="notify", retention="1h")(app.handlers["send"].function)
+    with Sandbox(app) as sandbox:
+        app.schedule("hourly", notify.message(0), every="1h")
+        notify.enqueue(1)
+        app.start(notify.step(2), retention=0)
+        sandbox.run("1h", raise_errors=False)
+        hours = failed_hours(app)
+    assert hours[:2] + hours[3:] == [("notify", 168), ("notify", 168), ("taskmq.workflow", 168)]
+
+
+@on_sqlite
+def test_explicit_and_long_retentions_are_unchanged(app):
+    notify = app.task(name="notify", retention=0, failed_retention=0)(app.handlers["send"].function)
+    notify.enqueue(1)
+    notify.using(retention="30d", failed_retention=None).enqueue(2)
+    app.run_worker(burst=True)
+    assert failed_hours(app) == [("notify", 720)]
 
 
 def test_failed_workflow_keeps_its_steps_for_a_retry(app, outage):
@@ -150,3 +171,4 @@ def test_store_that_would_ignore_it_rejects_the_call():
             with pytest.raises(InvalidArgument, match="does not support failed_retention: pass only a retention"):
                 call()
         assert (list(app.tasks()), list(read_all(app.store))) == ([], [])
+        send.using(failed_retention=None).enqueue()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from taskmq import TaskState
+from taskmq import TaskState, optional
 from taskmq.cli.formatters import replay_outcomes
 from tests.stores.conformance.kit import Kit
 from tests.stores.conformance.steps import _Shop
@@ -20,7 +20,7 @@ def shop(request, tmp_path):
 
 
 def test_retried_step_of_a_succeeded_workflow_survives_maintenance(shop):
-    workflow = shop.app.start(shop.size.step("a"), shop.pay.step({"order": 7}))
+    workflow = shop.app.start(shop.size.step("a"), optional(shop.pay.step({"order": 7})))
     shop.work()
     assert workflow.state() is TaskState.SUCCEEDED
     shop.closed = False

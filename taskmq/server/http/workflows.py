@@ -52,9 +52,15 @@ def read_workflow(body: NewWorkflow, queues: Sequence[QueueRecord], max_payload:
     if body.value not in steps:
         raise invalid(f"no step is named {body.value!r}", "value")
     try:
-        return Plan(steps[body.value], tuple(steps.values()))
+        return Plan(steps[body.value], _last_steps(steps))
     except InvalidArgument as error:
         raise invalid(str(error), "steps") from None
+
+
+def _last_steps(steps: Steps) -> list[Step]:
+    """Return the steps on which no other step depends. Their failures make the workflow fail."""
+    dependencies = {call for step in steps.values() for _, call in step._call.edges}
+    return [step for step in steps.values() if step._call not in dependencies]
 
 
 def _check_size(body: NewWorkflow, max_payload: int) -> None:
