@@ -45,6 +45,7 @@ _CORE_PATTERNS = (
     "actions/test_plans.py",
     "cli/test_customer.py",
     "django/test_backend.py",
+    "inbox/test_conversion.py",
     "long_tasks/test_long_tasks.py",
     "packaging/test_public_surface.py",
     *(

@@ -35,6 +35,10 @@ def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[F
         findings += _writable(store)
     facts = read_facts(app, store, findings, quick)
     findings += chain.from_iterable(check(facts) for check in CHECKS)
+    if app.config.inbox is not None:
+        from taskmq._doctor.inbox import examine_inbox  # imported lazily, because few apps have an inbox
+
+        findings += examine_inbox(app, facts, write=write)
     if not quick:
         findings += read(lambda: examine_keys(store, facts.schedules, app.config._keyring), findings)
     if any(finding.check == "housekeeping" for finding in findings):  # the cause of the wait, with the better fix

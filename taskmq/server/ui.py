@@ -158,7 +158,7 @@ class Ui:
 
     def _open(self, session: str, identity: Identity) -> tuple[App, Dashboard]:
         inside = InProcessTransport(self._application, self._loop, session)
-        app = App(INSIDE, credentials=_NO_TOKEN)
+        app = App(INSIDE, credentials=_NO_TOKEN, inbox=None, inbox_url=None)
         app._store = ServerStore(partial(Client, INSIDE, _NO_TOKEN, transport=inside))
         user = Access(f"token {identity.token_id}", act=bool(ACTING & {*identity.by_scope}))
         title = f"{identity.namespace} {identity.environment}"

@@ -13,7 +13,7 @@ _ELEMENT = re.compile(
 )
 _COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 _FILE_NAME = re.compile(
-    r"\b(?:(?P<save>[Ss]ave)|[Aa]dd|[Ii]n|[Cc]hange)\b[^.`]*(?:`[^`]*`[^.`]*)*?`(?P<name>[\w/]+\.(?:py|toml|csv|jsonl?|txt))`"
+    r"\b(?:(?P<save>[Ss]ave)|[Aa]dd|[Ii]n|[Cc]hange)\b[^.`]*(?:`[^`]*`[^.`]*)*?`(?P<name>[\w/]+\.(?:py|toml|csv|jsonl?|txt|sql|mjs))`"
 )
 
 

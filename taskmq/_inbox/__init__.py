@@ -1,0 +1,1 @@
+"""Access to an app's inbox: a table of the application, whose rows workers turn into tasks (_app/inbox.py)."""
