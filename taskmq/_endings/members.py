@@ -7,7 +7,7 @@ from itertools import chain, compress
 from typing import TypeGuard
 
 from taskmq._endings.owners import STOPPED
-from taskmq._long_tasks.child_outcomes import child_ids_in, parse_failed_children
+from taskmq._long_tasks.child_outcomes import child_ids_in, failed_child_ids_in, parse_failed_children
 from taskmq._long_tasks.entries import FAILED_CHILDREN, parse_entry
 from taskmq._utils.ids import step_id
 from taskmq._utils.paging import pages_of
@@ -72,6 +72,25 @@ def unretriable_children(store: Store, tasks: Sequence[TaskInfo]) -> dict[str, T
     parent_ids = {child_id: task.id for task in tasks for child_id in _current_ids(lists, task)}
     children = (child for page in pages_of(list(parent_ids), PAGE) for child in store.get(page) if child is not None)
     return {parent_ids[child.id]: child for child in children if child.state in STOPPED}
+
+
+def deleted_failed_children(store: Store, tasks: Sequence[TaskInfo]) -> dict[str, str]:
+    """Return, by the id of a failed task, the id of a deleted child whose failure has made it fail, at any depth."""
+    deleted_ids: dict[str, str] = {}
+    level = {task.id: (task, task.id) for task in tasks if _has_failed(task) and task.epoch}
+    visited_ids = set(level)
+    while level:
+        lists, parents, level = _failed_child_lists(store, list(level)), level, {}
+        for parent, top_id in (parents[parent_id] for parent_id in lists):
+            child_ids = _current_ids(lists, parent)
+            children = dict(zip(child_ids, store.get(child_ids) if child_ids else (), strict=True))
+            missing_ids = {child_id for child_id, child in children.items() if child is None}
+            if missing_ids and (failed_ids := missing_ids & failed_child_ids_in(stored_values(store, [parent.id])[0])):
+                deleted_ids[top_id] = min(failed_ids)
+            failed_children = (child for child in filter(_has_failed, children.values()) if child.id not in visited_ids)
+            level |= {child.id: (child, top_id) for child in failed_children}
+        visited_ids.update(level)
+    return deleted_ids
 
 
 def _failed_child_lists(store: Store, task_ids: Sequence[str]) -> dict[str, tuple[int, list[str]]]:

@@ -39,11 +39,16 @@ def replaced_ids(store: Store, tasks: Iterable[TaskInfo]) -> set[str]:
     return set()
 
 
-def end_holds_of_replaced(store: Store, tasks: Iterable[TaskInfo]) -> None:
-    """Let the orders continue that the replaced ones among these tasks, or their failed steps and children, hold."""
-    ended_tasks = [task for task in tasks if task.epoch and task.state in (TaskState.FAILED, TaskState.CANCELLED)]
+def replaced_among(store: Store, tasks: Iterable[TaskInfo]) -> list[TaskInfo]:
+    """Return the given tasks that have run, have finished and have been replaced."""
+    ended_tasks = [task for task in tasks if task.epoch and task.state.terminal]
     marked_ids = _marked_ids(store, ended_tasks)
-    level = [task for task in ended_tasks if task.id in marked_ids]
+    return [task for task in ended_tasks if task.id in marked_ids]
+
+
+def end_holds_of_replaced(store: Store, replaced_tasks: Iterable[TaskInfo]) -> None:
+    """Let the orders continue that these tasks, or their failed steps and children, hold."""
+    level = list(replaced_tasks)
     while level:
         holder_ids = [task.id for task in level if task.state is TaskState.FAILED and (task.partition or "")[:1] == "!"]
         for page in pages_of(holder_ids, PAGE):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from taskmq._endings.abandoned import ABANDONED, abandoned_ids
+from taskmq._endings.members import deleted_failed_children
 from taskmq._endings.owner_chains import OwnerChains
 from taskmq._endings.owners import stopped_steps
 from taskmq._endings.replaced import replaced_ids
@@ -21,6 +22,11 @@ def rejection_of(store: Store, task: TaskInfo) -> str | None:
         return "is a step of a workflow that was cancelled or has expired: start a new workflow"
     if replaced_ids(store, [task]):
         return "is not retried, because it or an outer task was replaced or cancelled by its key"
+    if store.facts.complete and (child_id := deleted_failed_children(store, [task]).get(task.id)):
+        return (
+            f"is not retried, because its failed child {child_id} has been deleted: to spawn that child again, retry "
+            "with --from-checkpoint or --start-over"
+        )
     return f"is not retried, because {ABANDONED}" if abandoned_ids(store, [task]) else None
 
 

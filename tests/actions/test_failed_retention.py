@@ -156,12 +156,10 @@ def test_sandbox_and_apply(app):
 
 
 @on_sqlite
-def test_bad_values_and_steps_are_rejected(app):
+def test_bad_values_are_rejected(app):
     for value in (-1, "366d", "soon", True):
         with pytest.raises(InvalidArgument, match="failed_retention"):
             app.handlers["send"].using(failed_retention=value)
-    with pytest.raises(InvalidArgument, match="a step takes no failed_retention: pass it to app"):
-        app.handlers["send"].using(failed_retention="1h").step(1)
 
 
 def test_store_that_would_ignore_it_rejects_the_call():

@@ -62,7 +62,7 @@ def served_shop(tmp_path_factory):
 @on_each_kind
 @pytest.mark.parametrize("outer_links", [[STEP], [STEP, STEP], [STEP, CHILD]])
 @pytest.mark.parametrize("ending", ["cancel", "expire"])
-def test_child_of_a_member_that_succeeds_late_outlives_only_an_expiry(shop, outer_links, ending):
+def test_child_of_a_member_that_succeeds_late_does_not_start(shop, outer_links, ending):
     handle = shop.job.using(deadline=10).enqueue([*outer_links, FORGOTTEN])
     parent = shop.run_until([FORGOTTEN])
     if ending == "cancel":
@@ -71,7 +71,7 @@ def test_child_of_a_member_that_succeeds_late_outlives_only_an_expiry(shop, oute
     assert handle.state() is (TaskState.CANCELLED if ending == "cancel" else TaskState.EXPIRED)
     shop.settle(parent, Ack())
     shop.finish()
-    assert shop.calls == ([] if ending == "cancel" else ["leaf"])
+    assert shop.calls == []
 
 
 @on_each_kind
@@ -483,12 +483,12 @@ def test_why_and_doctor_name_the_cancelled_child_for_which_a_parent_keeps_failin
 
 @on_memory
 @pytest.mark.parametrize("link", [STEP, CHILD])
-def test_deadline_of_a_step_stops_its_steps_but_not_its_children(shop, link):
+def test_deadline_of_a_step_stops_its_steps_and_children(shop, link):
     shop.app.start([shop.level.using(deadline=5).step([link])])
     shop.run()
     shop.poll(10)
     shop.finish()
-    assert shop.calls == (["leaf"] if link == CHILD else [])
+    assert shop.calls == []
 
 
 # ── customers ──

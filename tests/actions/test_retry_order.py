@@ -134,8 +134,7 @@ def test_parents_finish_after_they_are_retried_with_their_children(monkeypatch, 
         shop.app.tasks(state="failed").retry_all(start_over=start_over)
         sandbox.run("1h")
         assert {handle.state() for handle in handles} == {TaskState.SUCCEEDED}
-        spawns_new_children = start_over and "keyed" not in child
-        assert sorted(shop.payments) == ([0, 0, 1, 1, 2, 2] if spawns_new_children else [0, 1, 2])
+        assert sorted(shop.payments) == [0, 1, 2]
 
 
 def test_starting_only_the_parents_over_runs_only_new_children():

@@ -11,6 +11,8 @@ are several kinds, so that a slow hook or step delays no other task:
   ``ORDER_LEASE``.
 * ``CANCEL``: a caller's transaction has replaced or cancelled the task by its key. The task has yet to end, or
   to let its order continue.
+* ``RETIRED``: the retention of a record has ended, but its job may still need it (``Store.take_retired_ids``).
+  Only the SQL stores have such entries, because their maintenance also covers other namespaces.
 """
 
 from __future__ import annotations
@@ -21,11 +23,12 @@ from taskmq._utils.clock import SECOND
 from taskmq.message import Delivery
 from taskmq.state import TaskInfo, TaskState
 
-Kind = Literal["links", "death", "order", "cancel"]
+Kind = Literal["links", "death", "order", "cancel", "retired"]
 LINKS: Kind = "links"
 DEATH: Kind = "death"
 ORDER: Kind = "order"
 CANCEL: Kind = "cancel"
+RETIRED: Kind = "retired"
 ORDER_LEASE = 60 * SECOND
 """How long an order stays blocked if no process checks it. ``redis/lua/include/ending.lua`` has a copy."""
 DEATH_LEASE = 10 * SECOND
@@ -75,6 +78,9 @@ def has_links(state: TaskState, *, is_moved: bool, has_parent: bool, has_steps: 
     """Return whether other tasks depend on an ending. ``redis/lua/include/ending.lua`` has a port."""
     if is_moved:  # the task continues in another store
         return False
-    if state is TaskState.CANCELLED:
-        return has_parent or has_steps or has_children
-    return has_parent or (has_steps and state is TaskState.EXPIRED)
+    return has_parent or (state in (TaskState.CANCELLED, TaskState.EXPIRED) and (has_steps or has_children))
+
+
+def postponement_of(age: int) -> int:
+    """Return how long to keep a retired record before its next check. ``redis/lua/maintain.lua`` has a port."""
+    return (3600 if age > 3600 * SECOND else 60) * SECOND

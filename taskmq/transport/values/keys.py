@@ -28,12 +28,12 @@ class KeyHolder(NamedTuple):
 
     @property
     def is_cancellable(self) -> bool:
-        """Whether the task is unfinished, or has failed and may hold an order or have waiting steps."""
-        return self.task is not None and (self.task.state is TaskState.FAILED or not self.task.state.terminal)
+        """Whether the task is unfinished, or has ended by itself and may hold an order or have unfinished members."""
+        return self.task is not None and self.task.state not in (TaskState.CANCELLED, TaskState.EXPIRED)
 
 
 class Replaced(NamedTuple):
-    """A receipt for each message, and the ids of the tasks that were cancelled, were asked to stop or had failed."""
+    """A receipt for each message, and the ids of the replaced tasks that were ``is_cancellable``."""
 
     receipts: list[Receipt]
     cancelled_ids: list[str]

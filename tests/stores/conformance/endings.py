@@ -6,6 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from taskmq._endings.retention import delete_retired_records
 from taskmq._utils import envelope
 from taskmq._utils.clock import SECOND
 from taskmq._utils.ids import new_id
@@ -74,6 +75,7 @@ def links_are_recorded_for_every_ending_of_a_child(kit: Kit) -> None:
     assert (kit.info("succeeded").result, None in kit.states(*names)) == (7, False)
     _store(kit).finish_endings(_store(kit).pending_links(100))
     kit.maintain()
+    delete_retired_records(kit.store)
     assert (_pending_names(kit), kit.states(*names), kit.stats().dead) == ([], [None] * len(names), 0)
 
 
@@ -136,6 +138,7 @@ def links_keep_the_record_of_a_reported_task(kit: Kit) -> None:
     store.mark_reported([kit.id("links first")])
     _store(kit).finish_endings(endings[:1])
     kit.maintain()
+    delete_retired_records(store)
     assert kit.states("hook first", "links first") == [None, None]
 
 

@@ -17,7 +17,11 @@ for i = 1, #ids do
     local done = queue_set(queue, 'done')
     if tonumber(redis.call('ZSCORE', done.key, task.id) or 0) == endings.KEPT then
       local delete_at = endings.deletion_time(task)
-      if delete_at <= now then endings.end_retention(queue, task) else zadd(done, task.id, delete_at) end
+      if delete_at <= now and not endings.is_job_record(queue, task) then
+        endings.end_retention(queue, task)
+      else
+        zadd(done, task.id, delete_at)
+      end
     end
   end
 end

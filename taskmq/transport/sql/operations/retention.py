@@ -7,12 +7,15 @@ from collections.abc import Sequence
 from itertools import starmap
 from typing import Any
 
+from taskmq.policy.checkpoints import HAS_CHILDREN
 from taskmq.transport.common.aborted import HOLD_RECHECK_DELAY
-from taskmq.transport.sql.constants import COUNT_DEAD, FAILED, KEY_WITH_TTL
+from taskmq.transport.sql.constants import COUNT_DEAD, FAILED, KEY_WITH_TTL, SUCCEEDED
+from taskmq.transport.sql.operations.ending_records import WITH_PARENT, WITH_STEPS
 from taskmq.transport.sql.rows.queues import CountRow
 from taskmq.transport.sql.rows.tasks import Record
 from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.fragments import in_namespace
+from taskmq.transport.values.endings import RETIRED, postponement_of
 
 _RECORD = """h.id, h.queue_id, h.idem_key, h.key_mode, h.handler_id, h.priority, h.state,
   CASE WHEN h.idem_key IS NULL THEN false ELSE h.body LIKE :has_mark END"""
@@ -31,6 +34,17 @@ SELECT h.id FROM taskmq_history h WHERE h.id IN @ids
   AND h.id=(SELECT held_by FROM taskmq_flows f WHERE f.queue_id=h.queue_id AND f.code=h.code)
 """
 POSTPONE = "UPDATE taskmq_history SET delete_at=:delete_at WHERE id IN @ids"
+# No process would check the records of a queue that a server has deleted, which has a ``max_queued`` of 0.
+JOB_RECORDS = f"""
+SELECT h.id, h.finished_at, q.namespace, q.name
+FROM taskmq_history h JOIN taskmq_queues q LOOKUP (q.queue_id=h.queue_id)
+WHERE h.id IN @ids AND coalesce(q.max_queued, 1)>0
+  AND (h.state<>{SUCCEEDED} AND h.body LIKE :with_steps OR h.state={FAILED} AND h.body LIKE :with_parent
+    OR (SELECT 1 FROM taskmq_checkpoints c WHERE c.task_id=h.id AND c.name='{HAS_CHILDREN}') IS NOT NULL)
+ORDER BY h.id
+"""
+_ADD_RETIRED = f"""INTO taskmq_endings(namespace, kind, task_id, serial, queue, due_at)
+SELECT :queue_namespace, '{RETIRED}', id, 0, :queue, 0 FROM taskmq_history WHERE id IN @ids"""
 DELETE_WORKERS = "DELETE FROM taskmq_workers WHERE expires_at<=:now"
 
 
@@ -38,7 +52,7 @@ def delete_old(session: Session, limit: int) -> tuple[list[str], bool]:
     """Delete up to ``limit`` expired rows of each kind. Return the deleted tasks' ids, and whether more remain."""
     now = session.now()
     rows = session.query(OLD_RECORDS + session.dialect.skip, now=now, limit=limit, has_mark=_HAS_MARK)
-    deleted_ids = _end_retention(session, rows)
+    deleted_ids = _end_retention(session, rows, retires=True)
     keys = session.delete_old_keys(now, limit)
     session.execute(DELETE_WORKERS, now=now)
     session.fold_deltas(limit)
@@ -47,16 +61,37 @@ def delete_old(session: Session, limit: int) -> tuple[list[str], bool]:
 
 def delete_expired(session: Session, task_ids: Sequence[str]) -> list[str]:
     """Delete these tasks, whose retention has ended, and return the ids of the deleted ones."""
-    return _end_retention(session, session.query(RECORDS + session.dialect.lock, ids=task_ids, has_mark=_HAS_MARK))
+    rows = session.query(RECORDS + session.dialect.lock, ids=task_ids, has_mark=_HAS_MARK)
+    return _end_retention(session, rows, retires=False)
 
 
-def _end_retention(session: Session, rows: Sequence[tuple[Any, ...]]) -> list[str]:
-    """Delete locked records, except those that hold partitions or locked keys. Return the ids of the deleted ones."""
+def _end_retention(session: Session, rows: Sequence[tuple[Any, ...]], *, retires: bool) -> list[str]:
+    """Delete locked records, except those that hold partitions or locked keys. Return the ids of the deleted ones.
+
+    The records of jobs stay too. Without ``retires``, they are left to the next round of maintenance.
+    """
     failed_ids = [record.id for record in starmap(Record, rows) if record.state == FAILED]
     holding_ids = {row[0] for row in session.query(HOLDING_IDS, ids=failed_ids)} if failed_ids else set()
     if kept_ids := holding_ids | _ids_with_locked_keys(session, rows):
         session.execute(POSTPONE, ids=sorted(kept_ids), delete_at=session.now() + HOLD_RECHECK_DELAY)
+    if task_ids := [row[0] for row in rows if row[0] not in kept_ids]:
+        job_rows = session.query(JOB_RECORDS, ids=task_ids, with_steps=WITH_STEPS, with_parent=WITH_PARENT)
+        kept_ids.update(row[0] for row in job_rows)
+        if retires:
+            _retire(session, job_rows)
     return [record.id for record in _delete(session, [row for row in rows if row[0] not in kept_ids])]
+
+
+def _retire(session: Session, job_rows: Sequence[tuple[Any, ...]]) -> None:
+    """Postpone the deletion of these records, and add the entries for ``Store.take_retired_ids``."""
+    now, ids_by_group = session.now(), dict[tuple[str, str, int], list[str]]()
+    for task_id, finished_at, namespace, queue in job_rows:
+        ids_by_group.setdefault((namespace, queue, postponement_of(now - finished_at)), []).append(task_id)
+    has_on_conflict = session.dialect.supports_on_conflict
+    insert = f"INSERT {_ADD_RETIRED} ON CONFLICT DO NOTHING" if has_on_conflict else f"INSERT IGNORE {_ADD_RETIRED}"
+    for (namespace, queue, delay), task_ids in ids_by_group.items():
+        session.execute(POSTPONE, ids=task_ids, delete_at=now + delay)
+        session.execute(insert, ids=task_ids, queue_namespace=namespace, queue=queue)
 
 
 def _ids_with_locked_keys(session: Session, rows: Sequence[tuple[Any, ...]]) -> set[str]:
