@@ -5,7 +5,7 @@ Only an owner's record leads to such a member. The owner must therefore be delet
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 
 from taskmq._endings.members import child_ids_by_parent, step_counts, step_ids_of
 from taskmq._utils.ids import workflow_of
@@ -20,9 +20,17 @@ class ErasedMembers:
     """The members without a customer below some tasks of a customer. Iteration reads their records, innermost first.
 
     With a ``queue``, only the members in that queue count. ``foreign_ids`` are the members of other customers.
+    The tasks in ``spared`` are left out.
     """
 
-    def __init__(self, store: Store, customer: str, queue: str | None, pages: Iterable[Sequence[TaskInfo]]) -> None:
+    def __init__(
+        self,
+        store: Store,
+        customer: str,
+        queue: str | None,
+        pages: Iterable[Sequence[TaskInfo]],
+        spared: Container[TaskInfo] = (),
+    ) -> None:
         self._store = store
         self._member_ids: list[str] = []
         self._owner_ids: dict[str, str] = {}
@@ -31,7 +39,7 @@ class ErasedMembers:
             unvisited = list(owners)
             while unvisited:
                 members, unvisited = self._read_members(unvisited), []
-                for member in members:
+                for member in (member for member in members if member not in spared):
                     code = member.customer if in_ordered_partition(member) else member.partition
                     is_covered = queue in (None, member.queue)
                     if code is None and is_covered:

@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Any
 
+from taskmq._endings.callers import caller_ids
 from taskmq._endings.reactions import cancel_tasks
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument, TransportError
@@ -49,7 +50,9 @@ def check_replacing_batch(store: Store, messages: Sequence[Message]) -> None:
 
 def replace_tasks(store: Store, messages: Sequence[Message], connection: Any) -> list[Receipt]:
     """Store checked messages, and cancel the tasks that they replace, with their steps and children."""
-    result = require_replacing(store, "replace=True").replace_tasks(messages, _check_connection(store, connection))
+    result = require_replacing(store, "replace=True").replace_tasks(
+        messages, _check_connection(store, connection), caller_ids(store)
+    )
     if connection is None:
         react_to_cancelled(store, result.cancelled_ids)
     return result.receipts
@@ -58,7 +61,7 @@ def replace_tasks(store: Store, messages: Sequence[Message], connection: Any) ->
 def cancel_key(store: Store, key: str, queue: str, handlers: Collection[str], connection: Any) -> None:
     """Cancel the key's task in this queue, and those of these handlers in other queues."""
     task_ids = require_replacing(store, "cancel_key").cancel_key(
-        key, queue, handlers, _check_connection(store, connection)
+        key, queue, handlers, _check_connection(store, connection), caller_ids(store)
     )
     if connection is None:
         react_to_cancelled(store, task_ids)

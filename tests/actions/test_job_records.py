@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq import Retry, TaskState, current, optional
+from taskmq import Defer, Retry, TaskState, current, optional
 from taskmq._endings.workflow_recovery import recover_workflows
 from taskmq.outcome import Ack
 from tests.actions.shop import on_each_kind
@@ -173,3 +173,77 @@ def test_child_of_a_holder_that_keeps_its_key_runs(shop, remind):
     remind.enqueue("sent")
     shop.finish()
     assert shop.calls == ["sent"]
+
+
+# ── a call never cancels its caller ──
+
+
+@pytest.mark.parametrize("caller", ["holder", "step", "child"])
+@pytest.mark.parametrize("call", ["cancel_key", "replace"])
+def test_call_by_key_does_not_cancel_its_caller_or_an_owner(shop, caller, call):
+    @shop.app.task(name="book")
+    def book():
+        keyed.cancel_key("feed") if call == "cancel_key" else keyed.using(delay="1h").enqueue()
+        return shop.part.step("read")
+
+    @shop.app.task(name="poll")
+    def poll():
+        if caller == "child":
+            return current().result(current().spawn("book", book.message()))
+        return book.step() if caller == "step" else book.function()
+
+    keyed = poll.using(key="feed", replace=True)
+    first = keyed.enqueue()
+    shop.finish()
+    assert (first.state(), shop.calls) == (TaskState.SUCCEEDED, ["read"])
+    (holder,) = shop.app.by_key("feed")
+    assert (holder.id == first.id) == (call == "cancel_key")
+
+
+@on_each_kind
+def test_task_still_replaces_another_task(shop):
+    keyed = shop.part.using(key="feed", replace=True)
+    old = keyed.enqueue("old")
+    shop.app.task(name="rebook")(lambda: keyed.enqueue("new").id).enqueue()
+    shop.finish()
+    assert (old.state(), shop.calls) == (TaskState.CANCELLED, ["new"])
+
+
+@pytest.mark.parametrize("shape", ["task", "workflow"])
+def test_task_that_erases_its_own_customer_completes_the_erasure(shop, shape):
+    @shop.app.task(name="close")
+    def close():
+        if shop.app.customer("acme").erase().remaining:
+            raise Defer("1s")
+        shop.calls.append("closed")
+
+    @shop.app.task(name="leave")
+    def leave():
+        return shop.part.using(after=close.using(after=shop.part.step("first")).step()).step("last")
+
+    shop.part.using(partition="acme").enqueue("running")
+    (running,) = shop.claim("parts")
+    shop.part.using(partition="acme", delay="1h").enqueue("waiting")
+    shop.app.customer("acme").configure(weight=2)
+    handle = (close if shape == "task" else leave).using(partition="acme").enqueue()
+    shop.finish()
+    assert "closed" not in shop.calls
+    shop.settle(running, Ack())
+    shop.finish()
+    assert handle.state() is TaskState.SUCCEEDED
+    assert shop.calls == (["closed"] if shape == "task" else ["first", "closed", "last"])
+    maintain(shop, 60)
+    assert states(shop) == []
+    assert not any(info.paused or info.is_configured for info in shop.app.customer("acme").info())
+
+
+@on_each_kind
+def test_erasure_by_another_customers_task_keeps_the_pause(shop):
+    shop.part.using(partition="acme").enqueue("running")
+    shop.claim("parts")
+    erase = shop.app.task(name="erase", partition="bolt")(lambda: shop.app.customer("acme").erase().remaining)
+    handle = erase.enqueue()
+    shop.run()
+    maintain(shop, 1)
+    assert len(handle.result()) == 1
+    assert all(info.paused for info in shop.app.customer("acme").info())

@@ -54,12 +54,13 @@ class Replacement:
         holders: Iterable[KeyHolder],
         existing_ids: Container[str],
         is_replaced: Callable[[str], bool],
+        spared_ids: Container[str] = (),
     ) -> None:
         """Raise IdempotencyConflict if a holder is not replaceable, or belongs to another customer.
 
         ``existing_ids`` reveal a resent batch. ``is_replaced`` reads whether a task has the value ``REPLACED``.
         """
-        self._is_replaced = is_replaced
+        self._is_replaced, self._spared_ids = is_replaced, spared_ids
         self.messages: list[Message] = []
         self.holders: dict[str, KeyHolder] = {}
         self._duplicates: list[Receipt | None] = []
@@ -92,9 +93,14 @@ class Replacement:
         return task is None or task.state is TaskState.CANCELLED or task.cancel_requested or self._is_replaced(task.id)
 
     @property
+    def replaced_holders(self) -> list[KeyHolder]:
+        """The holders that do not only lose their keys, but are also marked and cancelled."""
+        return [holder for holder in self.holders.values() if holder.task_id not in self._spared_ids]
+
+    @property
     def cancelled_ids(self) -> list[str]:
         """The ids of the tasks to cancel."""
-        return [holder.task_id for holder in self.holders.values() if holder.is_cancellable]
+        return [holder.task_id for holder in self.replaced_holders if holder.is_cancellable]
 
     def result(self, stored: Iterable[Receipt]) -> Replaced:
         """Return the result for the whole batch, given the receipts for ``messages``."""

@@ -6,7 +6,7 @@ key, and otherwise rejects the batch, so that the caller reads again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
@@ -39,7 +39,9 @@ class RedisReplacing(RedisInspect):
 
     _restart_timeout: float
 
-    def replace_tasks(self, messages: Sequence[Message], connection: Any = None) -> Replaced:
+    def replace_tasks(
+        self, messages: Sequence[Message], connection: Any = None, spared_ids: Container[str] = ()
+    ) -> Replaced:
         task_ids = [message.id for message in messages if replaces(message)]
         records = self._await_server(lambda: self._records(task_ids))
         existing_ids = {task_id for task_id, record in zip(task_ids, records, strict=True) if record}
@@ -47,7 +49,7 @@ class RedisReplacing(RedisInspect):
         for _ in range(MAX_RACES):
             holders = self._await_server(lambda: self.key_holders(keys_to_replace(messages)))
             holders = [holder for holder in holders if holder.task_id not in stored_ids]
-            replacement = Replacement(messages, holders, existing_ids, partial(has_replaced_value, self))
+            replacement = Replacement(messages, holders, existing_ids, partial(has_replaced_value, self), spared_ids)
             try:
                 receipts = self.publish(Publish(messages=_with_holder_ids(replacement)))
             except IdempotencyConflict as conflict:
@@ -60,9 +62,12 @@ class RedisReplacing(RedisInspect):
             )
         raise TransportUnavailable(f"other calls have replaced the same keys {MAX_RACES} times meanwhile: try again")
 
-    def cancel_key(self, key: str, queue: str, handlers: Collection[str], connection: Any = None) -> list[str]:
+    def cancel_key(
+        self, key: str, queue: str, handlers: Collection[str], connection: Any = None, spared_ids: Container[str] = ()
+    ) -> list[str]:
         # If a call replaces a holder after this read, that call counts as the later one.
         holders = holders_to_cancel(self._await_server(lambda: self.holders_in_all_queues(key)), queue, handlers)
+        holders = [holder for holder in holders if holder.task_id not in spared_ids]
         if task_ids := [holder.task_id for holder in holders if holder.task is not None]:
             self._await_server(lambda: self._run_per_key_group(CANCEL, ("replaced",), task_ids, b""))
         return [holder.task_id for holder in holders if holder.is_cancellable]
@@ -96,7 +101,11 @@ class RedisReplacing(RedisInspect):
 
 
 def _with_holder_ids(replacement: Replacement) -> list[Message]:
-    holder_ids = {message_id: holder.task_id for message_id, holder in replacement.holders.items()}
+    replaced_ids = {holder.task_id for holder in replacement.replaced_holders}
+    holder_ids = {
+        message_id: holder.task_id + ("" if holder.task_id in replaced_ids else "!")
+        for message_id, holder in replacement.holders.items()
+    }
     return [
         ReplacingMessage(**asdict(message), holder_id=holder_ids.get(message.id, "")) if replaces(message) else message
         for message in replacement.messages

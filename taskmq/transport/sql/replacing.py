@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
@@ -25,9 +25,11 @@ class SqlReplacing:
 
     _engine: Engine
 
-    def replace_tasks(self, messages: Sequence[Message], connection: Any = None) -> Replaced:
+    def replace_tasks(
+        self, messages: Sequence[Message], connection: Any = None, spared_ids: Container[str] = ()
+    ) -> Replaced:
         queues = sorted({message.queue for message in messages})
-        work = partial(replacing.replace_tasks, messages=messages, to_info=task_info)
+        work = partial(replacing.replace_tasks, messages=messages, to_info=task_info, spared_ids=spared_ids)
         if connection is not None:
             return self._change_within(connection, queues, work)
         cancelled_ids: list[str] = []
@@ -41,8 +43,12 @@ class SqlReplacing:
         self._engine.signal(queues)
         return Replaced(receipts, cancelled_ids)
 
-    def cancel_key(self, key: str, queue: str, handlers: Collection[str], connection: Any = None) -> list[str]:
-        work = partial(replacing.cancel_key, key=key, queue=queue, handlers=handlers, to_info=task_info)
+    def cancel_key(
+        self, key: str, queue: str, handlers: Collection[str], connection: Any = None, spared_ids: Container[str] = ()
+    ) -> list[str]:
+        work = partial(
+            replacing.cancel_key, key=key, queue=queue, handlers=handlers, to_info=task_info, spared_ids=spared_ids
+        )
         if connection is not None:
             return self._change_within(connection, (), work)
         if task_ids := retry_while_unreachable(lambda: self._engine.write(work), self._engine.restart):

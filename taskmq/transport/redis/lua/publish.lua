@@ -13,7 +13,8 @@
 --          x  "digests;the key's TTL, or nothing". The first digest is stored, and any counts as the same content.
 --             The digests end with "@" if they omit the customer, which is then compared with the holder's.
 --             A key that is held until its task starts adds ";", and a debounced message ";max_wait".
---             A message that replaces a task adds "=" and the id of the only holder that it may replace, if any
+--             A message that replaces a task adds "=" and the id of the only holder that it may replace, if any,
+--             and "!" if that holder only loses its key
 --          x  its limit key, or ""
 -- reply  for each message, "" if it was stored or the existing task's id if it is a duplicate (the fast path
 --        replies {} if all were stored); or the reason why nothing was stored:
@@ -229,8 +230,9 @@ for i = 1, n do
     holder = call_of[i].id ~= id and call_of[i].id
   elseif key and key ~= '' then
     local conflict
-    local expected_id = match(ARGV[positions[i] + DIGESTS], '=(.*)$')
+    local expected_id, spares = match(ARGV[positions[i] + DIGESTS], '=([^!]*)(!?)$')
     if expected_id then
+      replaced_tasks[expected_id] = spares == '' -- whether to cancel it
       holder = unexpected_holder(key, queue, id, expected_id, in_batch, replaced_tasks)
       conflict = holder
     else
@@ -319,7 +321,9 @@ end
 
 for i = 1, #names do finish_operation(queues[names[i]]) end
 if replaced_tasks[1] then
-  for _, task in ipairs(replaced_tasks) do cancel_replaced(queues[task.texts.queue], task) end
+  for _, task in ipairs(replaced_tasks) do
+    if replaced_tasks[task.id] then cancel_replaced(queues[task.texts.queue], task) end
+  end
   for i = 1, #queue_list do finish_operation(queue_list[i]) end
 end
 commit()
