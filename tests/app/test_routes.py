@@ -68,6 +68,8 @@ def handler_for(option: str) -> Callable[[], None]:
 
 
 def source_of(option: str, task: TaskInfo) -> str:
+    if task.reason == "missing_options":
+        return "failed"
     values: dict[str, Any] = {
         "attempts": task.attempt,
         "limit": task.limit and task.limit.key,
@@ -288,6 +290,6 @@ def test_option_is_applied_or_rejected(
     if source == "call":
         expected |= dict.fromkeys(REJECTED.get(route, ()), "rejected")
     elif route in WITHOUT_CODE:
-        expected |= dict.fromkeys(("customer", "order", "priority"), "missing")
-        assert all(f"runs without the {name} that" in caplog.text for name in ("partition", "ordered_by"))
+        expected |= {"customer": "failed", "order": "failed", "priority": "missing"}
+        assert "runs without the priority that" in caplog.text
     assert results == expected

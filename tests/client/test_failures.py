@@ -55,9 +55,11 @@ def test_scheduled_run_is_superseded(tenant: Running) -> None:
             until(lambda: any(task.reason == "superseded" for task in app.tasks(state="failed")))
 
 
-def test_doctor_names_the_key_that_a_sender_has_omitted(tenant: Running) -> None:
+def test_task_without_its_handlers_key_fails_until_an_operator_retries_it(tenant: Running) -> None:
     with App(tenant.url, credentials=tenant.credentials()) as app:
         app.task(name="charge", queue="initial", key=lambda invoice: f"charge-{invoice}")(lambda invoice: None)
-        app.ref("charge", queue="initial").enqueue(7)
+        handle = app.ref("charge", queue="initial").enqueue(7)
         with app.worker():
-            until(lambda: any("charge have run without the key" in finding.text for finding in app.doctor()))
+            until(lambda: handle.info().reason == "missing_options")
+            app.dead_letters("initial").replay(handle.id)
+            until(lambda: handle.info().state == "SUCCEEDED")

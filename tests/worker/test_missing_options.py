@@ -1,4 +1,4 @@
-"""A worker warns once for each option that a handler declares and a task lacks."""
+"""A task that is sent by name fails without its handler's customer, order or key. Other omissions are logged once."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ import time
 import pytest
 
 from taskmq import App, Debounce, Limit, current
+from taskmq.testing import Sandbox
+from taskmq.transport.base import Reserve
 
 pytestmark = pytest.mark.simulated
 
@@ -34,35 +36,82 @@ def declare(app, **options):
 
 
 def reported_options(app, caplog):
+    """Run all tasks, and return the options that have failed a task or were logged."""
     with app.worker(queues=["default", "billing"], concurrency=8):
         time.sleep(12)
-        findings = "\n".join(finding.text for finding in app.doctor())
-    assert {task.state for task in app.tasks()} == {"SUCCEEDED"}
-    options = re.findall(r"runs without the (\w+) that its handler charge declares", caplog.text)
-    assert re.findall(r"tasks of charge have run without the (\w+)", findings) == options
-    return options
-
-
-@pytest.mark.parametrize("is_older_than_worker", [True, False])
-def test_missing_queue_is_a_finding_unless_the_handler_may_have_moved(app, caplog, is_older_than_worker):
-    declare(app, queue="billing")
-    app.ref("charge").enqueue()
-    time.sleep(5)
-    with app.worker(queues=["default", "billing"]):
-        time.sleep(5)
-        if not is_older_than_worker:
-            app.ref("charge").enqueue()
-        time.sleep(12)
-        findings = "\n".join(finding.text for finding in app.doctor())
-    assert caplog.text.count("runs without the queue") == 1
-    assert ("have run without the queue" in findings) != is_older_than_worker
+    assert {task.reason or task.state for task in app.tasks()} <= {"SUCCEEDED", "missing_options"}
+    return re.findall(r"(?:runs without the|without its handler's) (\w+)", caplog.text)
 
 
 @pytest.mark.parametrize("option", OPTIONS)
-def test_option_that_a_sender_by_name_omits_is_reported_once(app, caplog, option):
+def test_omitted_option_fails_each_task_or_is_logged_once(app, caplog, option):
     declare(app, **{option: OPTIONS[option]})
     app.enqueue_many(app.ref("charge").message() for _ in range(2))
-    assert reported_options(app, caplog) == [option]
+    is_required = option in ("partition", "ordered_by", "key", "debounce")
+    assert reported_options(app, caplog) == [option] * (2 if is_required else 1)
+    assert {task.state for task in app.tasks()} == {"FAILED" if is_required else "SUCCEEDED"}
+
+
+def test_operators_retry_runs_only_that_task_of_an_order(app):
+    calls = []
+    app.task(name="charge", partition="acme", ordered_by="account")(lambda number: calls.append(number))
+    first, second, _ = (app.ref("charge", ordered_by="account").enqueue(number) for number in range(3))
+    with app.worker():
+        time.sleep(5)
+        app.dead_letters("default").replay(first.id)
+        time.sleep(5)
+    assert (calls, second.info().reason) == ([0], "missing_options")
+
+
+def test_task_fails_although_a_crashed_worker_has_claimed_it_first(app, caplog):
+    declare(app, key="charge-7")
+    app.ref("charge").enqueue()
+    assert app.store.reserve(Reserve(queues=["default"], limit=1, worker="crashed", lease=1_000_000)).deliveries
+    time.sleep(60)
+    with app.worker():
+        time.sleep(120)
+    assert [task.reason for task in app.tasks()] == ["missing_options"]
+
+
+def test_task_of_a_sender_with_other_code_runs(app, caplog):
+    with App("memory://") as earlier_app:
+        app.enqueue_many([declare(earlier_app).message()])
+    declare(app, **{name: OPTIONS[name] for name in ("partition", "ordered_by", "key")})
+    assert reported_options(app, caplog) == []
+
+
+@pytest.mark.parametrize(("declared", "passed"), [("key", "debounce"), ("debounce", "key")])
+def test_key_and_debounce_replace_each_other(app, caplog, declared, passed):
+    declare(app, **{declared: OPTIONS[declared]})
+    app.ref("charge", **{passed: OPTIONS[passed]}).enqueue()
+    assert reported_options(app, caplog) == []
+
+
+def test_steps_children_and_schedules_by_name_inherit_a_customer_and_need_no_key(app, caplog):
+    declare(app, key="charge-7", partition=lambda: "acme")
+    charge = app.ref("charge")
+    app.start(charge.step(), partition="acme")
+    app.task(name="parent", partition="acme")(lambda: current().spawn("child", charge.message()).id).enqueue()
+    app.schedule("nightly", charge.using(partition="acme").message(), every="10s")
+    assert reported_options(app, caplog) == []
+    assert len(list(app.tasks(handler="charge"))) >= 3
+
+
+def test_schedule_can_be_corrected_with_none(app):
+    declare(app, partition="acme")
+    with app.worker():
+        for options in ({}, {"partition": None}):
+            app.schedule("nightly", app.ref("charge", **options).message(), every="10s")
+            time.sleep(25)
+    assert {task.state for task in app.tasks()} == {"FAILED", "SUCCEEDED"}
+
+
+def test_sandbox_fails_the_task_too(app):
+    declare(app, key="charge-7")
+    with Sandbox(app) as tasks:
+        handle = app.ref("charge").enqueue()
+        tasks.run(raise_errors=False)
+        assert handle.info().reason == "missing_options"
 
 
 @pytest.mark.parametrize("option", OPTIONS)
@@ -71,6 +120,7 @@ def test_option_that_is_applied_or_removed_on_purpose_is_not_reported(app, caplo
     empty_value = {"queue": "default", "priority": 0}.get(option)
     charge.enqueue()
     charge.using(**{option: empty_value}).enqueue()
+    app.ref("charge", **{option: empty_value if option in ("queue", "priority") else OPTIONS[option]}).enqueue()
     app.ref("charge", **{option: None if empty_value is None else OPTIONS[option]}).enqueue()
     assert reported_options(app, caplog) == []
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from taskmq._protocol.tasks import DEFAULTS, NOT_CONTENT, RETRY_DEFAULTS
+from taskmq._protocol.tasks import DEFAULTS, NOT_CONTENT, NULLABLE_FIELDS, RETRY_DEFAULTS
 from taskmq._protocol.times import format_time, parse_time
 
 _TIMES = frozenset({"available_at", "expires_at", "deadline"})
@@ -30,7 +30,7 @@ def canonical(fields: Mapping[str, Any]) -> bytes:
     """Return the canonical JSON of a decoded submission. Equal content gives equal bytes."""
     significant_fields = {}
     for name, value in fields.items():
-        if name in NOT_CONTENT:
+        if name in NOT_CONTENT or (value is None and name in NULLABLE_FIELDS):
             continue
         if name == "retry":
             value = {k: v for k, v in value.items() if not _same(v, RETRY_DEFAULTS.get(k))}

@@ -10,7 +10,7 @@ from msgspec import UNSET, UnsetType
 
 from taskmq._protocol import strict_json
 from taskmq._protocol.fields import TEN_YEARS_MS
-from taskmq._protocol.tasks import DEFAULTS, ENVELOPE_FIELDS, SHOWN_FIELDS, from_stored
+from taskmq._protocol.tasks import DEFAULTS, ENVELOPE_FIELDS, NULLABLE_FIELDS, SHOWN_FIELDS, from_stored
 from taskmq._protocol.times import format_time, parse_time
 from taskmq._utils.durations import Moment
 from taskmq._utils.envelope import decode as decode_envelope
@@ -32,7 +32,7 @@ _OUTCOMES = {"fired": "fired", "overlap": "skipped_overlap", "missed": "skipped_
 def read_definition(body: requests.ScheduleDefinition, queue: QueueRecord, now: int, max_payload: int) -> Definition:
     """Convert a request's definition to the stored format, or raise ApiError. ``now`` is the store's time."""
     task = body.task
-    if body.overlap == "queue" and (task.ordered_by is not UNSET or (task.partition or "").startswith("!")):
+    if body.overlap == "queue" and (task.ordered_by or (task.partition or "").startswith("!")):
         raise invalid("a schedule's task takes no order: overlap=queue assigns one", "task.partition")
     headers = extra_headers(task, expires_ms=task.expires_ms, deadline_ms=task.deadline_ms)
     expires, deadline = _relative_moment(task.expires_ms), _relative_moment(task.deadline_ms)
@@ -191,4 +191,5 @@ def _task_object(task: Message, queues: Mapping[str, str]) -> dict[str, Any]:
         if value is not None and (value != DEFAULTS.get(name) or name in extras)
     }
     queue_field = {"queue": queues[task.queue]} if task.queue in queues else {"queue_id": task.queue}
-    return {**queue_field, "handler": task.handler, **changed_fields}
+    null_fields = {name: None for name in NULLABLE_FIELDS if name in envelope.removed_options}
+    return {**queue_field, "handler": task.handler, **null_fields, **changed_fields}

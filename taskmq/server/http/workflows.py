@@ -30,6 +30,7 @@ OPTIONAL_RESULT = "$optional_result"
 """Like ``RESULT``, but the object becomes null if that step does not succeed."""
 MAX_DEPENDENCIES = 50_000
 """Maximum number of names in ``after`` plus results in payloads, over all steps of a workflow."""
+_OF_ENVELOPE = ("retry", "headers", "by_name", "removed_options", *ENVELOPE_FIELDS.values())
 _OF_MESSAGE = [name for name in Message.__struct_fields__ if name not in ("id", "handler", "body")]
 
 Steps = dict[str, Step]
@@ -118,7 +119,7 @@ def _step(name: str, task: StepFields, after: Any, steps: Steps, queue: QueueRec
     envelope = decode_envelope(message.body)
     fields = Fields(
         {field: getattr(message, field) for field in _OF_MESSAGE},
-        {field: getattr(envelope, field) for field in ("retry", "headers", *ENVELOPE_FIELDS.values())},
+        {field: getattr(envelope, field) for field in _OF_ENVELOPE},
     )
     try:
         call = Call.of(task.handler, Signature(task.handler, None), fields, {"after": after}, args, kwargs)

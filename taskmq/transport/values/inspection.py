@@ -80,8 +80,6 @@ class WorkerInfo:
     """For the row of a server's workers, the handlers and stored versions that they claim. Empty means all versions."""
     takes_limited_tasks: bool = True
     """False for the row of a server's workers if none of them has declared ``resource_keys``."""
-    missing_options: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """The options that each handler declares, and that one of the worker's tasks has lacked."""
     _obeys_handler_pauses: bool = field(default=True, compare=False, repr=False)
     """Always true. Only 1.6 reads it."""
 
