@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import signal
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from taskmq import App, QueueConfig, current
+from taskmq._inbox.table import InboxTable
 
 FOLDER = Path(os.environ["INCIDENT_FOLDER"])
 
@@ -56,6 +59,30 @@ def ingest(number: int) -> Any:
 @app.batch(name="repeat_all", size=100, wait=1)
 def repeat_all(counts: list[int]) -> list[str]:
     return ["x" * count for count in counts]
+
+
+@app.task(name="edit", ordered_by=lambda document, **_: document)
+def edit(document: int, version: int, is_doomed: int) -> None:
+    record("edit", document, version, is_doomed, current().task_id, current().epoch)
+
+
+def die_at_deletion(number: int) -> None:
+    """Die just before or after deleting this many batches of rows, whose tasks are then enqueued."""
+    delete, counter = InboxTable.delete, itertools.count(1)
+
+    def delete_or_die(table: InboxTable, row_ids: Sequence[int]) -> None:
+        is_fatal = bool(row_ids) and next(counter) == number
+        if not is_fatal or number % 2:
+            delete(table, row_ids)
+        if is_fatal:
+            record("death")
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    InboxTable.delete = delete_or_die  # type: ignore[method-assign, assignment]
+
+
+if fatal_deletion := os.environ.get("INCIDENT_FATAL_DELETION"):
+    die_at_deletion(int(fatal_deletion))
 
 
 def tick(name: str) -> None:

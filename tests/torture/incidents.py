@@ -24,6 +24,7 @@ from taskmq.transport.redis.client.connection import Server
 from taskmq.transport.redis.client.settings import Settings
 from tests.support.guarded import GuardedProcess
 from tests.torture.checker import Verdict
+from tests.torture.inbox import inbox
 from tests.torture.long_tasks import execute
 from tests.torture.rig import DidNotHappen, wait_for
 from tests.torture.stores import Place
@@ -266,4 +267,5 @@ INCIDENTS: dict[str, Callable[[Deployment], Verdict]] = {
     "missing-code": missing_code,
     "few-connections": few_connections,
     "full-memory": full_memory,
+    "inbox": inbox,
 }

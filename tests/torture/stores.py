@@ -314,6 +314,7 @@ ONLY = {
     "rejected-outcome": ("postgresql", "mariadb", "redis"),
     "few-connections": ("postgresql", "mariadb", "redis"),
     "full-memory": ("redis", "redis-cluster"),
+    "inbox": (*_DIRECT_STORES, "pgbouncer"),
     "missing-code": (*_DIRECT_STORES, "server", "rabbitmq"),
 }
 """Faults that some stores alone are made to suffer."""

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.torture import inbox
 from tests.torture.checker import Verdict, judge
 from tests.torture.history import Event
 
@@ -240,3 +241,17 @@ def test_tick_that_runs_before_its_second_is_early_whatever_the_workers_clock_sh
     story.tell(B, "tick", schedule="punctual", second=100, task="a", wall=0)
     story.tell(B, "tick", schedule="early", second=701, task="b", wall=701 * 10**9)
     assert story.verdict().disordered == ["tick 701 of schedule early ran 600 s early"]
+
+
+@pytest.mark.parametrize(
+    ("calls", "counts"),
+    [
+        (["1 0 a 1", "1 0 a 2", "2 0 b 1"], (0, 0, 0)),
+        (["2 0 b 1"], (1, 0, 0)),
+        (["1 0 a 1", "1 0 a 1", "2 0 b 1", "2 0 c 1", "3 1 d 1"], (0, 3, 0)),
+        (["2 0 b 1", "1 0 a 1"], (0, 0, 1)),
+    ],
+)
+def test_inbox_checker_finds_each_kind_of_fault(calls: list[str], counts: tuple[int, int, int]) -> None:
+    verdict = inbox.judge([["7", *call.split()] for call in calls], {7: 2})
+    assert (len(verdict.lost), len(verdict.repeated), len(verdict.disordered)) == counts

@@ -42,6 +42,8 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
         ("redis", "few-connections"),
         ("redis", "full-memory"),
         ("redis-cluster", "full-memory"),
+        ("pgbouncer", "inbox"),
+        ("redis", "inbox"),
         ("sqlite", "missing-code"),
         ("sqlite", "crashing-task"),
     ],
