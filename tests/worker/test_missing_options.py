@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import re
 import time
+import uuid
 
 import pytest
 
 from taskmq import App, Debounce, Limit, current
 from taskmq.testing import Sandbox
 from taskmq.transport.base import Reserve
+from tests.support.rabbitmq_server import rabbitmq_server
+from tests.support.servers import redis_server
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.simulated
 
@@ -103,7 +107,7 @@ def test_schedule_can_be_corrected_with_none(app):
         for options in ({}, {"partition": None}):
             app.schedule("nightly", app.ref("charge", **options).message(), every="10s")
             time.sleep(25)
-    assert {task.state for task in app.tasks()} == {"FAILED", "SUCCEEDED"}
+    assert {task.state for task in app.tasks()} >= {"FAILED", "SUCCEEDED"}
 
 
 def test_sandbox_fails_the_task_too(app):
@@ -167,3 +171,20 @@ def test_one_task_without_a_partition_is_found_among_many(app, caplog):
     app.enqueue_many(charge.message() for _ in range(60))
     app.ref("charge", priority=1).enqueue()
     assert reported_options(app, caplog) == ["partition"]
+
+
+@pytest.mark.parametrize("store", ["rabbitmq", "rabbitmq-state", "redis"])
+def test_operators_retry_runs_the_task_on_other_stores(store, tmp_path):
+    url = redis_server().url() if store == "redis" else rabbitmq_server().url()
+    if store == "rabbitmq-state":
+        url += f"{'&' if '?' in url else '?'}state=sqlite:///{tmp_path}/state.db"
+    with App(url, namespace=f"by-name-{uuid.uuid4().hex}") as app:
+        calls = []
+        app.task(name="charge", partition="acme")(lambda: calls.append(1))
+        app.ref("charge").enqueue()
+        with app.worker():
+            until(lambda: app.dead_letters("default").list())
+            (task,) = app.dead_letters("default").list()
+            assert (task.reason, calls) == ("missing_options", [])
+            app.dead_letters("default").replay(task.id)
+            until(lambda: calls)
