@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from taskmq.outcome import Ack, Dead, Defer, Outcome, Retry, Yield
+from taskmq.outcome import Ack, Await, Dead, Defer, Outcome, Retry, Suspend, Yield
 from taskmq.policy.lease import DIED, reason_of_death
 from taskmq.state import TaskState
 
@@ -88,6 +88,11 @@ def lost(
     if reason is None:
         return End("line")
     return End("ended", TaskState.FAILED, reason, DIED, holds=ordered and hold)
+
+
+def ends_expiry(outcome: Outcome) -> bool:
+    """Return whether ``expires`` no longer applies, because the task waits, or runs again immediately."""
+    return isinstance(outcome, (Await, Suspend)) or (isinstance(outcome, (Retry, Defer)) and not outcome.delay)
 
 
 def is_started(outcome: Outcome) -> bool:

@@ -8,7 +8,6 @@ from taskmq import App, Dead, Debounce, InvalidArgument, Limit, QueueConfig, Ret
 from taskmq._app import workflow_deadlines
 from taskmq.testing import Sandbox
 
-UNTIL_SUPERSEDED = Retry(until_superseded=True)
 HOUR = 3_600_000_000
 
 
@@ -57,7 +56,7 @@ def test_an_outage_is_reported_once_and_without_its_message(caplog, policy):
     [("skip", "hold", ["superseded"]), ("queue", "continue", ["superseded"]), ("queue", "hold", ["superseded"])],
 )
 def test_a_failing_run_is_superseded_by_the_next(overlap, on_dead, reasons, caplog):
-    app, ticks = make_app(retry=UNTIL_SUPERSEDED, queues={"default": QueueConfig(on_dead=on_dead)}), {}
+    app, ticks = make_app(queues={"default": QueueConfig(on_dead=on_dead)}), {}
 
     @app.every("5m", overlap=overlap)
     def load():
@@ -72,7 +71,7 @@ def test_a_failing_run_is_superseded_by_the_next(overlap, on_dead, reasons, capl
 
 
 def test_a_nightly_run_still_outlasts_an_outage():
-    app, starts = make_app(retry=UNTIL_SUPERSEDED), []
+    app, starts = make_app(), []
 
     @app.every("1d")
     def load():
@@ -89,9 +88,9 @@ def test_a_nightly_run_still_outlasts_an_outage():
 @pytest.mark.parametrize(
     ("settings", "state"),
     [
-        ({"retry": UNTIL_SUPERSEDED}, "FAILED"),
-        ({}, "SUCCEEDED"),
-        ({"retry": UNTIL_SUPERSEDED, "queues": {"default": QueueConfig(on_dead="continue")}}, "FAILED"),
+        ({}, "FAILED"),
+        ({"retry": Retry(until_superseded=False)}, "SUCCEEDED"),
+        ({"queues": {"default": QueueConfig(on_dead="continue")}}, "FAILED"),
     ],
 )
 def test_only_an_outdated_call_is_superseded(settings, state):
@@ -108,7 +107,7 @@ def test_only_an_outdated_call_is_superseded(settings, state):
 
 
 def test_a_task_that_must_hold_its_own_order_is_not_superseded():
-    app = make_app(retry=UNTIL_SUPERSEDED, queues={"default": QueueConfig(on_dead="hold")})
+    app = make_app(queues={"default": QueueConfig(on_dead="hold")})
     index = app.task(name="index", debounce=Debounce("7", wait="5s"), ordered_by="account")(fail)
     with Sandbox(app) as sandbox:
         first = index.enqueue()
@@ -121,8 +120,17 @@ def test_a_task_that_must_hold_its_own_order_is_not_superseded():
 def test_until_superseded_is_validated():
     with pytest.raises(InvalidArgument, match="until_superseded must be True or False"):
         Retry(until_superseded="no")
-    with pytest.raises(InvalidArgument, match="cannot be stored with a task"):
-        make_app().ref("index").using(retry=UNTIL_SUPERSEDED)
+
+
+def test_policy_of_a_call_never_gives_way():
+    app = make_app()
+    index = app.task(name="index", debounce=Debounce("7", wait="5s"))(fail).using(retry=Retry())
+    with Sandbox(app) as sandbox:
+        first = index.enqueue()
+        sandbox.run("1m", raise_errors=False)
+        index.enqueue()
+        sandbox.run("1h", raise_errors=False)
+        assert first.state() == "RETRYING"
 
 
 def test_reports_are_bounded_if_each_error_has_its_own_class(caplog):
@@ -146,7 +154,6 @@ def policy_warnings(caplog):
     ("options", "expected_text"),
     [
         ({"limit": Limit("geocoder", rate="100/d")}, "rate or budget"),
-        ({"debounce": Debounce("7", wait="1s")}, "until_superseded=True"),
         ({"deadline": "1h"}, "reaches its deadline"),
     ],
 )
@@ -158,15 +165,6 @@ def test_side_effect_of_the_default_policy_is_logged_once(caplog, policy, option
         app.enqueue_many([broken.message(), broken.message()])
         sandbox.run("1m", raise_errors=False)
     assert [expected_text in text for text in policy_warnings(caplog)] == ([] if policy else [True])
-
-
-def test_run_that_holds_up_its_schedule_is_logged(caplog):
-    app = make_app()
-    app.every("5m")(fail)
-    with Sandbox(app) as sandbox:
-        sandbox.run("11m", raise_errors=False)
-    (text,) = policy_warnings(caplog)
-    assert "until_superseded=True" in text
 
 
 def test_parent_that_reads_a_failure_again_is_logged(caplog):

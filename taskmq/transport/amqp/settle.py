@@ -76,7 +76,9 @@ def end(message: ReceivedMessage, settlement: Settlement, now: int, worker: str)
         task.attempt += 1
     if isinstance(outcome, Rerun):
         task.body, task.max_attempts = outcome.body, outcome.max_attempts
-    task.available_at, task.expires_at = now + outcome.delay, task.deadline_at  # it was started in time
+    task.available_at = now + outcome.delay
+    if transitions.ends_expiry(outcome):
+        task.expires_at = task.deadline_at
     return SettleResult(message, task, delay=outcome.delay)
 
 

@@ -25,6 +25,7 @@ if renews then
   task.attempts = 0
   set(task, 'blamed', nil)
   set(task, 'expiries', nil)
+  set(task, 'expires_at', task.numbers.deadline_at)
   change(task)
   commit()
 else

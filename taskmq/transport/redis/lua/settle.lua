@@ -41,11 +41,11 @@ local OUTCOMES = {
 }
 
 -- Retry or defer a task. It blocks an ordered partition, or any partition if `blocks_partition` is set. Otherwise it
--- waits outside its ready list.
-local function delay_task(queue, task, partition, delay, blocks_partition)
+-- waits outside its ready list. `waits` means a suspension or returned steps (ends_expiry in policy/transitions.py).
+local function delay_task(queue, task, partition, delay, blocks_partition, waits)
   local due = now + delay
   set(task, 'retry_at', delay > 0 and due or nil)
-  set(task, 'expires_at', task.numbers.deadline_at) -- it was started in time
+  if waits or delay == 0 then set(task, 'expires_at', task.numbers.deadline_at) end
   if not partition.ordered then set(task, 'available_at', due) end
   if partition.ordered or (blocks_partition and not partition.plain) then
     make_ready(queue, task, partition)
@@ -182,7 +182,7 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
     if task.texts.limit then replace_limit(queue, task, '', '', '') end
     local workflow_id, body = ARGV[position], ARGV[position + 1]
     task.text, task.body = body, 1
-    delay_task(queue, task, partition, steps.begin(workflow_id, task) and steps.UNKNOWN - now or 0, false)
+    delay_task(queue, task, partition, steps.begin(workflow_id, task) and steps.UNKNOWN - now or 0, false, true)
   else
     if outcome.has_new_body then
       local body, max_attempts = ARGV[position + 3], tonumber(ARGV[position + 4])
@@ -191,7 +191,7 @@ local function settle(task, outcome, ago, ARGV, position, correction, ran_for, c
     end
     local delay, blocks_partition = match(ARGV[position], '^(%d+),(%d)$')
     if awaited and not suspend(task, awaited) then delay = 0 end
-    delay_task(queue, task, partition, tonumber(delay), blocks_partition == '1')
+    delay_task(queue, task, partition, tonumber(delay), blocks_partition == '1', outcome.suspends)
   end
   update_eligibility(queue, partition)
   return '1'
