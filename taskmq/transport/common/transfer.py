@@ -6,14 +6,13 @@ then finishes the task in the source store.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
+from taskmq._utils.envelope import Envelope, encode
+from taskmq.message import Message, Origin
 from taskmq.state import TaskState
-
-if TYPE_CHECKING:
-    pass
 
 MOVED = "moved"
 """The ``reason`` of a moved task in the source store."""
@@ -36,6 +35,15 @@ def key_fields(key: str | None, life: int, until: int | None, now: int) -> dict[
         return {}
     fields_by_life: dict[int, dict[str, Any]] = {1: {"key_until": "finished"}, 2: {"key_ttl": (until or now) - now}}
     return {"key": key, **fields_by_life.get(life, {})}
+
+
+def key_message(queue: str, key: str, task_id: str, digest: str, lifetime: int) -> Message:
+    """Return a message that takes a key for ``lifetime`` microseconds, and leaves no record when it ends."""
+    origin = Origin(created_at=0, digest=digest)
+    return Message(
+        id=task_id, queue=queue, handler="taskmq.key", body=encode(Envelope()), key=key, key_ttl=lifetime, retention=0,
+        origin=origin,
+    )  # fmt: skip
 
 
 def tags_of(text: str | None) -> tuple[str, ...]:

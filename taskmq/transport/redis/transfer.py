@@ -5,18 +5,21 @@ These are the operations of the source store. ``transport/common/transfer.py`` d
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
+from taskmq._utils.paging import pages_of
 from taskmq.message import Message
 from taskmq.transport.base import MOVE_BATCH, Find
-from taskmq.transport.common.transfer import MOVED, MOVED_ERROR
+from taskmq.transport.common.transfer import MOVED, MOVED_ERROR, key_message
 from taskmq.transport.redis import records
+from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.inspect import CANCEL
 from taskmq.transport.redis.scan import WAITING
 from taskmq.transport.redis.search import RedisSearch
 
+SUCCEED_COPY = script("succeed_copy")
 _MOVED_OUTCOME = msgspec.json.encode({"reason": MOVED, "error": MOVED_ERROR})[1:-1]
 """The outcome line of a moved task's record, which is a JSON object without its braces."""
 
@@ -39,6 +42,35 @@ class RedisTransfer(RedisSearch):
 
     def waiting_messages(self, queue: str, task_ids: Sequence[str]) -> list[Message]:
         """Return messages for those of these tasks that are waiting."""
+        return self._messages(queue, task_ids, are_finished=False)
+
+    def keys_of_finished(self, queue: str, batch: int = MOVE_BATCH) -> Iterator[Sequence[Message]]:
+        at, copied_keys = self._at_queue(queue), set[str]()
+        for task_ids in pages_of(list(dict.fromkeys(self._ids(at.of_queue("done", queue), 0))), batch):
+            messages = [message for message in self._messages(queue, task_ids, are_finished=True) if message.key]
+            copied_keys.update(message.key or "" for message in messages if message.key_ttl is not None)
+            yield messages
+        for keys in pages_of(
+            [key for key in self._ids(at.of_queue("keys", queue), 0) if key not in copied_keys], batch
+        ):
+            texts, now = self._commands([("GET", at.key(queue, key)) for key in keys]), self.now()
+            entries = [(key, *text.decode().split("\n")) for key, text in zip(keys, texts, strict=True) if text]
+            yield [
+                key_message(queue, key, task_id, digest, int(until) - now)
+                for key, task_id, digest, until in entries
+                if until and int(until) > now
+            ]
+
+    def succeed_copies(self, results: Mapping[str, bytes]) -> None:
+        task_ids = list(results)
+        calls = [
+            self._call(SUCCEED_COPY, task_id, results[task_id], key_group=key_group)
+            for task_id, key_group in zip(task_ids, self._key_groups_of(task_ids), strict=True)
+            if key_group is not None
+        ]
+        self._replies(calls, idempotent=True)
+
+    def _messages(self, queue: str, task_ids: Sequence[str], *, are_finished: bool) -> list[Message]:
         at, now = self._at_queue(queue), self.now()
         encoded_records = self._commands(
             [("GET", at.task(task_id)) for task_id in task_ids]
@@ -49,7 +81,7 @@ class RedisTransfer(RedisSearch):
         records_by_id = {
             i: record
             for i, record in records_by_id.items()
-            if record.state != records.RUNNING and record.state not in records.ENDED
+            if record.state != records.RUNNING and (record.state in records.ENDED) == are_finished
         }
         # The string "k" is the task's idempotency key.
         keyed = [(i, record.strings[b"k"]) for i, record in records_by_id.items() if b"k" in record.strings]

@@ -3,7 +3,8 @@
 -- @export cancel_task cancel_replaced end_hold
 
 -- Cancel a waiting task, with `outcome` if that is set. Without an outcome, ask a running task to stop.
-local function cancel_task(queue, task, outcome)
+-- `state` replaces the final state.
+local function cancel_task(queue, task, outcome, state)
   if match(task.state, '[SFCE]') then return end
   promote(queue)
   local partition = get_partition(queue, partition_code(task))
@@ -15,7 +16,7 @@ local function cancel_task(queue, task, outcome)
   else
     local in_partition = task.state ~= 'D'
     drop(queue, task, partition)
-    finish(queue, task, 'C', outcome)
+    finish(queue, task, state or 'C', outcome)
     if in_partition then update_eligibility(queue, partition) end
     release_missed_slots(queue)
   end
