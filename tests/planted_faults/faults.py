@@ -50,8 +50,8 @@ FAULTS = {
     ),
     "workflows: retention deletes a step that holds its order": PlantedFault(
         "_endings/workflow_recovery.py",
-        "if root is None and _has_undecided_step(",
-        "if False and _has_undecided_step(",
+        "if root is None and _has_needed_step(",
+        "if False and _has_needed_step(",
         seeds("a_failure_in_a_fan_out_holds_its_order", "calm"),
     ),
     # ── shortages ──
@@ -211,9 +211,21 @@ FAULTS = {
     ),
     "endings: an order does not wait for the children of a member that succeeds late": PlantedFault(
         "_endings/orders.py",
-        "for task in tasks if task.state is TaskState.CANCELLED}",
+        "for task in tasks if task.state in STOPPED}",
         "for task in tasks if False}",
         jobs("runs_of_a_job_do_not_overlap"),
+    ),
+    "endings: retention deletes an owner whose member is unfinished": PlantedFault(
+        "_endings/retention.py",
+        " and not _has_needed_member(store, task)]",
+        "]",
+        jobs("no_member_of_a_cancelled_job_starts"),
+    ),
+    "endings: retention deletes a failed child before its parent": PlantedFault(
+        "_endings/retention.py",
+        "needed_ids = _children_of_existing_parents(store, tasks)",
+        "needed_ids = set()",
+        jobs("every_job_ends"),
     ),
     "endings: a retried child does not wait for its parent's turn": PlantedFault(
         "_endings/owners.py",
@@ -333,7 +345,7 @@ FAULTS = {
     ),
     "a replaced task is not cancelled": PlantedFault(
         "transport/sql/operations/replacing.py",
-        "_cancel(session, replacement.holders.values())\n    return replacement.result(receipts)",
+        "_cancel(session, replacement.replaced_holders)\n    return replacement.result(receipts)",
         "return replacement.result(receipts)._replace(cancelled_ids=[])",
         seeds("a_replaced_task_never_starts", "calm", "Replacing"),
     ),

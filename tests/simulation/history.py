@@ -157,6 +157,8 @@ class History:
         self.observations: list[Observation] = []
         self.records: dict[str, TaskInfo] = {}
         """The last record of each task that ``app.tasks()`` has returned, also if the task was deleted later."""
+        self.read_records: dict[str, TaskInfo] = {}
+        """The record that a worker or client has read last of each task, also if no listing has shown the task."""
         self.final_records: dict[str, list[TaskInfo]] = defaultdict(list)
         """The records of each task in a terminal state, one for each change."""
         self.stored_ids: set[str] = set()

@@ -1,16 +1,20 @@
 """Jobs that mix steps and children at three or four levels, which an operator stops or retries at any level.
 
 Each job has two runs in one order. A task's *path* has its position at each level, so the run itself has ``[]``.
+Each level has its own retentions, so maintenance deletes records while the job runs.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from taskmq import App, Dead, Retry, TaskFailed, TaskInfo, TaskState, current
+from msgspec.structs import replace
+
+from taskmq import App, Dead, Retry, TaskFailed, TaskInfo, TaskNotFound, TaskState, current
 from tests.simulation.application import FAMILY_QUEUE
 from tests.simulation.operators import persist
 
@@ -20,16 +24,21 @@ if TYPE_CHECKING:
 STEP, AWAITED, FORGOTTEN = "step", "awaited child", "forgotten child"
 STOPS = ("cancel", "cancel all", "purge the customer", "purge the order")
 RETRIES = ("retry", "retry all")
+RETENTIONS = (0, 0, 2, None)
 LEAF_COUNT, SLOW_LEAF_TIME, PARENT_TIME, TIMEOUT = 3, 3.0, 1.0, 400
 
 
 class Job(NamedTuple):
-    """``links`` says how each level creates the next. The operator applies ``route`` to a task of ``level``."""
+    """``links`` says how each level creates the next. The operator applies ``route`` to a task of ``level``.
+
+    ``retentions`` has the options ``retention`` and ``failed_retention`` of each level.
+    """
 
     name: str
     links: list[str]
     route: str
     level: int
+    retentions: list[dict[str, int | None]]
 
     @classmethod
     def of_seed(cls, seed: int, number: int) -> Job:
@@ -40,29 +49,37 @@ class Job(NamedTuple):
         links.append(random.choice((STEP, AWAITED) if route in RETRIES else (STEP, AWAITED, FORGOTTEN, FORGOTTEN)))
         can_name_level = route in ("cancel", "cancel all", "retry")
         level = random.randint(1, len(links)) if can_name_level and random.random() < 0.4 else 0
-        return cls(f"job-{number}", links, route, level)
+        retentions = [{"retention": random.choice(RETENTIONS)}]  # a run that has failed must stay for its retry
+        for link in links:
+            names = ("failed_retention",) if link == STEP else ("retention", "failed_retention")
+            retentions.append({name: random.choice(RETENTIONS) for name in names})
+        return cls(f"job-{number}", links, route, level, retentions)
 
 
 def add_handlers(app: App, run: Run) -> None:
-    def observe(kind: str, name: str) -> TaskInfo:
+    def observe(kind: str, name: str) -> TaskInfo | None:
         task = run.read_record(current().task_id)
-        if task.state is TaskState.RUNNING and task.epoch == current().epoch:
+        if task is not None and task.state is TaskState.RUNNING and task.epoch == current().epoch:
             run.history.observe(kind, name, task)
         return task
 
     @app.task(name="member", queue=FAMILY_QUEUE, priority=5, retry=Retry(max_attempts=20, backoff="fixed", base=0.5))
-    def member(name: str, version: int, path: list[int], links: list[str], fails: bool) -> Any:
+    def member(name: str, version: int, path: list[int], links: list[str], fails: bool, retentions: list[Any]) -> Any:
         task = observe("member began", name)
         if len(path) == len(links):
-            if fails and not any(path) and not task.replays:
+            if fails and not any(path) and not (task and task.replays):
                 raise Dead("the leaf is invalid")
             time.sleep(0.01 if any(path) else SLOW_LEAF_TIME)
             observe("member ended", name)
             return None
         link, count = links[len(path)], LEAF_COUNT if len(path) + 1 == len(links) else 1
         tags = [f"{name}-{version}-level-{len(path) + 1}"]
+        next_level = member.using(tags=tags, **retentions[len(path) + 1])
         calls = [
-            (member.using(delay=position * PARENT_TIME, tags=tags), (name, version, [*path, position], links, fails))
+            (
+                next_level.using(delay=position * PARENT_TIME),
+                (name, version, [*path, position], links, fails, retentions),
+            )
             for position in range(count)
         ]
         if link == STEP:
@@ -92,11 +109,24 @@ def _run_job(run: Run, app: App, job: Job) -> None:
 
     def enqueue(version: int) -> Any:
         handler = run.inspector.handlers["member"].using(ordered_by=job.name, tags=[f"{job.name}-{version}-level-0"])
-        handler = handler.using(partition=job.name)
-        return handler.enqueue(job.name, version, [], job.links, version == 1 and job.route in RETRIES)
+        handler = handler.using(partition=job.name, **job.retentions[0])
+        return handler.enqueue(job.name, version, [], job.links, version == 1 and job.route in RETRIES, job.retentions)
+
+    def stored_records() -> list[TaskInfo]:
+        return [task for version in (1, 2) for task in run.inspector.tasks(tag=f"{job.name}-{version}-level-0")]
 
     def records() -> list[TaskInfo]:
-        return [task for version in (1, 2) for task in run.inspector.tasks(tag=f"{job.name}-{version}-level-0")]
+        """Return the stored records, and the last record that any process has read of each deleted task."""
+        tasks = {task.id: task for task in stored_records()}
+        for task in list(history.read_records.values()):
+            if task.handler == "member" and task.args[0] == job.name and task.id not in tasks:
+                # No process reads the end of a run that succeeds.
+                is_unread = not task.state.terminal and not task.args[2] and job.retentions[0]["retention"] is not None
+                tasks[task.id] = replace(task, state=TaskState.SUCCEEDED) if is_unread else task
+        return list(tasks.values())
+
+    def has_ended(task_id: str) -> bool:
+        return (task := run.read_record(task_id)) is None or task.state.terminal
 
     def has_leaf_begun(version: int) -> bool:
         starts = (item.value.args for item in history.observed("member began", job.name))
@@ -109,13 +139,14 @@ def _run_job(run: Run, app: App, job: Job) -> None:
     time.sleep(Random(run.scenario.seed).random() / 4)
     target = next((task for task in records() if task.args[1:3] == [1, [0] * job.level]), first)
     history.observe("job action", job.name, job)
-    persist("job", _action(app, job, target.id))
+    with suppress(TaskNotFound):  # the target has ended, and has been deleted
+        persist("job", _action(app, job, target.id))
     if is_purge:
         enqueue(2)
     if job.route == "retry" and not is_retried_as_a_whole(job):
-        wait_until(lambda: run.read_record(target.id).state.terminal, 0.5)
+        wait_until(lambda: has_ended(target.id), 0.5)
         persist("job", app.handle(first.id).retry)
-    wait_until(lambda: all(task.state.terminal for task in records()), 1)
+    wait_until(lambda: all(task.state.terminal for task in stored_records()), 1)
     history.observe("job ended", job.name, (job, records()))
 
 

@@ -116,6 +116,8 @@ def test_first_seeds_stop_and_retry_mixed_jobs_by_every_route() -> None:
     assert all(len(job.links) >= 3 and {STEP, AWAITED} <= set(job.links) for job in jobs)
     assert {job.route for job in jobs} == {*STOPS, *RETRIES}
     assert {job.level for job in jobs} >= {0, 1, 2, 3}
+    assert any(job.route in STOPS and job.retentions[0]["retention"] == 0 for job in jobs)
+    assert any(job.route in RETRIES and {"retention": 0, "failed_retention": 0} in job.retentions for job in jobs)
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
