@@ -45,11 +45,10 @@ def schedule_health(facts: Facts) -> Iterator[Finding]:
 
 def _describe_waiting_run(run: WaitingRun) -> Finding:
     customer = run.customer
-    cause = "is paused" if customer.paused else f"has reached its rate of {customer.rate}"
     return _make_warning(
         f"schedule {run.schedule.name} will skip its runs while its task {run.task_id} waits for customer "
-        f"{customer.code}, which {cause}",
-        f"{'resume the customer' if customer.paused else 'raise that rate'} before "
+        f"{customer.code}, which has reached its rate of {customer.rate}",
+        "raise that rate before "
         f"{format_time(run.schedule.next_at)}; to keep one customer from stopping the others, let the schedule's "
         "handler enqueue a task for each customer instead of returning steps",
     )

@@ -1,4 +1,4 @@
-"""Find the schedules that will skip their next run, because the current run waits for one customer."""
+"""Find the schedules that will skip their next run, because the current run waits for one customer's rate."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MAX_RUNS = 20
 
 
 class WaitingRun(NamedTuple):
-    """A schedule, the id of its unfinished task, and the paused or limited customer for which that task waits."""
+    """A schedule, the id of its unfinished task, and the limited customer for which that task waits."""
 
     schedule: ScheduleInfo
     task_id: str
@@ -33,7 +33,7 @@ def find_waiting_runs(store: Store, schedules: Sequence[ScheduleInfo], now: int)
         member, schedule = find_active_member(store, task) or task, by_task_id[task.id]
         code = member.customer or member.partition
         for customer in store.partitions(member.queue, [code]) if code and not code.startswith("!") else ():
-            if customer.paused or now + _time_at_rate(customer) > (schedule.next_at or 0):
+            if not customer.paused and now + _time_at_rate(customer) > (schedule.next_at or 0):
                 yield WaitingRun(schedule, task.id, customer)
 
 

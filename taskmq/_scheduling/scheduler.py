@@ -19,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from taskmq._scheduling import schedule_health as health
+from taskmq._scheduling.paused_runs import waits_only_for_paused_customers
 from taskmq._utils import envelope
 from taskmq._utils.durations import as_datetime
 from taskmq._utils.ids import new_id
@@ -288,7 +289,7 @@ def _decide_rows(
         size = max(len(version.definition.task.body) for version in stored.schedule.versions)
         fitting = max(1, min(room, store.max_batch_bytes // max(1, size)))
         try:
-            decided = _decide(stored.schedule, now, declared.get(row.name, ()), unfinished, workers, fitting)
+            decided = _decide(store, stored.schedule, now, declared.get(row.name, ()), unfinished, workers, fitting)
         except InvalidArgument as error:  # not written, so it stays due for a machine that knows its zone
             _log_once(logging.ERROR, f"schedule {row.name} does not run on this machine: {error}")
             continue
@@ -300,6 +301,7 @@ def _decide_rows(
 
 
 def _decide(
+    store: Store,
     schedule: policy.Schedule,
     now: int,
     declared: Collection[str],
@@ -314,10 +316,14 @@ def _decide(
     if len(declared) > 1:
         _warn_about_declaration(schedule, workers)
     blocking = {task for task in schedule.state.tasks if task in unfinished}
-    for task in health.abandoned_tasks(schedule, version, unfinished, workers):
+    abandoned_tasks = health.abandoned_tasks(schedule, version, unfinished, workers)
+    is_due = bool(blocking) and next(policy.ticks(version.definition, schedule.state.at), now + 1) <= now
+    runs = [unfinished[task] for task in sorted(blocking)] if is_due else []
+    for task in [*abandoned_tasks, *(run for run in runs if waits_only_for_paused_customers(store, run))]:
         blocking.discard(task.id)
         if task.partition == policy.partition_code(schedule.name, schedule.state.generation):
             schedule = schedule._replace(state=replace(schedule.state, generation=schedule.state.generation + 1))
+    for task in abandoned_tasks:
         _log_once(
             logging.WARNING,
             f"schedule {schedule.name} no longer waits for task {task.id} of an earlier version, because no live "

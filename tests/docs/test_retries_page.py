@@ -14,7 +14,6 @@ from tests.docs.code_blocks import page_text
 def page(open_example) -> dict:
     """Return the page's names. A download answers with the status that is its URL."""
     names = open_example("shop.py", "retries")
-    names["app"].schedule("shop.refresh_prices").pause()
 
     def download(url: str) -> str:
         if url != "200":

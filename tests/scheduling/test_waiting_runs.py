@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from taskmq import App, QueueConfig
+from taskmq import App, QueueConfig, current
 from taskmq.metrics import of_store
 from taskmq.testing import Sandbox
 
@@ -43,19 +43,46 @@ def run_first_tick(sandbox, counts):
         sandbox.run("1d")
 
 
-def test_doctor_names_the_paused_customer_before_a_run_is_lost_and_the_metric_counts_skipped_runs():
-    app, counts = monthly_statements(returns_steps=True)
+@pytest.mark.parametrize("overlap", ["skip", "queue"])
+@pytest.mark.parametrize("link", ["steps", "nested steps", "children"])
+def test_run_that_only_waits_for_a_paused_customer_stops_no_later_run(link, overlap):
+    app, counts = App("memory://"), Counter()
+    statement = app.task(name="statement", partition=lambda customer: customer)(
+        lambda customer: counts.update([customer])
+    )
+    region = app.task(name="region")(lambda: [statement.step("late"), statement.step("acme")])
+
+    @app.every("30d", overlap=overlap)
+    def monthly():
+        if link == "children":
+            return current().results([current().spawn(name, statement.message(name)) for name in ("acme", "late")])
+        return region.function() if link == "steps" else region.step()
+
     with Sandbox(app) as sandbox:
         app.customer("late").pause()
-        run_first_tick(sandbox, counts)
-        (warning,) = warnings_of(app)
-        assert warning.endswith("waits for customer late, which is paused")
-        assert blocked_count(app) == 0
-        sandbox.run("30d")
-        assert (counts["acme"], blocked_count(app)) == (1, 1)
+        sandbox.run("120d")
+        assert (counts, warnings_of(app), blocked_count(app)) == ({"acme": 4}, [], 0)
         app.customer("late").resume()
         sandbox.run("1m")
-        assert (warnings_of(app), blocked_count(app)) == ([], 0)
+        assert counts == {"acme": 4, "late": 4}
+
+
+def test_run_with_other_unfinished_work_still_makes_its_schedule_skip():
+    app, counts = monthly_statements(returns_steps=True, late_count=100, queue=QueueConfig(partition_rate="1/d"))
+    with Sandbox(app) as sandbox:
+        app.customer("acme").pause()
+        run_first_tick(sandbox, counts)
+        sandbox.run("60d")
+        assert (len(list(app.tasks(state="waiting"))), blocked_count(app)) == (1, 1)
+
+
+def test_runs_of_a_paused_customers_own_schedule_do_not_pile_up():
+    app = App("memory://")
+    app.every("1h")(app.task(name="sync", partition="late")(lambda: None))
+    with Sandbox(app) as sandbox:
+        app.customer("late").pause()
+        sandbox.run("1d")
+        assert len(list(app.tasks())) == 1
 
 
 @pytest.mark.parametrize(("late_count", "is_reported"), [(40, True), (3, False)])
