@@ -70,14 +70,14 @@ def expires_ends_a_scheduled_task(kit: Kit) -> None:
     assert kit.state("A") is EXPIRED
 
 
-def expires_spares_a_retry_of_what_was_started_in_time(kit: Kit) -> None:
-    """A task that started before ``expires`` can still be retried after it (§2)."""
-    kit.publish("A", expires=10)
-    kit.claim()
-    kit.start("A")
-    kit.retry("A", delay=20)
+def expires_spares_only_a_retry_without_a_delay(kit: Kit) -> None:
+    """A retry with a delay keeps ``expires``, and one without a delay ends it (§2)."""
+    kit.publish("delayed", "immediate", expires=10)
+    kit.claim(2)
+    kit.retry("delayed", delay=20)
+    kit.retry("immediate", delay=0)
     kit.advance(20)
-    assert kit.claim() == ["A"]
+    assert kit.claim(2) == ["immediate"]
 
 
 def expires_takes_no_turn(kit: Kit) -> None:

@@ -46,13 +46,22 @@ def test_expires_ends_a_scheduled_task(kit: RealTime) -> None:
     assert kit.soon(1) == ["B"]
 
 
-def test_expires_spares_a_retry_of_what_was_started_in_time(kit: RealTime) -> None:
+def test_expires_spares_a_retry_without_a_delay(kit: RealTime) -> None:
     kit.publish("A", expires=10)
     kit.claim()
     kit.start("A")
     kit.retry("A")
     kit.advance(20)
     assert kit.claim() == ["A"]
+
+
+def test_expires_ends_a_delayed_retry(kit: RealTime) -> None:
+    kit.publish("A", expires=10)
+    kit.claim()
+    kit.retry("A", delay=0.01)
+    kit.advance(20)
+    kit.publish("B", delay=0.2)
+    assert kit.soon(1) == ["B"]
 
 
 def test_expires_of_a_crowd_hides_no_work(kit: RealTime) -> None:
