@@ -294,6 +294,28 @@ def test_racing_transactions_leave_one_task_for_each_key(clinic, transaction):
 
 
 @on_sql
+def test_transaction_spares_its_own_task_and_cancels_the_children_of_a_finished_one(clinic, transaction):
+    @clinic.app.task(name="poll")
+    def poll():
+        with transaction() as connection:
+            keyed.using(run_after=FUTURE, connection=connection).enqueue()
+        return clinic.remind.step("read")
+
+    @clinic.app.task(name="notify")
+    def notify():
+        current().spawn("sms", clinic.remind.using(delay="1h").message("sms"))
+
+    keyed = poll.using(key="feed", replace=True)
+    first = keyed.enqueue()
+    notify.using(key="visit", replace=True).enqueue()
+    assert (clinic.work_off(), first.state()) == (["read"], TaskState.SUCCEEDED)
+    with transaction() as connection:
+        notify.cancel_key("visit", connection=connection)
+    react_to_all_pending(clinic.app.store)
+    assert [task.args for task in clinic.app.tasks(state="cancelled")] == [["sms"]]
+
+
+@on_sql
 def test_calls_follow_their_transaction(clinic, transaction):
     old_tasks = [clinic.book(f"old {key}", key=key) for key in ("moved", "cancelled", "rebooked", "kept", "restored")]
     with transaction(commits=False) as connection:

@@ -134,6 +134,13 @@ def test_failure_runs_error_branch_and_replay_resumes(tenant: Running) -> None:
     )
 
 
+def test_failed_branch_fails_the_workflow(tenant: Running) -> None:
+    steps = [step("ship"), step("pay", "break", max_attempts=1), step("book", payload=[{"$result": "pay"}])]
+    run = data(start(tenant, steps, "ship"), 201)
+    with worker(tenant, ["yes"]):
+        assert ended(tenant, run)["error"]["type"] == "break ended FAILED"
+
+
 def test_final_step_runs_behind_a_blocked_step_with_partial_results(tenant: Running) -> None:
     steps = [
         step("pay", "break", max_attempts=1),
