@@ -65,7 +65,7 @@ def test_settings_and_pauses_move_once_without_waiting_tasks(direction, target_h
             target.ref("pay", queue="payouts").enqueue()
         output = move()
         assert read_settings(target) == settings
-        assert "at least 1 idempotency key" in output
+        assert target.ref("pay", key="invoice-7").enqueue().duplicate
         assert "queue payouts stays paused" in output
 
         target.queue("default").configure(max_running=None)
