@@ -7,8 +7,8 @@ handlers that none of them can run, and a claim delays the tasks of these handle
 * Any other task waits outside its ready list, as after a ``Defer``. It keeps its sort key and its expiry.
 
 All delays of one handler in one queue end at the same time, which the queue remembers. A claim that does not name the
-handler finds the tasks by that time in the queue's timers, and makes them due. The tasks therefore cost nothing while
-they wait, and a worker of an earlier version still gets them when the time has come.
+handler finds the tasks by that time in the queue's timers, and returns one batch to the ready lists. No task of the
+handler starts before the last batch has returned. The tasks cost nothing while they wait.
 
 ``lua/include/set_aside.lua`` is a port.
 """

@@ -21,7 +21,7 @@ from taskmq._utils.ids import is_step, number_of, step_id, workflow_of
 from taskmq.errors import IdempotencyConflict, InvalidArgument, OutcomeUnknown, TransportUnavailable
 from taskmq.message import Message
 from taskmq.outcome import Await
-from taskmq.policy.workflow import as_waiting
+from taskmq.policy.workflow import CONCLUSION_DELAY, as_waiting
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, Receipt, Settlement, Start
 from taskmq.transport.redis.client.cluster import Bundle, slot_of
@@ -111,6 +111,7 @@ class ClusterWorkflows(RedisTransport):
                 self._run_per_key_group(RELEASE_WAITING_TASKS, (), ids, 0, idempotent=True)
             if root and not runnable_ranges:
                 self._run_per_key_group(RELEASE_WAITING_TASKS, (), [root.decode()], 0, idempotent=True)
+                self.check_workflow_in(workflow, CONCLUSION_DELAY)
             if not runnable_ranges:
                 return
             done, events = runnable_ranges, ()

@@ -1,5 +1,5 @@
 -- Bring a queue up to date with `paused` (include/handler_pauses.lua). In a cluster, store the queue's copy, unless it
--- has a later one. After a resume, make the first tasks that were set aside due, and wake the workers.
+-- has a later one. After a resume, return the first tasks that were set aside, and wake the workers.
 --
 -- ARGV   3 queue, 4 the value of `paused`, 5 the handler that has been resumed, or ""
 -- reply  1
@@ -21,6 +21,7 @@ if resumed_handler ~= '' and set_aside.has_tasks(queue_name) then
   promote(queue)
   finish_operation(queue)
   set_aside.return_tasks(queue, labels, false)
+  finish_operation(queue)
 end
 commit()
 return 1

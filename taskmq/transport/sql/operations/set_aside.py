@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -11,6 +11,7 @@ from taskmq.policy.order import HANDLER_ID, SEQ
 from taskmq.policy.partition_fairness import IDLE_BLOCK
 from taskmq.transport.base import Reserve
 from taskmq.transport.sql.constants import COUNT_RETRYING, DUE
+from taskmq.transport.sql.operations.promotion_turns import promote_seqs
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.removal import remove_from_queue
 from taskmq.transport.sql.rows.partitions import PartitionRow, json_or_null
@@ -32,7 +33,8 @@ def update_set_aside(queue_state: QueueState, claim: Reserve, now: int) -> bool:
     delays = msgspec.json.decode(row.set_aside or "{}", type=set_aside.Delays)
     labels = set_aside.labels_in(row.name, claim.set_aside)
     returned_labels = set_aside.labels_to_return(delays, labels, claim.handlers)
-    has_returned = any(_return_tasks(queue_state, delays, label, now) for label in returned_labels)
+    has_more = any(_return_tasks(queue_state, delays, label, now) for label in returned_labels)
+    queue_state.returning_labels = delays.keys() & returned_labels
     labels_by_id = {
         handler_id: label
         for (name, version, _), handler_id in queue_state.handlers.items()
@@ -43,11 +45,23 @@ def update_set_aside(queue_state: QueueState, claim: Reserve, now: int) -> bool:
         _set_tasks_aside(queue_state, partitions, labels_by_id, delays, now)
     if row.set_aside != (text := json_or_null(delays)):
         row.set_aside, row.dirty = text, True
-    return bool(partitions) or has_returned
+    return bool(partitions) or has_more
+
+
+def without_returning(claim: Reserve, queue_states: Sequence[QueueState]) -> Reserve:
+    """Return the claim without the handlers whose tasks have not all returned, so that none of them passes another."""
+    pairs = [
+        (name, version)
+        for queue_state in queue_states
+        if queue_state.returning_labels
+        for name, version, _ in queue_state.handlers
+        if set_aside.handler_label(name, version) in queue_state.returning_labels
+    ]
+    return msgspec.structs.replace(claim, without=list(dict.fromkeys((*claim.without, *pairs)))) if pairs else claim
 
 
 def _return_tasks(queue_state: QueueState, delays: set_aside.Delays, label: str, now: int) -> bool:
-    """Make one batch of a handler's timers due. Return whether there were any."""
+    """Return one batch of a handler's tasks to their ready lists. Return whether more may remain."""
     until = delays.pop(label)
     if until <= now:
         return False
@@ -55,14 +69,17 @@ def _return_tasks(queue_state: QueueState, delays: set_aside.Delays, label: str,
     parameters = {"queue": queue_state.row.queue_id, "until": until, "count": session.batch}
     if seqs := [seq for (seq,) in session.query(DELAYED_SEQS, **parameters)]:
         session.execute(DELAY_TASKS, seqs=seqs, until=now)
+        promote_seqs(queue_state, seqs)
     flow_ids = [flow_id for (flow_id,) in session.query(BLOCKED_IDS, **parameters)]
     queue_state.load_ids(flow_ids)
-    for order in (queue_state.by_id[flow_id] for flow_id in flow_ids):
-        if order.blocked_until == until:
-            order.blocked_until, order.dirty = now, True
+    orders = [order for flow_id in flow_ids if (order := queue_state.by_id[flow_id]).blocked_until == until]
+    for order in sorted(orders, key=lambda order: order.code):
+        order.blocked_until, order.blocked_seq, order.dirty = None, None, True
+        queue_state.update_eligibility(order)
+    queue_state.finish_operation()
     if max(len(seqs), len(flow_ids)) == session.batch:
         delays[label] = until
-    return bool(seqs or flow_ids)
+    return label in delays
 
 
 def _hidden_partitions(queue_state: QueueState, labels_by_id: Mapping[int, str]) -> list[PartitionRow]:
