@@ -85,20 +85,20 @@ def turn_reason(
         others = counted(partition.waiting - 1, "other waits", "others wait")
         reason = reason.with_details(f"{others} in its {partition_name(partition.code)}")
     reason = reason.with_details(*_share_details(task, queue, partition))
-    if partition is not None and not partition.ordered and takes_no_turns(queue):
+    if partition is not None and not partition.ordered and _takes_no_turns(queue):
         reason = reason.with_details("customers take no turns, because the queue uses aging without share")
-        reason = reason.with_remedies(share_remedy(queue))
+        reason = reason.with_remedies(_share_remedy(queue))
     if partition is not None and (holder := find_slot_holder(store, queue, workers, [partition.code])):
         reason = reason.with_details(holder.describe()).with_remedies(*holder.remedies())
     return _with_running_tasks(store, reason, queue, workers) if are_busy(workers) else reason
 
 
-def takes_no_turns(queue: QueueStats) -> bool:
+def _takes_no_turns(queue: QueueStats) -> bool:
     """Return whether the weights of a queue's customers have no effect."""
     return queue.config.order == "aging" and queue.config.share is None
 
 
-def share_remedy(queue: QueueStats) -> Remedy:
+def _share_remedy(queue: QueueStats) -> Remedy:
     """Return the command that lets the customers of an aging queue take turns."""
     text = 'if priorities need to count only within each customer, set share="starts" or "time"'
     return Remedy(text, f"taskmq queue configure {queue.name} --share starts")

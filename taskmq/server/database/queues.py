@@ -24,7 +24,9 @@ class QueueRecord(msgspec.Struct, frozen=True):
     deleted_at: int | None = None
 
 
-_decode = msgspec.json.Decoder(QueueSettings).decode
+def _decode(text: str) -> QueueSettings:
+    """Decode stored settings. Those that omit the order are from a time when its default was aging."""
+    return msgspec.convert({"order": "aging"} | msgspec.json.decode(text), QueueSettings)
 
 
 def _text(settings: QueueSettings) -> str:

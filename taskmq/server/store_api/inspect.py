@@ -29,6 +29,7 @@ from taskmq.server.store_api.responses import answer_with_items, data_reply
 from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import MAX_COUNTED, Line, WorkerInfo
 from taskmq.transport.common.server_store import Search
+from taskmq.transport.values.customer_settings import CustomerSettings
 
 FEATURES = store_api.Features(customers=True, handler_options=True, shares=True, plans=True, failed_retention=True)
 
@@ -206,6 +207,15 @@ async def partitions(call: Call) -> Reply:
         )
 
     return await call.on_thread(work)
+
+
+async def change_customer(call: Call) -> Reply:
+    """Change the pause or plan that a customer gets in later queues."""
+    body: store_api.ChangeCustomer = call.body
+    changes = {name: value for name in CustomerSettings._fields if (value := getattr(body, name)) is not msgspec.UNSET}
+    await call.on_thread(call.node.store_of(call.identity).change_customer, body.code, changes)
+    await call.note_done("customer.change", call.identity.environment_id, {"customer": body.code})
+    return data_reply(True)
 
 
 async def limits(call: Call) -> Reply:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from taskmq._utils.text import counted
 from taskmq.errors import QueueFull
-from taskmq.queue import QueueConfig
+from taskmq.queue import QueueConfig, with_default_share
 from taskmq.transport.base import Store
 from taskmq.transport.common.named_leases import forget_deletion, record_deletion
 from taskmq.transport.common.reordering import ORDER_SETTINGS, sorting_settings, without_blocking_reorders
@@ -65,9 +65,11 @@ def delete_queue(store: Store, name: str) -> bool:
 def set_queues(store: Store, queues: Mapping[str, QueueConfig], *, force: bool) -> list[Difference]:
     """Apply an app's queue settings when a worker starts, and return the differences.
 
-    ``force`` overwrites what operators have set; only a change of order that would block the store is left out.
+    ``force`` overwrites what operators have set, except a pause, and a change of order that would block the store.
     """
     if force:
+        paused_queues = [name for name, config in store.queue_configs(list(queues)).items() if config.paused]
+        queues = {**queues, **{name: replace(queues[name], paused=True) for name in paused_queues}}
         allowed = without_blocking_reorders(store, queues)
         store.configure_queues(allowed, overwrite=True)
         return [
@@ -111,6 +113,7 @@ def follow(
 
 def change(previous: StoredConfig, changes: Mapping[str, Any]) -> StoredConfig:
     """Return the settings after an operator's change."""
+    changes = with_default_share(previous.config.order, previous.config.share, changes)
     marked = None if previous.marked is None else previous.marked.union(changes)
     config = replace(previous.config, on_dead="hold") if previous.has_old_default else previous.config
     return StoredConfig(replace(config, **changes), marked)
