@@ -1,7 +1,8 @@
 """The Redis store's operations of ``common/handler_pauses.py``. ``lua/include/handler_pauses.lua`` has the key.
 
 In a cluster, each queue has a copy of the pauses. A call changes the original first, and then the queues that are in
-the index after that. A later queue gets its copy before it inherits the settings of customers.
+the index after that. A later queue gets its copy before it inherits the settings of customers. Maintenance
+completes the copies that a failed call has left out.
 """
 
 from __future__ import annotations

@@ -7,7 +7,9 @@ key, and otherwise rejects the batch, so that the caller reads again.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import compress
 from typing import Any, TypeVar
 
 from msgspec.structs import asdict
@@ -43,8 +45,8 @@ class RedisReplacing(RedisInspect):
         self, messages: Sequence[Message], connection: Any = None, spared_ids: Container[str] = ()
     ) -> Replaced:
         task_ids = [message.id for message in messages if replaces(message)]
-        records = self._await_server(lambda: self._records(task_ids))
-        existing_ids = {task_id for task_id, record in zip(task_ids, records, strict=True) if record}
+        reads = [("EXISTS", self._at_queue(item.queue).task(item.id)) for item in messages if replaces(item)]
+        existing_ids = set(compress(task_ids, self._await_server(lambda: self._commands(reads))))
         stored_ids: set[str] = set()  # a cluster may store the messages of some queues and reject the others
         for _ in range(MAX_RACES):
             holders = self._await_server(lambda: self.key_holders(keys_to_replace(messages)))
@@ -65,12 +67,21 @@ class RedisReplacing(RedisInspect):
     def cancel_key(
         self, key: str, queue: str, handlers: Collection[str], connection: Any = None, spared_ids: Container[str] = ()
     ) -> list[str]:
-        # If a call replaces a holder after this read, that call counts as the later one.
-        holders = holders_to_cancel(self._await_server(lambda: self.holders_in_all_queues(key)), queue, handlers)
-        holders = [holder for holder in holders if holder.task_id not in spared_ids]
-        if task_ids := [holder.task_id for holder in holders if holder.task is not None]:
-            self._await_server(lambda: self._run_per_key_group(CANCEL, ("replaced",), task_ids, b""))
-        return [holder.task_id for holder in holders if holder.is_cancellable]
+        def cancel(holders: Sequence[KeyHolder]) -> list[str]:
+            # If a call replaces a holder after it was read, that call counts as the later one.
+            holders = holders_to_cancel(holders, queue, handlers)
+            holders = [holder for holder in holders if holder.task_id not in spared_ids]
+            if task_ids := [holder.task_id for holder in holders if holder.task is not None]:
+                self._await_server(lambda: self._run_per_key_group(CANCEL, ("replaced",), task_ids, b""))
+            return [holder.task_id for holder in holders if holder.is_cancellable]
+
+        # In a cluster, a task in the handler's own queue is cancelled although another master is down.
+        if self._runner.settings.cluster and (own := self._await_server(lambda: self.key_holders([(queue, key)]))):
+            cancelled_ids = cancel(own)
+            with suppress(TransportUnavailable):
+                cancelled_ids += cancel([holder for holder in self.holders_in_all_queues(key) if holder.queue != queue])
+            return cancelled_ids
+        return cancel(self._await_server(lambda: self.holders_in_all_queues(key)))
 
     def end_holds(self, task_ids: Sequence[str]) -> None:
         self._run_per_key_group(CANCEL, ("holds",), task_ids, b"")
@@ -85,6 +96,8 @@ class RedisReplacing(RedisInspect):
         if not entries:
             return []
         task_ids, now = [entry[1] for entry in entries], self.now()
+        for (queue, _), task_id, *_ in entries:
+            self._remember(queue, [task_id])
         task_records = self._records(task_ids)
         tasks = self._infos(task_ids, task_records, now)
         return [

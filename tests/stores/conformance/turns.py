@@ -45,15 +45,17 @@ def reserve_keeps_a_partition_weight_that_is_not_given_again(kit: Kit) -> None:
 
 
 def reserve_takes_over_a_partition_weight_with_its_tasks(kit: Kit) -> None:
-    """A task carries its partition's weight, which takes effect when the task becomes ready (§11)."""
+    """A task carries its partition's weight, and a delayed task does not undo that of a later one (§11)."""
     _fill(kit, 1, "x", weight=2)
     kit.publish("later", partition="x", weight=5, delay=10)
     assert [info.weight for info in kit.store.partitions("q")] == [2]
     kit.publish("now", partition="x", weight=3)
     assert [info.weight for info in kit.store.partitions("q")] == [3]
     kit.advance(10)
+    kit.publish("first", partition="y", weight=4, delay=1)
+    kit.advance(1)
     kit.maintain()
-    assert [info.weight for info in kit.store.partitions("q")] == [5]
+    assert [info.weight for info in kit.store.partitions("q")] == [3, 4]
 
 
 def reserve_decides_by_priority_before_turns(kit: Kit) -> None:
