@@ -1,4 +1,4 @@
-"""Arguments that would arrive changed get one warning, and frozen times are sent as their base types."""
+"""Arguments that would arrive changed are rejected, and frozen times are sent as their base types."""
 
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
@@ -61,15 +61,15 @@ def declare(app, annotation):
 @pytest.mark.parametrize(
     ("annotation", "value", "is_changed"),
     [
-        (Event, {"id": "e1", "private": 5}, True),
-        (dict[str, list[Event]], {"a": [{"id": "e1", "private": 5}]}, True),
-        (Annotated[Event, Encrypted], {"id": "e1", "private": 5}, True),
+        (Event, {"id": "e1", "private": 5}, False),
+        (dict[str, list[Event]], {"a": [{"id": "e1", "private": 5}]}, False),
+        (Annotated[Event, Encrypted], {"id": "e1", "private": 5}, False),
         (Entry, Refund(5, "private"), True),
         (Entry, Entry(5, date(2027, 3, 1)), True),
-        (Entry, {"cents": 5, "private": 1}, True),
+        (Entry, {"cents": 5, "private": 1}, False),
         (Ledger, Ledger([Refund(5)]), True),
         (Team, Team(members=[Derived()]), True),
-        (Base, {"name": "Ada", "private": 1}, True),
+        (Base, {"name": "Ada", "private": 1}, False),
         (Event, {"id": "e1"}, False),
         (Entry, {"cents": 5}, False),
         (Ledger, Ledger([Entry(5, (1, 2))]), False),
@@ -80,14 +80,17 @@ def declare(app, annotation):
         (set[date], [date(2027, 3, 1)] * 2, False),
     ],
 )
-def test_changed_argument_is_accepted_with_one_warning_that_shows_no_value(annotation, value, is_changed, caplog):
+def test_changed_argument_is_rejected_with_an_error_that_shows_no_value(annotation, value, is_changed):
     with App("memory://", encryption_keys=[Fernet.generate_key()]) as app:
         book = declare(app, annotation)
-        book.enqueue(value)
-        book.enqueue(value=value)
-    warnings = [message for message in caplog.messages if "will arrive changed" in message]
-    assert len(warnings) == is_changed
-    assert all("argument 'value: " in text and " of book " in text and "private" not in text for text in warnings)
+        for call in (lambda: book.enqueue(value), lambda: book.enqueue(value=value)):
+            if is_changed:
+                with pytest.raises(InvalidArgument, match=r"argument 'value: .* of book: .*would arrive") as caught:
+                    call()
+                assert "private" not in str(caught.value)
+            else:
+                call()
+        assert len(list(app.tasks())) == (0 if is_changed else 2)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,8 @@
 """Share a process's connections while its server refuses further ones.
 
-A worker normally renews its leases on a separate connection. If the server has reached its limit of connections,
-the worker's threads take turns on those that the process already has, in the order of their arrival.
+A worker normally renews its leases on a separate connection. If a new connection fails, the worker's threads take
+turns on those that the process already has, in the order of their arrival. The cause does not matter, because TLS and
+the server's language hide whether it has reached its limit of connections.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from queue import Empty, SimpleQueue
 from typing import Generic, TypeVar
 
 from taskmq._utils.clock import monotonic
-from taskmq.transport.connections.reconnect import TooManyConnections
+from taskmq.transport.connections.reconnect import RecoverableConfigError, ServerUnreachable
 
 C = TypeVar("C")
 
@@ -31,26 +32,24 @@ class Shortage(Generic[C]):
         self.on_no_connection: Callable[[], None] = lambda: None
         """Closes the connections that the process does not need. It is called when a wait has timed out."""
         self._mutex = threading.Lock()
-        self._has_connected = False
         self._refusal, self._refused_until = "", float("-inf")
 
-    def connect_or_wait(self, connect: Callable[[], C], take_idle: Callable[[], C | None]) -> C:
-        """Open a connection. If the server refuses it, return one that ``take_idle`` finds or a thread hands over."""
-        if monotonic() >= self._refused_until:
+    def connect_or_wait(
+        self, connect: Callable[[], C], take_idle: Callable[[], C | None], has_connections: Callable[[], bool]
+    ) -> C:
+        """Open a connection. If that fails, return one that ``take_idle`` finds or a thread hands over."""
+        if monotonic() >= self._refused_until or not has_connections():
             try:
-                new_connection = connect()
-            except TooManyConnections as error:
-                if not self._has_connected:
+                return connect()
+            except (ServerUnreachable, RecoverableConfigError) as error:
+                if not has_connections():
                     raise
                 self._refusal, self._refused_until = str(error), monotonic() + CONNECT_INTERVAL
-            else:
-                self._has_connected = True
-                return new_connection
         connection = self._wait(take_idle)
         if connection is None:
             self._refused_until = float("-inf")
             self.on_no_connection()
-            raise TooManyConnections(self._refusal)
+            raise ServerUnreachable(self._refusal)
         return connection
 
     def _wait(self, take_idle: Callable[[], C | None]) -> C | None:

@@ -21,6 +21,7 @@ import msgspec
 
 from taskmq._handlers import control_flow
 from taskmq._handlers.encryption import NO_KEYS
+from taskmq._handlers.unset_fields import restore_unset
 from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.validation import short
 from taskmq._workflow_builder import has_steps
@@ -50,6 +51,7 @@ def decode_items(task: Task[..., Any], deliveries: Sequence[Delivery]) -> list[A
         if args is None:
             envelope = decode_envelope(delivery.body)
             args = signature.decode(envelope.args, envelope.kwargs)[0]
+            restore_unset(envelope.unset_fields or {}, args, {})
         items.append(args[0])
     return items
 

@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from taskmq._handlers.control_flow import ChangeAttempts, RetryLater
+from taskmq._handlers.unset_fields import find_unset
 from taskmq._utils import envelope
 from taskmq.errors import InvalidArgument
 from taskmq.message import Delivery
@@ -48,7 +49,8 @@ def _new_body(attempt: Execution, signal: RetryLater, extra: int, max_payload: i
     changes: dict[str, Any] = {"extra_attempts": old.extra_attempts + extra, "misfit": None}
     if signal.call is not None:
         args, kwargs = attempt.task.signature.encode(*signal.call)
-        changes.update(args=args, kwargs=kwargs, places=[], optional=())
+        unset_fields = find_unset(*signal.call) if attempt.task.signature.takes_models else None
+        changes.update(args=args, kwargs=kwargs, places=[], optional=(), unset_fields=unset_fields)
     if signal.attachment is not None:
         changes["attachment"] = signal.attachment
     size = len(envelope.encode(replace(old, **changes, call_digest=None)))

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from taskmq.errors import TransportUnavailable
-from taskmq.transport.connections.reconnect import ServerUnreachable, too_many_connections
+from taskmq.transport.connections.reconnect import ServerUnreachable
 from taskmq.transport.sql.networked.pool import Pool
 
 
@@ -98,7 +98,7 @@ def limited_pool(limit):
     def connect():
         attempts.append(time.monotonic())
         if len(attempts) > limit:
-            raise too_many_connections("the database", "too many clients")
+            raise ServerUnreachable("the database: no connection: too many clients")
         return Connection()
 
     return Pool(connect, lambda _: True, lambda *_: True, 4, 30.0), attempts

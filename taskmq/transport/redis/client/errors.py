@@ -7,7 +7,7 @@ from redis.exceptions import ConnectionError as ConnectionLost
 from redis.exceptions import TimeoutError as TimedOut
 
 from taskmq.errors import ConfigError, RequestRejected, StoreFull, TransportError, TransportUnavailable
-from taskmq.transport.connections.reconnect import RecoverableConfigError, ServerUnreachable, TooManyConnections
+from taskmq.transport.connections.reconnect import RecoverableConfigError, ServerUnreachable
 
 _REPLICA = "is a read-only replica; if no failover is under way, give the URL of its primary"
 _NO_MASTER = (
@@ -71,7 +71,7 @@ _MEANINGS: tuple[tuple[str, type[TransportError] | type[ConfigError], str], ...]
     ("CLUSTERDOWN", TransportUnavailable, _NO_MASTER),
     ("a slot not served", TransportUnavailable, _NO_MASTER),  # Redis 8, in a script
     ("MASTERDOWN", ServerUnreachable, "has lost its primary"),
-    ("max number of clients", TooManyConnections, "has reached its client limit (maxclients)"),
+    ("max number of clients", ServerUnreachable, "has reached its client limit (maxclients)"),
     ("invalid bulk length", RequestRejected, "rejects a value of this size (proto-max-bulk-len): nothing was stored"),
     ("max request size", RequestRejected, "rejects a request of this size: nothing was stored"),
     ("DB index is out of range", ConfigError, "has no database of that number"),

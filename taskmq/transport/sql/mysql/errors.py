@@ -15,7 +15,6 @@ from taskmq.transport.connections.reconnect import (
     MissingPrivilege,
     RecoverableConfigError,
     ServerUnreachable,
-    too_many_connections,
 )
 from taskmq.transport.sql.networked.user_connection import repeated_message
 
@@ -30,8 +29,6 @@ _CONNECTION_LOST = frozenset(
 """The server shut down or ended the session, or the network or TLS failed. 0 is an error without a number."""
 _UNREACHABLE = frozenset({2002, 2003, 2005, 1040, 1203})
 """The socket or host cannot be reached, or there are too many connections."""
-_CONNECTION_LIMITS = ("too many connections", "max_user_connections")
-"""Errors 1040, 1203 and 1226. A client library that expects TLS reports them under its own number."""
 _HANDSHAKE_INTERRUPTED = re.compile(r"(?i)\beof\b|reset by peer|broken pipe|timed out|temporarily unavailable|success")
 """The causes of a failed TLS handshake that say nothing about the certificate."""
 LOCKED = frozenset({1205, 3572})
@@ -89,6 +86,8 @@ def translate_for_caller(error: Exception) -> TaskMQError:
             f"another transaction holds a needed lock ({detail}); nothing was published: "
             "roll yours back, and run that transaction again"
         )
+    if code in READ_ONLY:
+        return TransportError(f"your connection cannot write ({detail}): pass a connection to the primary")
     if code == 1062:  # duplicate key
         return repeated_message()
     return translate(error)
@@ -106,7 +105,9 @@ def translate(error: Exception) -> TaskMQError:
             f"the database has another taskmq version's schema ({detail}): run taskmq migrate up"
         )
     if code in READ_ONLY:
-        return TransportError(f"the server is read-only and may be a replica ({detail}); point the URL to the primary")
+        return ServerUnreachable(
+            f"the server is read-only ({detail}); nothing was stored: if it is a replica, point the URL to the primary"
+        )
     if code in _FULL:
         return StoreFull(f"the database cannot grow: {detail}; nothing was stored")
     if code == 1153:
@@ -137,8 +138,6 @@ def connection_error(error: Exception, server_name: str) -> TaskMQError:
         return RecoverableConfigError(f"{server_name}: {detail}; grant the user its rights on the database")
     if code == 1049:  # no such database
         return RecoverableConfigError(f"{server_name}: {detail}; create it: CREATE DATABASE, then taskmq migrate up")
-    if any(text in detail.lower() for text in _CONNECTION_LIMITS):
-        return too_many_connections(server_name, detail)
     if (code == _TLS_FAILED and not _HANDSHAKE_INTERRUPTED.search(detail)) or "CERTIFICATE_VERIFY_FAILED" in detail:
         return RecoverableConfigError(
             f"{server_name}: no connection with TLS: {detail}; "

@@ -70,7 +70,7 @@ class Settings:
             **{name: value for name, value in options.items() if name not in (*PASSWORD_OPTIONS, *tls.OPTIONS)},
         }
         is_local = self.parameters["host"] == "localhost" and "unix_socket" not in options
-        if is_local and port not in (None, 3306) and isinstance(self.driver, MysqlClient) and not uses_library_defaults:
+        if is_local and port is not None and isinstance(self.driver, MysqlClient) and not uses_library_defaults:
             self.parameters["host"] = "LOCALHOST"  # for "localhost", the library would use its default socket
         location = options.get("unix_socket") or f"{parts.hostname or 'localhost'}:{self.parameters['port']}"
         self.server_name = f"database {self.database} on {location}"

@@ -93,7 +93,9 @@ class Pool(Generic[C]):
         """Lend a connection to one caller. Raise TransportUnavailable if none becomes free in time."""
         self._take_turns()
         try:
-            connection = self._take_idle() or self.shortage.connect_or_wait(self._connect, self._take_any_idle)
+            connection = self._take_idle() or self.shortage.connect_or_wait(
+                self._connect, self._take_any_idle, self._has_connections
+            )
             idle = self._idle
             cleared = idle.cleared
             idle.in_use.add(id(connection))
@@ -110,6 +112,9 @@ class Pool(Generic[C]):
             self._end_turn()
             if self._parent is not None:
                 self._parent._end_turn()
+
+    def _has_connections(self) -> bool:
+        return any(idle or idle.in_use for idle in self._all_idle)
 
     def _take_turns(self) -> None:
         self._take_turn()

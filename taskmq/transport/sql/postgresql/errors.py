@@ -16,7 +16,6 @@ from taskmq.transport.connections.reconnect import (
     MissingPrivilege,
     RecoverableConfigError,
     ServerUnreachable,
-    too_many_connections,
 )
 from taskmq.transport.sql.networked.user_connection import repeated_message
 
@@ -124,7 +123,7 @@ def translate(error: psycopg.Error) -> TaskMQError:
     if state == "42P10":  # no unique index matches ON CONFLICT
         return RecoverableConfigError(f"a table of taskmq lacks its key ({detail}): run taskmq migrate up")
     if state in (READ_ONLY, "25P02"):
-        return TransportError(
+        return ServerUnreachable(
             "the server is read-only: it is a replica, or default_transaction_read_only is on; "
             "point the URL to the primary (?target_session_attrs=read-write)"
         )
@@ -144,10 +143,6 @@ def translate(error: psycopg.Error) -> TaskMQError:
     if lost(error):
         return ServerUnreachable(f"the connection to the server was lost ({detail}); nothing was stored")
     return TransportError(f"PostgreSQL: {detail}")
-
-
-_CONNECTION_LIMITS = ("too many clients", "too many connections", "connection slots", "no more connections allowed")
-"""The refusals of the server, of a role or database, of the reserved connections, and of PgBouncer."""
 
 
 def connection_error(error: psycopg.Error, server_name: str) -> TaskMQError:
@@ -175,8 +170,6 @@ def connection_error(error: psycopg.Error, server_name: str) -> TaskMQError:
         return ConfigError(f"{server_name}: {detail}; a pooler is in between: add ?prepared=off to the URL")
     if "invalid connection option" in low or "bad value" in low or ("invalid" in low and "value" in low):
         return ConfigError(f"{server_name}: {detail}")
-    if any(text in low for text in _CONNECTION_LIMITS):
-        return too_many_connections(server_name, detail)
     return ServerUnreachable(f"{server_name}: no connection: {detail}")
 
 
