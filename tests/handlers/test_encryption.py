@@ -137,7 +137,7 @@ def test_arguments_and_results_arrive_unchanged_and_are_stored_encrypted(app, an
 
 def test_only_the_annotated_field_is_encrypted_even_in_a_subclass_or_an_untyped_result(app):
     @app.task
-    def refer(doctor: Doctor):
+    def refer(doctor: Consultant):
         return {"patients": [Patient(doctor.number, SECRET)]}
 
     with Sandbox(app):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from taskmq import App, InvalidArgument, QueueConfig
-from taskmq.worker.core.options import unenforced_timeouts
+from taskmq.worker.core.options import pool_for_handlers
 
 MakeSite = Callable[..., Any]
 
@@ -78,14 +78,19 @@ def test_invalid_weight_is_rejected(site: MakeSite, queues: str) -> None:
         site().app.worker(queues=queues)
 
 
-@pytest.mark.parametrize(
-    ("pool", "expected_names"),
-    [("threads", ["b", "c"]), ("solo", ["b", "c"]), ("asyncio", ["b", "c"]), ("processes", [])],
-)
-def test_unenforced_timeouts_names_functions_with_a_timeout(pool: str, expected_names: list[str]) -> None:
-    """Only a child process can stop a function, but any pool can stop a coroutine."""
-    handlers = [("c", True, False), ("b", True, False), ("async", True, True), ("free", False, False)]
-    assert unenforced_timeouts(handlers, pool) == expected_names
+def test_plain_function_with_a_timeout_needs_processes_only_in_its_queues() -> None:
+    app = App("memory://")
+
+    @app.task(queue="async", timeout=1)
+    async def fetch() -> None: ...
+
+    app.task(name="free", queue="free")(print)
+    app.task(name="ask", queue="ask.eu", timeout=1)(print)
+    handlers = app.handlers.values()
+    assert [pool_for_handlers(handlers, queues, None) for queues in (None, "ask.*=2")] == ["processes"] * 2
+    assert pool_for_handlers(handlers, "async,free", 100) is None
+    with pytest.raises(InvalidArgument, match=r"timeout of ask, .* --pool processes, or --pool threads"):
+        pool_for_handlers(handlers, None, 17)
 
 
 def test_unenforceable_timeouts_are_logged_once(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:

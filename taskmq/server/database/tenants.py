@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, Table, bindparam, delete, insert, or_, select, update
+from sqlalchemy import Connection, Table, bindparam, delete, insert, or_, select, text, update
 
 from taskmq._protocol.queues import QueueSettings
 from taskmq._utils.clock import SystemClock
@@ -27,8 +27,11 @@ from taskmq.server.permissions import Grant, Identity, beyond
 _decode_grants = msgspec.json.Decoder(list[Grant]).decode
 
 
+_DIRECT_QUEUE = text("SELECT 1 FROM taskmq_queues WHERE namespace=:name LIMIT 1")
+
+
 class NameTaken(Conflict):
-    """The name belongs to another application."""
+    """The name belongs to another application, or to apps that use the database directly."""
 
 
 class Ended(Conflict):
@@ -126,7 +129,7 @@ def make_scope(connection: Connection, application: str, namespace: str, environ
     namespace_id = (
         namespace_row.namespace_id
         if namespace_row is not None
-        else _make(connection, namespaces, name=namespace, application_id=application_id)
+        else make_namespace(connection, namespace, application_id)
     )
     of = {"name": environment, "namespace_id": namespace_id}
     environment_id = _find(connection, environments, **of) or _make(connection, environments, **of)
@@ -154,7 +157,12 @@ def find_namespace(connection: Connection, name: str) -> str | None:
 
 
 def make_namespace(connection: Connection, name: str, application_id: str) -> str:
-    """Create a namespace and return its id."""
+    """Create a namespace and return its id. Raise NameTaken if apps use the name directly in this database."""
+    if connection.execute(_DIRECT_QUEUE, {"name": name}).first() is not None:
+        raise NameTaken(
+            f"apps use the namespace {name} directly in this database, and their workers would never get the tasks "
+            "of a server: choose another name and connect workers to the server, or let the app read an inbox"
+        )
     return _make(connection, namespaces, name=name, application_id=application_id)
 
 

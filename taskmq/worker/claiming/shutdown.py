@@ -14,6 +14,7 @@ from taskmq._utils.text import counted
 from taskmq.outcome import Dead, Retry
 from taskmq.worker.claiming.outcome_buffer import OutcomeBuffer
 from taskmq.worker.core.attempt import COROUTINE_CLEANUP_TIME, Stop
+from taskmq.worker.core.failure import MAX_ATTEMPTS
 from taskmq.worker.core.jobs import NEVER, Job
 from taskmq.worker.core.local_queue import LocalQueue
 from taskmq.worker.execution.long_tasks import shutdown_outcome
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("taskmq.worker")
 
+HUNG = "TimeoutError: the handler has outlasted its timeout in a thread, so its worker has exited"
 SETTLE_TIMEOUT = 2.0
 """Seconds that an unresponsive store may delay the exit after all jobs have been abandoned."""
 SETTLE_TIMEOUT_AFTER_CLEANUP = 1.0
@@ -44,6 +46,8 @@ class Shutdown:
         self.requested = False
         self.owns_process = False
         """Whether the process is only a worker, so that its subprocesses belong to the handlers."""
+        self.has_hung_handlers = False
+        """Whether the running handlers have outlasted their timeouts, so that their attempts count as failed."""
         self._queue = queue
         self._outcome_buffer = outcome_buffer
         self._pool = pool
@@ -145,7 +149,10 @@ class Shutdown:
             if count:
                 log.warning("killed %s of unfinished tasks", counted(count, "subprocess", "subprocesses"))
         for job in running:
-            if isinstance(job.outcome, Retry | Dead):  # a long task's stored values may excuse the attempt
+            if self.has_hung_handlers:
+                is_last = job.delivery.attempt >= job.delivery.max_attempts
+                job.outcome = Dead(MAX_ATTEMPTS, HUNG) if is_last else Retry(0, HUNG)
+            elif isinstance(job.outcome, Retry | Dead):  # a long task's stored values may excuse the attempt
                 job.outcome = shutdown_outcome(self._runtime, job.delivery)
             task = job.delivery.id, job.delivery.handler
             if not isinstance(job.outcome, Dead):

@@ -14,11 +14,14 @@ from taskmq._utils.containers import usable_cpu_count
 from taskmq._utils.durations import Duration, seconds
 from taskmq._utils.validation import check_int, check_queues, check_worker_name, covers
 from taskmq.errors import InvalidArgument
+from taskmq.task import Task
 
 POOLS = ("threads", "solo", "asyncio", "processes")
 ASYNCIO_CONCURRENCY = 100
 """The default concurrency of the asyncio pool."""
 MAX_CONCURRENCY = 1000
+MAX_IMPLIED_PROCESSES = 16
+"""The largest concurrency at which a worker chooses the pool ``processes`` by itself."""
 MAX_PREFETCH = 1000
 MAX_GRACE = 86400.0
 MAX_IDLE_POLL = 3600.0
@@ -139,17 +142,6 @@ def _weight(queue: str, text: str) -> int:
     return check_int(f"the weight of queue {queue}", int(text), 1, MAX_WEIGHT)
 
 
-def unenforced_timeouts(handlers: Iterable[tuple[str, bool, bool]], pool: str) -> list[str]:
-    """Return the sorted names of the handlers whose timeout this pool cannot enforce.
-
-    Each item of ``handlers`` is a name, whether the handler has a timeout, and whether it is a coroutine. A coroutine
-    can be cancelled and a process killed, but a function in a thread cannot be stopped.
-    """
-    if pool == "processes":
-        return []
-    return sorted(name for name, has_timeout, is_coroutine in handlers if has_timeout and not is_coroutine)
-
-
 def _concurrency(value: int | None, pool: str) -> int:
     if pool == "solo":
         if value not in (None, 1):
@@ -187,3 +179,25 @@ def _with_host_name(name: Any) -> Any:
         return name
     short_name, _, domain = _host_name().partition(".")
     return name.replace("%h", _host_name()).replace("%n", short_name).replace("%d", domain)
+
+
+def pool_for_handlers(
+    handlers: Iterable[Task[..., Any]], queues: str | Iterable[str] | None, concurrency: int | None
+) -> str | None:
+    """Return ``processes`` if a plain function of these queues needs that pool, which alone can enforce a timeout."""
+    patterns = None if queues is None else _queues(queues, ())[0]
+    names = sorted(
+        {
+            task.name
+            for task in handlers
+            if not task.can_be_cancelled
+            and (task.timeout is not None or "soft_timeout" in task.attempt_limits or task.pool == "processes")
+            and (patterns is None or covers(patterns, task.queue))
+        }
+    )
+    if names and concurrency is not None and concurrency > MAX_IMPLIED_PROCESSES:
+        raise InvalidArgument(
+            f"only a process can be stopped at the timeout of {', '.join(names)}, but concurrency {concurrency} would "
+            "start that many processes: pass --pool processes, or --pool threads to let these functions run on"
+        )
+    return "processes" if names else None

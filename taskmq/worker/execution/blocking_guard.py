@@ -1,13 +1,12 @@
 """Guard against handlers that block their worker while they wait for other tasks.
 
-A blocking call in a coroutine would stall the event loop and every other coroutine, so it raises an error. A handler in
-a thread may wait, but it keeps its worker slot. If all slots wait for tasks that only this worker would run, the worker
-deadlocks. That depends on the other workers, so it is only logged, once for each handler.
+A blocking call in a coroutine would stall the event loop and every other coroutine, so it raises an error. A handler
+that waits keeps its worker slot. If all slots waited for tasks of the same worker, nothing would run, so such a wait
+needs a timeout.
 """
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
@@ -20,8 +19,6 @@ if TYPE_CHECKING:
 
     from taskmq._context.context import Context
     from taskmq._handlers.resources import Scope
-
-log = logging.getLogger("taskmq.worker")
 
 
 class BlockingGuard:
@@ -41,7 +38,6 @@ class BlockingGuard:
         self._queues = queues
         self.loop = loop
         self.resources = resources
-        self._warned: set[tuple[str, str]] = set()
 
     def may_block(self, call: str, instead: str) -> None:
         """Raise TaskMQError if called on the worker's event loop."""
@@ -56,13 +52,10 @@ class BlockingGuard:
             )
 
     def waits_for(self, context: Context, queue: str) -> None:
-        """Warn once if this handler waits for a task in a queue that the same worker serves."""
-        wait = context.handler, queue
-        if wait in self._warned or not covers(self._queues, queue):
-            return
-        self._warned.add(wait)
-        log.warning(
-            "handler %s waits for the result of a task in queue %s, which this worker also serves. It keeps its slot "
-            "while it waits, so the worker deadlocks if all slots wait. Give such tasks their own queue and worker",
-            *wait,
-        )
+        """Raise TaskMQError if this worker serves the queue of a task for which a handler waits without a timeout."""
+        if covers(self._queues, queue):
+            raise TaskMQError(
+                f"handler {context.handler} waits for the result of a task in queue {queue}, which its own worker "
+                "serves, so the worker would stop if all its slots waited: start the task with current().spawn() "
+                "and wait for that child, or pass a timeout"
+            )

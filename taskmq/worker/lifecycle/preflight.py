@@ -16,7 +16,7 @@ from taskmq.task import Task
 from taskmq.transport.base import Store
 from taskmq.transport.common.queue_config import replace_old_defaults, set_queues
 from taskmq.transport.common.reordering import ORDER_KEPT, ORDER_SETTINGS
-from taskmq.worker.core.options import Options, unenforced_timeouts
+from taskmq.worker.core.options import Options
 from taskmq.worker.execution import soft_timeout
 
 log = logging.getLogger("taskmq.worker")
@@ -116,15 +116,6 @@ def warn_about_mismatches(store: Store, config: Config, registered: Iterable[Tas
     for task in tasks:
         if task.pool is not None and task.pool != pool:
             log.warning("handler %s asks for pool %s; this worker runs %s", task.name, task.pool, pool)
-    handlers = [(task.name, task.timeout is not None, task.can_be_cancelled) for task in tasks]
-    unenforced = unenforced_timeouts(handlers, pool)
-    if unenforced:
-        log.warning(
-            "pool %s cannot stop a function that exceeds its timeout, and only sets current().cancelled: %s. Use "
-            "pool processes, or an async def, which any pool can stop",
-            pool,
-            ", ".join(unenforced),
-        )
     if pool == "processes" and not store.is_shared:
         log.warning(
             "the store %s exists only in this process: tasks that a handler enqueues in a child process are lost",

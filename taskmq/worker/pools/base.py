@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from taskmq.worker.execution.deaths import Death
     from taskmq.worker.execution.executor import Executor, RunnableApp
 
+HUNG_AFTER = 20.0
+"""Seconds after its timeout from which a handler in a thread counts as hung."""
 STOP_DELAY = 0.2
 """Seconds between asking a handler to stop and abandoning it or killing its process."""
 
@@ -62,6 +64,9 @@ class Pool:
 
     # ── while it runs ──
 
+    on_all_hung: Callable[[], None] | None = None
+    """Called once if the handlers of all slots have long outlasted their timeouts."""
+
     def cancel(self, job: Job, stop: Stop = Stop.CANCEL) -> None:
         """Ask a running job to stop, after a cancel request, a lost lease or a shutdown. Safe from any thread."""
         self._executor.cancel(job.delivery, stop)
@@ -74,6 +79,9 @@ class Pool:
     def overdue(self, now: float) -> None:
         """Notify threaded handlers whose timeout has passed at ``now``. Called on the heartbeat thread."""
         self._executor.overdue(now)
+        if self.on_all_hung is not None and self.runs_in_process and _is_hung(self.problem(), now):
+            on_all_hung, self.on_all_hung = self.on_all_hung, None
+            on_all_hung()
 
     def has_dead_hooks(self) -> bool:
         """Return whether the app has a ``dead`` hook now. Safe from any thread."""
@@ -141,3 +149,7 @@ class Pool:
 
 def _never_ready() -> bool:
     return False
+
+
+def _is_hung(problem: Problem | None, now: float) -> bool:
+    return problem is not None and now > problem.since + HUNG_AFTER

@@ -128,12 +128,12 @@ def test_renewals_get_the_only_connection_although_another_thread_keeps_asking_f
 @pytest.mark.simulated
 def test_wait_for_a_connection_in_a_shortage_ends_with_an_error_that_names_it():
     shared, _ = limited_pool(1)
-    with shared.connection(), pytest.raises(TransportUnavailable, match="no free connection"), shared.connection():
+    with shared.connection(), pytest.raises(TransportUnavailable, match="too many clients"), shared.connection():
         pass
 
 
 @pytest.mark.simulated
-def test_outage_is_reported_without_a_wait_for_other_connections():
+def test_outage_is_reported_without_a_wait_if_no_connection_is_left():
     errors = [ServerUnreachable("no connection"), None]
 
     def connect():
@@ -142,6 +142,8 @@ def test_outage_is_reported_without_a_wait_for_other_connections():
         return Connection()
 
     shared, began = Pool(connect, bool, lambda *_: True, 4, 30.0), time.monotonic()
-    with shared.connection(), pytest.raises(ServerUnreachable, match="no connection"), shared.separate(1).connection():
+    with shared.connection():
+        shared.clear()  # as after a lost connection
+    with pytest.raises(ServerUnreachable, match="no connection"), shared.separate(1).connection():
         pass
     assert time.monotonic() - began < 0.01

@@ -35,7 +35,9 @@ def no_such_environment() -> ApiError:
 
 
 def _name_taken_error() -> ApiError:
-    return ApiError("ALREADY_EXISTS", "the namespace belongs to another application", field="namespace")
+    return ApiError(
+        "ALREADY_EXISTS", "the namespace belongs to another application: choose another name", field="namespace"
+    )
 
 
 def _not_empty(error: NotEmpty) -> ApiError:
@@ -145,7 +147,10 @@ async def create_namespace(call: Call) -> Reply:
     def work() -> tuple[dict[str, Any], bool]:
         with call.node.database.write() as connection:
             existing_id = tenants.find_namespace(connection, body.namespace)
-            namespace_id = existing_id or tenants.make_namespace(connection, body.namespace, application_id)
+            try:
+                namespace_id = existing_id or tenants.make_namespace(connection, body.namespace, application_id)
+            except NameTaken:
+                raise _name_taken_error() from None
             rows = tenants.list_namespaces(connection, application_id, namespace_id)
             if not rows:
                 raise _name_taken_error()
