@@ -91,7 +91,8 @@ def describe(value, *, with_unset):
         return describe(part, with_unset=with_unset)
 
     if isinstance(value, pydantic.BaseModel):
-        return type(value), of(dict(value)), getattr(value, "_note", ""), with_unset and value.model_fields_set
+        set_names = with_unset and set(value.model_dump(exclude_unset=True))
+        return type(value), of(dict(value)), getattr(value, "_note", ""), set_names
     if isinstance(value, Sale | Request | Item):
         return type(value), of(msgspec.structs.asdict(value) if isinstance(value, Item) else vars(value))
     if isinstance(value, dict):
@@ -112,7 +113,7 @@ def send_through(route, annotation, value):
         if route == "checkpoint":
             arrived.append(current().checkpoint("value", produce))
         elif route == "message":
-            arrived.append(current().receive("value", annotation))
+            arrived.append(current().receive("value", type=annotation))
         elif route == "result":
             return value
         else:
@@ -187,7 +188,7 @@ names = set("abcdefgh")
 for key, options, args in (
     ("plain", {}, (names, Team(names))),
     ("outlives", {"key_ttl": "30d"}, (names,)),
-    ("moved", {"replace": True, "run_after": datetime(2100, 1, 1, tzinfo=UTC)}, (names, Team(names))),
+    ("moved", {"replace": True, "run_after": datetime(2026, 1, 1, tzinfo=UTC)}, (names, Team(names))),
 ):
     print(invite.using(key=key, **options).enqueue(*args).id)
 """

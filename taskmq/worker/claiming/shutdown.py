@@ -12,9 +12,9 @@ from taskmq._utils.clock import monotonic
 from taskmq._utils.containers import kill_subprocesses
 from taskmq._utils.text import counted
 from taskmq.outcome import Dead, Retry
+from taskmq.policy.lease import MAX_ATTEMPTS
 from taskmq.worker.claiming.outcome_buffer import OutcomeBuffer
 from taskmq.worker.core.attempt import COROUTINE_CLEANUP_TIME, Stop
-from taskmq.worker.core.failure import MAX_ATTEMPTS
 from taskmq.worker.core.jobs import NEVER, Job
 from taskmq.worker.core.local_queue import LocalQueue
 from taskmq.worker.execution.long_tasks import shutdown_outcome

@@ -39,8 +39,8 @@ def tokens_return_if_the_handler_was_not_called(kit: Kit) -> None:
             queue = f"{owner}{number}"
             kit.configure(queue, rate=rate if owner == "queue" else None)
             plan = Partition("p", rate=rate)
-            options = {"limit": Limit(queue, rate=rate)} if owner == "limit" else {}
-            messages = [kit.message(f"{queue} {name}", queue=queue, **options) for name in "abc"]
+            limit = Limit(queue, rate=rate) if owner == "limit" else None
+            messages = [kit.message(f"{queue} {name}", queue=queue, limit=limit) for name in "abc"]
             if owner == "plan":
                 messages = [replace(message, partition=plan) for message in messages]
             elif owner == "order":

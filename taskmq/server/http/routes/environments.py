@@ -35,9 +35,7 @@ def no_such_environment() -> ApiError:
 
 
 def _name_taken_error() -> ApiError:
-    return ApiError(
-        "ALREADY_EXISTS", "the namespace belongs to another application: choose another name", field="namespace"
-    )
+    return ApiError("ALREADY_EXISTS", "another application uses the namespace: choose another name", field="namespace")
 
 
 def _not_empty(error: NotEmpty) -> ApiError:

@@ -7,12 +7,13 @@ from taskmq.message import Delivery
 from taskmq.policy.order import priority_of
 from taskmq.policy.partition_fairness import IDLE_BLOCK
 from taskmq.transport.sql.constants import COUNT_READY, COUNT_RUNNING, READY
+from taskmq.transport.sql.fast_session import Promise
 from taskmq.transport.sql.operations.locking import locked_queues
 from taskmq.transport.sql.operations.queue_state import QueueState
 from taskmq.transport.sql.operations.reserve import delivery
 from taskmq.transport.sql.rows.partitions import PartitionRow
 from taskmq.transport.sql.rows.tasks import TaskRow
-from taskmq.transport.sql.session import Promise, Session
+from taskmq.transport.sql.session import Session
 
 _BODY = "SELECT seq, body FROM taskmq_tasks ALONG ix_taskmq_tasks_id WHERE id=:id"
 
