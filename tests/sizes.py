@@ -40,7 +40,7 @@ _CORE_PATTERNS = (
     *(f"conformance/test_{store}.py" for store in ("memory", "sqlite", "postgresql", "mariadb", "redis")),
     *(f"conformance/test_{store}.py" for store in ("redis_cluster", "amqp", "server")),
     *(f"docs/test_{name}.py" for name in ("claims", "readme", "rules")),
-    *(f"handlers/test_{name}.py" for name in ("context", "conversion", "signature")),
+    *(f"handlers/test_{name}.py" for name in ("context", "conversion", "signature", "values")),
     *(f"app/test_{name}.py" for name in ("app", "bad_inputs", "handle", "orders_within_customers", "task")),
     "actions/test_plans.py",
     "cli/test_customer.py",

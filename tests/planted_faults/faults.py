@@ -57,9 +57,34 @@ FAULTS = {
     # ── shortages ──
     "shortage: a refused connection is not replaced by one of the process": PlantedFault(
         "transport/connections/shortage.py",
-        "if not self._has_connected:",
-        "if True:",
-        tests("torture/test_torture.py", "postgresql-few-connections"),
+        "                if not has_connections():",
+        "                if True:",
+        tests("torture/test_torture.py", "redis-tls-few-connections"),
+    ),
+    "maintenance: a read-only server is no outage": PlantedFault(
+        "transport/sql/mysql/errors.py",
+        'return ServerUnreachable(\n            f"the server is read-only',
+        'return TransportError(\n            f"the server is read-only',
+        tests("torture/test_torture.py", "mariadb-read-only"),
+    ),
+    "maintenance: only a new connection asks the sentinels": PlantedFault(
+        "transport/redis/client/connection.py",
+        "            self.sentinels.poll()\n",
+        "            pass\n",
+        tests("transport/redis/test_sentinel.py", "planned_failover"),
+    ),
+    # ── customers ──
+    "customers: a key ignores its customer": PlantedFault(
+        "transport/common/idempotency.py",
+        "return customer is not None and other is not None and customer != other",
+        "return False",
+        tests("simulation/test_isolation.py", "quiet"),
+    ),
+    "customers: a task that is handed back keeps its token": PlantedFault(
+        "transport/sql/operations/settle.py",
+        "if claimed_at > 0:",
+        "if False:",
+        tests("simulation/test_isolation.py", "quiet"),
     ),
     "shortage: a full Redis rejects the steps and children of running tasks": PlantedFault(
         "transport/common/accepted_work.py",

@@ -31,9 +31,9 @@ def torment(store: str, faults: Sequence[str], folder: Path, workloads: Sequence
     return judge(read(folder), LEASE, len(faults))
 
 
-def stage_incident(store: str, incident: str, folder: Path, lease: float = LEASE) -> Verdict:
+def stage_incident(store: str, incident: str, folder: Path, lease: float = LEASE, outage: float = 60.0) -> Verdict:
     """Let one incident happen to workers on this store, and return what went wrong."""
-    with PLACES[store](folder, [incident]) as place, closing(Deployment(place, folder, lease)) as deployment:
+    with PLACES[store](folder, [incident]) as place, closing(Deployment(place, folder, lease, outage)) as deployment:
         try:
             return INCIDENTS[incident](deployment)
         except DidNotHappen as error:

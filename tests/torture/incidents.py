@@ -26,6 +26,7 @@ from tests.support.guarded import GuardedProcess
 from tests.torture.checker import Verdict
 from tests.torture.inbox import inbox
 from tests.torture.long_tasks import execute
+from tests.torture.planned_work import open_transaction, planned_failover, read_only
 from tests.torture.rig import DidNotHappen, wait_for
 from tests.torture.stores import Place
 
@@ -37,10 +38,12 @@ STATE_POLL_INTERVAL = 0.1
 class Deployment:
     """The workers of one incident, and the events that their handlers record."""
 
-    def __init__(self, place: Place, folder: Path, lease: float) -> None:
+    def __init__(self, place: Place, folder: Path, lease: float, outage: float = 60.0) -> None:
         self.place = place
         self.folder = folder
         self.lease = lease
+        self.outage = outage
+        """The seconds for which planned maintenance lasts."""
         self.code = folder / "code"
         self.code.mkdir()
         shutil.copy(Path(__file__).with_name("incident_app.py"), self.code)
@@ -268,4 +271,7 @@ INCIDENTS: dict[str, Callable[[Deployment], Verdict]] = {
     "few-connections": few_connections,
     "full-memory": full_memory,
     "inbox": inbox,
+    "open-transaction": open_transaction,
+    "read-only": read_only,
+    "planned-failover": planned_failover,
 }

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 from redis.crc import key_slot
 
@@ -30,6 +31,8 @@ from tests.support.servers import RedisServer, free_port
 from tests.support.sql_servers import PostgresServer, postgres_server
 from tests.torture import followers, shortages
 from tests.torture.proxy import Proxy
+from tests.transport.redis.helpers import certificates
+from tests.transport.redis.sentinels import Watched
 
 LEASE = 5.0
 """Seconds. The shortest that ``taskmq doctor`` does not warn of: a busy machine must not end it."""
@@ -68,6 +71,7 @@ class Place:
     ``promote``  lets another server take over          ``stall``    stops the server (True), or resumes it
     ``alarm``    raises (True) or clears a resource alarm
     ``limit_connections``, ``fill_memory``  cause a shortage (shortages.py)
+    ``read_only``  gives the URL of an ordinary user, and a function that makes the server read-only
     ``worker``   the module that runs its tasks    ``version``  of the handlers that it names
     ``credentials``  the file with a server's token     ``nodes``    the nodes of a RabbitMQ cluster
     """
@@ -79,6 +83,7 @@ class Place:
     alarm: Callable[[Alarm, bool], None] | None = None
     limit_connections: Callable[[], AbstractContextManager[shortages.Limited]] | None = None
     fill_memory: Callable[[], None] | None = None
+    read_only: Callable[[], AbstractContextManager[tuple[str, Callable[[bool], object]]]] | None = None
     worker: str = "worker"
     version: str = ""
     credentials: str | None = None
@@ -140,6 +145,7 @@ def mariadb(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
         database = server.place(str(folder))
         place = Place(server.url(database), Restart(partial(server.halt, crash=True), server.start))
         place.limit_connections = partial(shortages.one_mariadb_connection, server, database)
+        place.read_only = partial(_mariadb_read_only, server, database)
         if _behind_proxy(faults):
             proxy = stack.enter_context(closing(Proxy(server.socket)))
             place.lead_through(proxy, f"mariadb://root@127.0.0.1:{proxy.port}/{database}")
@@ -147,6 +153,40 @@ def mariadb(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
             stack.callback(server.stop)
             place.promote = stack.enter_context(followers.mariadb(server, port, proxy))
         yield place
+
+
+@contextmanager
+def _mariadb_read_only(server: MariadbServer, database: str) -> Iterator[tuple[str, Callable[[bool], object]]]:
+    user = f"shop_{uuid4().hex[:8]}"
+    server.execute(f"CREATE USER {user}@localhost")
+    server.execute(f"GRANT SELECT, INSERT, UPDATE, DELETE ON {database}.* TO {user}@localhost")
+    try:
+        yield server.url(database, user=user), lambda is_on: server.execute(f"SET GLOBAL read_only={is_on:d}")
+    finally:
+        server.execute("SET GLOBAL read_only=0")
+
+
+@contextmanager
+def redis_with_tls(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
+    """Use a dedicated server, which cannot tell a client why it refuses a connection."""
+    paths, port = certificates(folder), free_port()
+    files = "--tls-cert-file", str(paths["server.crt"]), "--tls-key-file", str(paths["server.key"])
+    server = RedisServer(*KEEPING, "--tls-port", str(port), "--tls-auth-clients", "no", "--bind", "127.0.0.1", *files)
+    try:
+        url = f"rediss://127.0.0.1:{port}/0?ssl_ca_certs={paths['ca.crt']}"
+        yield Place(url, limit_connections=partial(shortages.one_redis_connection, server.socket, url))
+    finally:
+        server.stop()
+
+
+@contextmanager
+def redis_with_sentinels(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
+    """Use a primary with two replicas and three sentinels, and clients that wait for a replica."""
+    watched = Watched(2, 3)
+    try:
+        yield Place(watched.url(min_replicas=1), promote=watched.fail_over)
+    finally:
+        watched.stop()
 
 
 @contextmanager
@@ -282,6 +322,8 @@ PLACES: dict[str, Any] = {
     "mariadb": mariadb,
     "redis": redis,
     "redis-nolua": partial(redis, lua="off"),
+    "redis-tls": redis_with_tls,
+    "redis-sentinel": redis_with_sentinels,
     "redis-cluster": redis_cluster,
     "server": behind_server,
     "websocket": partial(behind_server, worker="socket_worker", version="v1"),
@@ -312,7 +354,10 @@ ONLY = {
     "long-outage": (*_DIRECT_STORES, "server"),
     "crashing-task": (*_DIRECT_STORES, "server", "rabbitmq"),
     "rejected-outcome": ("postgresql", "mariadb", "redis"),
-    "few-connections": ("postgresql", "mariadb", "redis"),
+    "few-connections": ("postgresql", "mariadb", "redis", "redis-tls"),
+    "open-transaction": ("postgresql", "mariadb"),
+    "read-only": ("mariadb",),
+    "planned-failover": ("redis-sentinel",),
     "full-memory": ("redis", "redis-cluster"),
     "inbox": (*_DIRECT_STORES, "pgbouncer"),
     "missing-code": (*_DIRECT_STORES, "server", "rabbitmq"),
@@ -322,4 +367,6 @@ ONLY = {
 
 def suffers(store: str, fault: str) -> bool:
     """Whether this can happen to this store."""
-    return fault not in IMPOSSIBLE.get(store, ()) and store in ONLY.get(fault, PLACES)
+    return fault not in IMPOSSIBLE.get(store, ()) and store in ONLY.get(
+        fault, PLACES.keys() - {"redis-tls", "redis-sentinel"}
+    )

@@ -40,6 +40,11 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
         ("postgresql", "few-connections"),
         ("mariadb", "few-connections"),
         ("redis", "few-connections"),
+        ("redis-tls", "few-connections"),
+        ("postgresql", "open-transaction"),
+        ("mariadb", "open-transaction"),
+        ("mariadb", "read-only"),
+        ("redis-sentinel", "planned-failover"),
         ("redis", "full-memory"),
         ("redis-cluster", "full-memory"),
         ("pgbouncer", "inbox"),
@@ -49,5 +54,5 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
     ],
 )
 def test_workers_recover_from_incident(tmp_path: Path, store: str, incident: str) -> None:
-    verdict = stage_incident(store, incident, tmp_path)
+    verdict = stage_incident(store, incident, tmp_path, outage=2.0)
     assert verdict.passed, verdict

@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from redis import Redis
+from redis import Redis, ResponseError
 from redis.exceptions import RedisError
 
 from tests.support.guarded import GuardedProcess
@@ -56,6 +56,18 @@ class Watched:
         wait_until(lambda: not replicas or self._follow(first) == replicas, "the replicas do not follow", TIMEOUT)
         self.sentinels = [self._watch(first, sentinels // 2 + 1, (*tls, *lines)) for _ in range(sentinels)]
         wait_until(lambda: self._know_all(replicas, sentinels), "the sentinels do not meet", TIMEOUT)
+
+    def fail_over(self) -> None:
+        """Run ``SENTINEL FAILOVER``, and return when the sentinels name another primary."""
+        old_primary = self.primary()
+
+        def request() -> bool:
+            with suppress(ResponseError), Redis("127.0.0.1", self.sentinels[0]) as sentinel:
+                return bool(sentinel.sentinel_failover(NAME))
+            return False  # the sentinel has no recent INFO of a replica yet
+
+        wait_until(request, "no replica can be promoted", TIMEOUT)
+        wait_until(lambda: self.primary() != old_primary, "the failover has not ended", TIMEOUT)
 
     def _follow(self, port: int) -> int:
         """How many replicas have all that a server has: only such a one can take over, or confirm for who does."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from taskmq.message import Message
 from taskmq.state import customer_of
-from taskmq.transport.sql.session import CallerTransaction, Session
+from taskmq.transport.sql.session import Session
 from taskmq.transport.sql.statements.queries import tasks_by_id
 
 Customers = dict[str, str | None]
@@ -31,7 +31,7 @@ def request_customers(session: Session, messages: Sequence[Message]) -> Callable
     return lambda: {task_id: customer_of(code, customer) for rows in replies for task_id, code, customer in rows()}
 
 
-def read_customers(session: Session | CallerTransaction, task_ids: Collection[str]) -> Customers:
+def read_customers(session: Session, task_ids: Collection[str]) -> Customers:
     """Return the customers of those of these tasks that have a record."""
     rows = tasks_by_id(session.query, sorted(task_ids)) if task_ids else ()
     return {row["id"]: customer_of(row["code"], row["customer"]) for row in rows}
