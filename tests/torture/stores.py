@@ -367,6 +367,5 @@ ONLY = {
 
 def suffers(store: str, fault: str) -> bool:
     """Whether this can happen to this store."""
-    return fault not in IMPOSSIBLE.get(store, ()) and store in ONLY.get(
-        fault, PLACES.keys() - {"redis-tls", "redis-sentinel"}
-    )
+    general_stores = PLACES.keys() - {"redis-tls", "redis-sentinel"}
+    return fault not in IMPOSSIBLE.get(store, ()) and store in ONLY.get(fault, general_stores)

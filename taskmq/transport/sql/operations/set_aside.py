@@ -112,11 +112,13 @@ def _set_tasks_aside(
     tasks_by_seq = {task.seq: task for task in session.tasks_by_seq(seqs)}
     queue_state.load_codes([task.code or "" for task in tasks_by_seq.values()])
     delayed_tasks: dict[int, list[TaskRow]] = {}
+    ordered_tasks = []
     for task in map(tasks_by_seq.__getitem__, seqs):
         until = set_aside.delay_end(delays, labels_by_id[task.handler_id], now)
         if (order := queue_state.get_or_restore_partition(task)).ordered:
             queue_state.block(order, until, IDLE_BLOCK)
             queue_state.update_eligibility(order)
+            ordered_tasks.append(task)
         else:
             delayed_tasks.setdefault(until, []).append(task)
     with remove_from_queue(queue_state, [task for tasks in delayed_tasks.values() for task in tasks]):
@@ -125,4 +127,6 @@ def _set_tasks_aside(
             for task in tasks:
                 queue_state.count(task.handler_id, task.priority, into=COUNT_RETRYING)
                 queue_state.lane(task.lane).retrying_or_parked += 1
+    if not delayed_tasks:
+        queue_state.recall_together(ordered_tasks)
     queue_state.finish_operation()
