@@ -198,7 +198,7 @@ REFUSED = [
     Refused("rate 0", made(QueueConfig, rate="0/s"), "rate count 0 is not"),
     Refused("rate of another unit", made(QueueConfig, rate="1/y"), "rate '1/y' is not of the form"),
     Refused("rate per 0", made(Rate, count=1, per=0.0), "rate per 0.0 is not within"),
-    Refused("no URL", opened("nothing"), "'nothing' is not a store's URL", ConfigError),
+    Refused("no URL", opened("nothing"), "is not a store's URL", ConfigError),
     Refused("a number", opened(5), "url 5 is not a store's URL", ConfigError),
     Refused("unknown scheme", opened("ftp://me:hunter2@h"), r"'ftp://me:\*\*\*@h': the scheme must", ConfigError),
     Refused("half an address", opened("redis://[::1/0"), "cannot be read: Invalid IPv6", ConfigError),

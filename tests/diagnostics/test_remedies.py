@@ -133,7 +133,7 @@ def missed_plan(app):
 
 
 def without_turns(app):
-    app.queue("default").configure(order="aging")
+    app.queue("default").configure(order="aging", share=None)
     enqueue(app)
     app.ref("send", partition="other").enqueue()
 

@@ -338,7 +338,7 @@ def test_queues_are_made_changed_and_deleted(tenant: Running) -> None:
     response = tenant.http.post("/v1/queues", json=body)
     assert (response.status_code, response.headers["etag"]) == (201, '"1"')
     queue = response.json()["data"]
-    assert (queue["order"], queue["start_rate"]["burst"], queue["revision"]) == ("aging", 5, 1)
+    assert (queue["order"], queue["start_rate"]["burst"], queue["revision"]) == ("strict", 5, 1)
     assert tenant.http.post("/v1/queues", json=body).status_code == 200
     assert error(tenant.http.post("/v1/queues", json={"name": "mail"}))[:2] == (409, "ALREADY_EXISTS")
     path = f"/v1/queues/{queue['queue_id']}"

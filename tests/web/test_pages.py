@@ -343,7 +343,7 @@ def test_a_finding_leads_to_its_queue(app: App) -> None:
 
 def test_priority_offset_is_not_shown_as_wait_time() -> None:
     """In an aging queue an urgent task that has just come has not waited for minutes."""
-    with App("memory://", queues={"mail": QueueConfig(order="aging")}) as app, opened(app) as visitor:
+    with App("memory://", queues={"mail": QueueConfig(order="aging", share=None)}) as app, opened(app) as visitor:
         app.ref("shop.send", queue="mail", priority=9).enqueue()
         assert "4 min" not in text(visitor.get("/queues/mail"))
 

@@ -15,7 +15,7 @@ def test_the_next_claim_takes_from_the_queue_that_is_next_in_turn() -> None:
     queues = {
         "batch": QueueConfig(weight=3),
         "full": QueueConfig(max_running=1),
-        "late": QueueConfig(order="aging"),
+        "late": QueueConfig(order="aging", share=None),
         "off": QueueConfig(paused=True),
     }
     names = ["batch", "full", "late", "mail", "off"]

@@ -73,7 +73,7 @@ def test_an_old_task_of_an_aging_queue_starts_before_a_fresh_urgent_one(
 
 def test_aging_order_holds_among_many_held_tasks(site: MakeSite, clock: FakeClock) -> None:
     """One thread with prefetch 16 starts an aging queue's tasks in the order of the claim rule."""
-    app: App = site(clock, queues={"q": QueueConfig(order="aging", aging_step=30.0)}).app
+    app: App = site(clock, queues={"q": QueueConfig(order="aging", aging_step=30.0, share=None)}).app
     started: list[tuple[int, int]] = []
 
     @app.task(queue="q")

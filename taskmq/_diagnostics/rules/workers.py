@@ -8,6 +8,7 @@ from contextlib import suppress
 from taskmq._diagnostics.protocol_workers import can_claim, why_unclaimable
 from taskmq._diagnostics.reasons import Reason, Remedy, format_time, partition_name
 from taskmq._diagnostics.slot_holders import are_busy, find_slot_holder, longest_running_tasks
+from taskmq._diagnostics.wait_counts import count_paused_ready
 from taskmq._utils.text import counted
 from taskmq.errors import ConfigError
 from taskmq.state import TaskInfo
@@ -85,6 +86,9 @@ def turn_reason(
         others = counted(partition.waiting - 1, "other waits", "others wait")
         reason = reason.with_details(f"{others} in its {partition_name(partition.code)}")
     reason = reason.with_details(*_share_details(task, queue, partition))
+    if partition is not None and (paused_count := count_paused_ready(queue, store.paused_handlers())):
+        tasks = counted(paused_count, "ready task")
+        reason = reason.with_details(f"workers may first have to set aside {tasks} of paused handlers")
     if partition is not None and not partition.ordered and _takes_no_turns(queue):
         reason = reason.with_details("customers take no turns, because the queue uses aging without share")
         reason = reason.with_remedies(_share_remedy(queue))

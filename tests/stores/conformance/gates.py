@@ -168,7 +168,8 @@ def configure_tells_every_setting_that_differs(kit: Kit) -> None:
     kit.configure(weight=2, max_running=5, max_queued=10, rate="5/s")
     config = QueueConfig(order="aging", aging_step=7.0, max_queued=11, rate="6/s", on_dead="continue", lease=4.0)
     drift = kit.store.configure_queues({"q": config})
-    assert set(drift["q"]) == {"weight", "order", "aging_step", "max_running", "max_queued", "rate", "on_dead", "lease"}
+    limits = {"max_running", "max_queued", "rate"}
+    assert set(drift["q"]) == {"weight", "order", "aging_step", "share", "on_dead", "lease", *limits}
 
 
 def configure_overwrites_on_demand(kit: Kit) -> None:

@@ -77,12 +77,14 @@ def partition_max_running_travels_with_its_tasks(kit: Kit) -> None:
 
 
 def partition_max_running_of_a_delayed_task_is_set_when_it_is_due(kit: Kit) -> None:
-    """A delayed task does not change its partition's max_running until it is due (§11)."""
+    """A delayed task supplies a max_running when it is due, and only if its partition has none (§11)."""
     kit.publish("A", "B", "C", partition="x", most=1)
     kit.publish("later", partition="x", most=3, delay=10)
-    assert kit.claim(9, lease=3600) == ["A"]
+    kit.publish("D", partition="y")
+    kit.publish("capped", partition="y", most=1, delay=10)
+    assert kit.claim(9, lease=3600) == ["A", "D"]
     kit.advance(10)
-    assert kit.claim(9) == ["B", "C"]
+    assert kit.claim(9) == []
 
 
 def partition_max_running_comes_back_with_a_replay(kit: Kit) -> None:
