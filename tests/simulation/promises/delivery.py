@@ -26,7 +26,9 @@ def no_task_is_lost(history: History) -> Iterator[str]:
         if task.id not in history.stored_ids and task.id not in erased_ids:
             if not task.state.terminal:
                 yield f"{task.id} has disappeared in the state {task.state}"
-            elif task.delete_at is not None and seconds_of(task.delete_at) > history.now and not _is_step(task):
+                continue
+            delete_at = history.final_records[task.id][-1].delete_at  # the check of its job postpones the later ones
+            if delete_at is not None and seconds_of(delete_at) > history.now and not _is_step(task):
                 yield f"{task.id} was deleted before the end of its retention"
 
 
