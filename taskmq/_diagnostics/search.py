@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import dataclasses
 import re
-import string
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
+from functools import cache
 from re import Pattern
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -39,7 +39,7 @@ MAX_CANDIDATES = 10
 _ID_PART = re.compile(rf"…?([0-9a-fA-F]{{{MIN_ID_PART},32}})")
 _DASHED_ID = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _ESCAPED_IN_JSON = re.compile(r'["\\]')
-_ASCII_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+_LAST_CASED_CHARACTER = 0x1E943
 
 
 class NamesArguments(Protocol):
@@ -52,7 +52,7 @@ class NamesArguments(Protocol):
 class Matcher:
     """A test for text in a task's id, handler, arguments, errors, tags, partition, customer or key.
 
-    The text is literal, and ASCII letters match in either case. Values whose names match ``hide`` are ignored, and so
+    The text is literal, and letters match in either case. Values whose names match ``hide`` are ignored, and so
     are the passwords of URLs. ``handlers`` provides the names of positional arguments.
     """
 
@@ -61,7 +61,8 @@ class Matcher:
         self._id = id_part(text)
         self._handlers = handlers
         self._hide = hide
-        pieces = self._text.removeprefix("…").split("-") if self._id else _ESCAPED_IN_JSON.split(self._text)
+        separators = _ESCAPED_IN_JSON if text.isascii() else _case_table()[1]
+        pieces = self._text.removeprefix("…").split("-") if self._id else separators.split(self._text)
         self.stored_text = max(pieces, key=len) or None
         """The value for ``Find.text``: a piece that the stored form of every match contains."""
 
@@ -92,7 +93,19 @@ class Matcher:
 
 
 def _fold_case(text: str) -> str:
-    return text.lower() if text.isascii() else text.translate(_ASCII_LOWER)
+    return text.lower() if text.isascii() else text.translate(_case_table()[0])
+
+
+@cache
+def _case_table() -> tuple[dict[int, str], Pattern[str]]:
+    """Return the translation that folds case, and a pattern for the characters that ``Find.text`` must not have.
+
+    Stores fold only ASCII letters, so no other letter is folded into one of these, or into several letters.
+    """
+    folds = ((character, character.casefold()) for character in map(chr, range(_LAST_CASED_CHARACTER + 1)))
+    pairs = {old: new for old, new in folds if old != new and len(new) == 1 and old.isascii() == new.isascii()}
+    letters = "".join(sorted({letter for letter in pairs.values() if not letter.isascii()}))
+    return str.maketrans(pairs), re.compile(rf'["\\{letters}]')
 
 
 def id_part(text: str) -> str | None:

@@ -1,6 +1,7 @@
 """Recognize the failed workflows that no retry can complete, because their remaining steps were cancelled afterwards.
 
 Such a workflow is *abandoned*. It stays FAILED, and a retry would repeat a payment whose booking can never run.
+A workflow is *incomplete* if the record of a step that it needs was deleted.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from functools import cache
 from taskmq._endings.owner_chains import is_inner_step
 from taskmq._utils.ids import number_of, workflow_of
 from taskmq._workflows.blockers import WorkflowView
-from taskmq._workflows.runtime import failed_branches
+from taskmq._workflows.runtime import STEPS, culprit, failed_branches
 from taskmq.errors import ConfigError
 from taskmq.state import UNKNOWN, TaskInfo, TaskState
 from taskmq.transport.base import Store
@@ -74,6 +75,30 @@ def abandoned_ids(store: Store, tasks: Iterable[TaskInfo]) -> set[str]:
         failed_tasks = (task for task in tasks if task.state is TaskState.FAILED)
         return {task.id for task in failed_tasks if is_abandoned_step(task.id) or is_abandoned(store, task)}
     return set()
+
+
+def incomplete_ids(store: Store, tasks: Iterable[TaskInfo]) -> set[str]:
+    """Return the ids of the failed tasks whose values need a step, at any depth, that is no longer stored."""
+    with suppress(ConfigError):  # a server does not show the stages to every token, and checks them itself
+        return {task.id for task in tasks if _lacks_step(store, task)}
+    return set()
+
+
+def _lacks_step(store: Store, root: TaskInfo) -> bool:
+    unvisited = [root]
+    while unvisited:
+        task = unvisited.pop()
+        if task.state is not TaskState.FAILED or task.reason != STEPS or task.returned is None:
+            continue
+        view, causes = WorkflowView(store, task.returned.workflow), {}
+        for _, step in view.read(task.returned.required()):
+            cause = culprit(view, step).task if step is not None and view.stages else step
+            if cause is None:
+                return True
+            if cause.returned is not None:
+                causes[cause.id] = cause
+        unvisited += causes.values()
+    return False
 
 
 def _required_steps(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:

@@ -73,3 +73,19 @@ def _marked_ids(store: Store, tasks: Iterable[TaskInfo]) -> set[str]:
     task_ids = sorted({task.id for task in tasks if task.key is not None})
     marks = stored_values(store, task_ids, REPLACED) if task_ids else []
     return {task_id for task_id, values in zip(task_ids, marks, strict=True) if values}
+
+
+def replacements(store: Store, tasks: Iterable[TaskInfo]) -> dict[str, str | None]:
+    """Return the ids of the tasks that a key has made obsolete, each with the id of another task that has it now."""
+    tasks = [task for task in tasks if task.state in (TaskState.CANCELLED, TaskState.FAILED)]
+    with suppress(ConfigError):  # a server's token may not read the values
+        marked_ids = _marked_ids(store, tasks)
+        marked_tasks = [task for task in tasks if task.id in marked_ids]
+        holder_ids = {
+            (holder.queue, key): holder.task_id
+            for key in {task.key or "" for task in marked_tasks}
+            for holder in store.holders_in_all_queues(key)
+        }
+        successors = {task.id: holder_ids.get((task.queue, task.key or "")) for task in marked_tasks}
+        return {task_id: None if other_id == task_id else other_id for task_id, other_id in successors.items()}
+    return {}

@@ -351,3 +351,49 @@ def test_pause_that_fails_halfway_names_the_paused_queues(app, monkeypatch, capl
     with pytest.raises(ConfigError):
         app.customer("acme").pause()
     assert "customer acme was changed only in default" in caplog.text
+
+
+def test_cancel_covers_the_waiting_tasks_of_all_queues_or_of_one(app):
+    send = app.ref("send", partition="acme")
+    running_task = send.enqueue()
+    app.store.reserve(Reserve(queues=["default"], limit=1, worker="w"))
+    app.enqueue_many([send.using(delay=delay).message() for delay in (0, 0, 3600)])
+    app.enqueue_many([send.using(queue="mail", ordered_by="a").message() for _ in range(2)])
+    other_task = send.using(partition="acme-eu").enqueue()
+
+    declined = CliRunner().invoke(cli, ["customer", "cancel", "acme"], input="n\n")
+    assert "Cancel 5 waiting tasks of customer acme in all queues (not included: 1 running)?" in declined.stderr
+    in_mail = CliRunner().invoke(cli, ["customer", "cancel", "acme", "--queue", "mail"], input="y\n")
+    assert "cancelled 2 waiting tasks of customer acme in queue mail\n" in in_mail.stdout
+    rest = json.loads(CliRunner().invoke(cli, ["customer", "cancel", "acme", "--yes", "--json"]).stdout)
+    assert (rest["cancelled"], rest["left"]) == (3, {"running": 1})
+    assert (running_task.info().cancel_requested, other_task.state()) == (False, "QUEUED")
+    for arguments, code in ((["acme", "--queue", "male"], 3), (["!a"], 2), ([""], 2)):
+        assert CliRunner().invoke(cli, ["customer", "cancel", *arguments, "--yes"]).exit_code == code
+
+
+def test_list_ranks_by_backlog_on_request(app):
+    for name, count in (("small", 1), ("large", 9), ("medium", 4)):
+        app.enqueue_many([app.ref("send", partition=name).message() for _ in range(count)])
+    lines = CliRunner().invoke(cli, ["customer", "list", "--sort", "backlog", "--json"]).stdout.splitlines()
+    assert [json.loads(line)["customer"] for line in lines] == ["large", "medium", "small"]
+
+
+@without_server
+def test_pause_that_remains_for_later_queues_is_reported_and_listed(app):
+    app.customer("acme").pause()
+    for queue, rest in (("default", "mail, later queues"), ("mail", "later queues")):
+        result = CliRunner().invoke(cli, ["customer", "resume", "acme", "--queue", queue])
+        assert f"acme stays paused in {rest}; to resume it there: taskmq customer resume acme" in result.stderr
+    (_, row) = CliRunner().invoke(cli, ["customer", "list"]).stdout.splitlines()
+    assert (row.split()[:2], row.split()[-1]) == (["acme", "(later)"], "Paused")
+    fields = json.loads(CliRunner().invoke(cli, ["customer", "list", "--json"]).stdout)
+    assert (fields["customer"], fields["queue"], fields["paused"]) == ("acme", None, True)
+
+
+@on_sqlite
+def test_status_has_the_oldest_task_of_a_customer_at_its_maximum(app):
+    app.enqueue_many([app.ref("send", partition="acme").message() for _ in range(5)])
+    app.store.reserve(Reserve(queues=["default"], limit=5, worker="w"))
+    heading, row = (line.split() for line in CliRunner().invoke(cli, ["status"]).stdout.splitlines()[:2])
+    assert (heading[5:7], row[6][0].isdigit()) == (["failed", "oldest"], True)

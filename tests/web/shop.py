@@ -89,6 +89,15 @@ class Visitor:
         return self.get(response.headers["location"])
 
 
+def finish(visitor: Visitor, response: Response) -> Response:
+    """Follow a bulk action through its batches, as the page's script does."""
+    page = visitor.follow(response)
+    while b"data-again" in page.body:
+        ((action, fields),) = forms(page)
+        page = visitor.follow(visitor.post(action, **fields))
+    return page
+
+
 def text(response: Response) -> str:
     """What a page says, without its marks."""
     return re.sub(r"\s+", " ", html.unescape(re.sub(r"<[^>]+>", " ", response.body.decode()))).strip()

@@ -40,9 +40,9 @@ def test_undo_resumes_paused_queue(app: App) -> None:
 def test_pause_of_a_customer_names_its_only_queue(app: App) -> None:
     app.ref("send", queue="mail", partition="acme").enqueue()
     with opened(app) as visitor:
-        assert "Pause in this queue" in text(visitor.get("/partitions?queue=mail&code=acme"))
+        assert "Pause in queue mail" in text(visitor.get("/partitions?queue=mail&code=acme"))
         page = visitor.follow(visitor.post("/do/pause_partition", queue="mail", code="acme", back="/"))
-    assert "Customer acme is paused in queue mail. To pause the customer in all queues" in text(page)
+    assert "Customer acme is paused in queue mail." in text(page)
 
 
 def test_bulk_retry_runs_ten_then_the_rest(app: App) -> None:
@@ -59,17 +59,17 @@ def test_bulk_retry_runs_ten_then_the_rest(app: App) -> None:
         assert "0 of 10 succeeded, none failed again" in text(tried)
         ((action, fields),) = forms(tried)
         page = visitor.follow(visitor.post(action, **{**fields, "pace": "20"}))
-        assert f"Retried {DEAD - 10} tasks; none are left." in text(page)
+        assert f"Retried {DEAD} tasks; none are left." in text(page)
     assert dead(app) == 0
 
 
 def test_bulk_action_continues_with_next_batch(app: App) -> None:
     with opened(app) as visitor:
         page = visitor.follow(visitor.post("/do/bulk/delete", queue="mail", pace="10"))
-        assert "Deleted 10 tasks so far" in text(page)
+        assert "Deleted the records of 10 tasks so far" in text(page)
         ((action, fields),) = forms(page)
         page = visitor.follow(visitor.post(action, **fields))
-        assert "Deleted 20 tasks so far" in text(page)
+        assert "Deleted the records of 20 tasks so far" in text(page)
         ((action, fields),) = forms(page)
         repeated = visitor.follow(visitor.post(action, **fields))
         assert f"Deleted the records of {DEAD} tasks; none are left." in text(repeated)
@@ -119,7 +119,7 @@ def test_bulk_cancel_affects_only_waiting_tasks(app: App) -> None:
     with opened(app) as visitor:
         ((action, fields),) = forms(visitor.get("/bulk/cancel?queue=mail"))
         page = visitor.follow(visitor.post(action, **fields))
-    assert "Cancelled 3 tasks; none are left." in text(page)
+    assert "Cancelled 3 tasks. Not included: 1 running." in text(page)
     stats = app.queue("mail").stats()
     assert (stats.ready, stats.scheduled, stats.running) == (0, 0, 1)
 
@@ -134,7 +134,7 @@ def test_dead_partition_head_can_be_retried_or_skipped(app: App) -> None:
         assert "2 tasks of !acct-<script> can start" in text(confirmation)
         ((action, fields),) = forms(confirmation)
         page = visitor.follow(visitor.post(action, **fields))
-        assert "continues without its first task" in text(page)
+        assert "Skipped the first task of order !acct-<script> in queue orders." in text(page)
         assert visitor.post(action, **fields).status == 409
     assert app.store.partitions("orders", stopped=True) == []
 
@@ -147,7 +147,7 @@ def test_concurrent_settings_change_is_detected(app: App) -> None:
         assert refused.status == 409
         assert "max_running was 40, and is now 60. Nothing was saved" in text(refused)
         done = visitor.follow(visitor.post(action, **{**fields, "rate": "5/m", "order": "aging"}))
-        assert "The settings of mail are changed." in text(done)
+        assert "The settings of mail are changed: " in text(done)
         wrong = visitor.post(action, **{**fields, "was_rate": "5/m", "rate": "often"})
         assert "rate 'often' is not of the form" in text(wrong)
     config = app.queue("mail").stats().config

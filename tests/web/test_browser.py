@@ -5,8 +5,9 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
@@ -19,9 +20,10 @@ from taskmq.outcome import Retry as RetryOutcome
 from taskmq.web.signin import add_user
 from tests.sizes import exhaustive, extended
 from tests.support.guarded import GuardedProcess
-from tests.support.servers import missing
+from tests.support.servers import free_port, missing
 from tests.support.waiting import until
-from tests.web.shop import end, fill, make_app, worker
+from tests.web.deployments import deployed
+from tests.web.shop import EVIL, end, fill, make_app, worker
 
 pytestmark = extended
 
@@ -104,7 +106,7 @@ def test_bulk_retry_works_with_keyboard_only(browser: Browser, shop: tuple[App, 
         tab_to(page, "Retry the rest")
         page.keyboard.press("Enter")
         page.wait_for_url("**/failures?done=retry**")  # its script has sent the second batch
-        assert f"Retried {DEAD - 10} tasks; none are left." in page.inner_text(".notice")
+        assert f"Retried {DEAD} tasks; none are left." in page.inner_text(".notice")
     assert app.queue("mail").stats().dead == 0
 
 
@@ -140,7 +142,7 @@ def test_slow_customer_is_found_explained_and_released(browser: Browser, shop: t
         page.keyboard.press("/")
         page.keyboard.type("acme")
         page.keyboard.press("Enter")
-        page.wait_for_url("**/partitions?queue=hooks&code=acme")
+        page.wait_for_url("**/partitions?code=acme")
         assert "wait in the order !endpoint-1" in page.inner_text(".why")
         assert Axe().run(page).violations_count == 0
         page.click("[data-key=remedies] button")
@@ -202,6 +204,7 @@ def test_pages_pass_accessibility_checks(browser: Browser, shop: tuple[App, str]
     app.store.heartbeat(worker(handlers=[ROOT]), 600_000_000)  # one that can advance workflows
     step = app.ref("shop.step", queue="flows").step
     flow = app.start(step(step(step())))
+    app.ref("shop.send", queue="mail", partition="acme", delay="1h").enqueue()
     size = {"width": width, "height": 900}
     with signed_in(browser, address, viewport=size, color_scheme=scheme, bypass_csp=True) as page:
         for link in (
@@ -210,6 +213,8 @@ def test_pages_pass_accessibility_checks(browser: Browser, shop: tuple[App, str]
             "/schedules",
             "/limits",
             "/partitions?queue=orders&code=!acct-<script>",
+            "/partitions?code=acme",
+            "/bulk/cancel?code=acme",
             "/workflows",
             "/tasks?queue=mail",
             "/handlers",
@@ -259,3 +264,100 @@ def test_failures_page_ends_backoffs(browser: Browser, shop: tuple[App, str]) ->
         page.click("button.main")
         page.wait_for_selector("text=Ended the backoffs of 1 task")
     assert handle.state() == "QUEUED"
+
+
+def sign_in(page: Page, fields: Mapping[str, str]) -> None:
+    for name, value in fields.items():
+        page.fill(f"#{name}", value)
+    if fields:
+        page.click("button:text('Sign in')")
+    page.wait_for_selector("nav")
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "redis", "postgresql", "mariadb", "server", "django", "tls"])
+def test_support_finds_limits_and_cancels_a_customer(browser: Browser, tmp_path: Path, kind: str) -> None:
+    name = f"acme {EVIL[:17]}"
+    with deployed(kind, tmp_path) as (app, address, fields), browser.new_context(ignore_https_errors=True) as context:
+        send = app.ref("send", queue="mail", partition=name)
+        other = send.using(partition="bolt").enqueue()
+        app.enqueue_many([send.message() for _ in range(1000)])
+        app.enqueue_many([send.using(queue="reminders", delay="1h").message() for _ in range(20)])
+        page = context.new_page()
+        page.goto(f"{address}/")
+        sign_in(page, fields)
+        until(lambda: page.reload() and "of the 1,001 waiting tasks in queue mail" in page.inner_text("main"))
+        until(lambda: page.reload() and "reminders" in page.inner_text("main"))
+        page.click("[data-key^=flood] a")
+        page.wait_for_selector("text=and 20 delayed")
+        assert page.inner_text("h1") == name
+
+        page.click("text=Pause in all queues")
+        page.wait_for_selector(".notice:has-text('is paused in all queues')")
+        assert [info.paused for info in app.customer(name).info() if info.queue == "reminders"] == [True]
+        page.click("text=Undo")
+        page.wait_for_selector(".notice:has-text('is resumed in all queues')")
+
+        page.fill("#max_running", "2")
+        page.fill("#rate", "often")
+        page.click("text=Save in all queues")
+        page.wait_for_selector("#error-rate")
+        assert (page.input_value("#max_running"), page.input_value("#rate")) == ("2", "often")
+        page.fill("#rate", "10/m")
+        page.click("text=Save in all queues")
+        page.wait_for_selector("[data-key=mail]:has-text('Own plan'):has-text('0 of 10 used')")
+
+        page.select_option("#queue", "reminders")
+        page.click("button:text('Show')")
+        page.click("text=Reset in queue reminders")
+        page.wait_for_selector(".notice:has-text('in queue reminders')")
+        assert [info.queue for info in app.customer(name).info() if info.queue != "initial" and info.rate] == ["mail"]
+
+        page.select_option("#queue", "")
+        page.click("button:text('Show')")
+        page.wait_for_selector("text=Pause in all queues")
+        page.click("text=Cancel waiting tasks…")
+        page.fill("#pace", "400")
+        page.click("button:text('Cancel 1,020 tasks')")
+        page.wait_for_selector("h1:has-text('so far')")
+        page.wait_for_selector(".notice:has-text('Cancelled 1,020 tasks; none are left.')")
+        assert [task.id for task in app.tasks(state=["QUEUED", "SCHEDULED"])] == [other.id]
+
+
+@pytest.mark.parametrize("kind", ["tls", "server"])
+def test_sign_in_leads_to_the_linked_page_and_sign_out_ends_it(browser: Browser, tmp_path: Path, kind: str) -> None:
+    with deployed(kind, tmp_path) as (_, address, fields), browser.new_context(ignore_https_errors=True) as context:
+        url = f"{address}/partitions?code=acme"
+        first_tab, page = context.new_page(), context.new_page()
+        for tab in (first_tab, page):
+            tab.goto(url)
+        for tab in (first_tab, page):
+            sign_in(tab, fields)
+            assert tab.url == url
+        assert [cookie["secure"] for cookie in context.cookies()] == [kind == "tls"]
+
+        other_site = f"http://localhost:{free_port()}/ticket"
+        page.route(other_site, lambda route: route.fulfill(content_type="text/html", body=f'<a href="{url}">acme</a>'))
+        for proceed in (lambda: sign_in(page, fields), lambda: page.click("text=continue to the page")):
+            page.goto(other_site)
+            page.click("a")
+            proceed()
+            page.wait_for_selector("h1:text('acme')")
+
+        page.click("text=Sign out")
+        page.wait_for_selector("button:text('Sign in')")
+        assert context.cookies() == []
+
+
+def test_retry_buttons_say_what_they_do_after_going_back(browser: Browser, shop: tuple[App, str]) -> None:
+    app, address = shop
+    app.enqueue_many([app.ref("shop.print", queue="prints").message() for _ in range(12)])
+    end(app, "prints", Dead("failed", "Jam"), 12)
+    with signed_in(browser, address) as page:
+        until(lambda: page.goto("/") and "prints" in page.inner_text("main"))
+        page.goto("/bulk/retry?queue=prints")
+        page.click("a.id")
+        page.wait_for_url("**/tasks/*")
+        page.go_back()
+        page.click("button:text('Retry 10')")
+        page.wait_for_url("**/failures/first**")
+    assert app.queue("prints").stats().dead == 2

@@ -20,7 +20,7 @@ from tests.support.servers import RedisServer
 from tests.support.waiting import until
 from tests.web.shop import EVIL, end, forms, links, opened, text, worker
 
-CUSTOMER = "/partitions?queue=default&code=customer-42"
+CUSTOMER = "/partitions?code=customer-42"
 
 
 @pytest.fixture(scope="module")
@@ -191,7 +191,7 @@ def test_shares_of_recent_starts(app):
     end(app, "default", Ack(), 8)
     with opened(app) as visitor:
         page = text(visitor.get("/partitions"))
-        assert visitor.get("/search?q=light").headers["location"] == "/partitions?queue=default&code=light"
+        assert visitor.get("/search?q=light").headers["location"] == "/partitions?code=light"
     assert "75% 3" in page
     assert "25% 1" in page
 
@@ -203,7 +203,7 @@ def test_every_partition_can_be_reached_by_paging_and_by_search(app):
             codes, url = set(), start
             while url:
                 page_links = links(visitor.get(url))
-                codes |= {link for link in page_links if "code=" in link}
+                codes |= {link for link in page_links if "code=customer-" in link}
                 url = next((link for link in page_links if "from=" in link), None)
             assert len(codes) == expected
 
@@ -333,14 +333,14 @@ def test_customer_s_page_names_the_order_behind_which_its_tasks_wait(app):
         page = text(visitor.get(CUSTOMER))
     assert "Its oldest tasks wait in the order !slow : order !slow is held by worker" in page
     assert "cancelling it, and a timeout for ask" in page
-    assert "Backlog 30 " in page
+    assert "Backlog 37 " in page
     assert re.search(r"Slowest orders .* !slow Running 30 ", page)
-    assert re.search(r"In each queue .* default 30 .* exports 7 ", page)
+    assert re.search(r"In each queue .* default .*? 30 .* exports .*? 7 ", page)
 
 
 def test_customer_whose_orders_are_stopped_is_listed_found_and_released(app):
     enqueue_orders(app)
-    own_page = "/partitions?queue=default&code=customer-43"
+    own_page = "/partitions?code=customer-43"
     with opened(app) as visitor:
         listing, overview = text(visitor.get("/partitions")), text(visitor.get("/"))
         assert "2 customers and separate orders." in listing

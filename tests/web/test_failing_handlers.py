@@ -64,7 +64,7 @@ def test_failures_page_ends_the_backoffs_of_one_group(app):
         group_links = [link for link in links(page) if "/bulk/run" in link]
         assert len(group_links) == 3
         page = visitor.get(group_links[0])
-        assert "Run at least 3 tasks of sync" in text(page)
+        assert "Run 3 tasks of sync" in text(page)
         while batch_forms := [form for form in forms(page) if "/bulk/run" in form[0]]:
             action, fields = batch_forms[0]
             page = visitor.follow(visitor.post(action, **fields | {"pace": "2"}))

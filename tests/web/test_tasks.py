@@ -80,9 +80,9 @@ def test_delayed_tasks_are_run_now(app: App, caplog: pytest.LogCaptureFixture) -
     with opened(app) as visitor:
         assert "Run now" in text(visitor.get(f"/tasks/{first.id}"))
         page = text(visitor.follow(visitor.post("/do/run_task", task=first.id, back=f"/tasks/{first.id}")))
-        assert ("The task is due now" in page, "Run now" in page) == (True, False)
+        assert (f"Made task …{first.id[-8:]} due" in page, "Run now" in page) == (True, False)
         done = visitor.post("/do/selected", do="run", **{f"task_{selected.id}": "on" for selected in (first, second)})
-        assert "Made 1 task due now" in text(visitor.follow(done))
+        assert "Ended the delays of 1 task of those selected. Not included: 1 not waiting" in text(visitor.follow(done))
     assert [handle.state() for handle in (first, second, third)] == ["QUEUED", "QUEUED", "SCHEDULED"]
     assert f"kim: run_task task='{first.id}', 1" in caplog.text
 
@@ -106,7 +106,7 @@ def test_selected_tasks_are_retried_or_cancelled_and_logged(app: App, caplog: py
         assert b'type="checkbox"' not in reader.get("/tasks").body
     with opened(app) as visitor:
         assert "Retried 1 task" in text(visitor.follow(visitor.post("/do/selected", do="retry", **selection)))
-        assert "Cancel 2 tasks" in text(visitor.post("/do/selected", do="cancel", **selection))
+        assert "Cancel 1 task" in text(visitor.post("/do/selected", do="cancel", **selection))
         assert [handle.state() for handle in handles] == ["FAILED", "QUEUED", "SUCCEEDED"]
         done = visitor.post("/do/selected", do="cancel", confirmed="yes", **selection)
         assert "Cancelled 1 task" in text(visitor.follow(done))

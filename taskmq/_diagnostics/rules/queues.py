@@ -12,14 +12,17 @@ from taskmq.queue import Rate
 from taskmq.transport.base import QueueStats, Store, WorkerInfo
 
 
-def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
+def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo], paused_handlers: Sequence[str] = ()) -> str:
     """Return one sentence that says what blocks a queue, or how busy its workers are."""
-    for reason in (pause_reason(queue), *queue_limit_reasons(queue)):
+    subscribed = [worker for worker in workers if covers(worker.queues, queue.name)]
+    limit_reasons = list(queue_limit_reasons(queue)) if subscribed or not queue.ready else []
+    for reason in (pause_reason(queue), *limit_reasons):
         if reason.rule is not None:
             return reason.summary
+    if pause := describe_handler_pause(queue, paused_handlers):
+        return pause
     if not queue.ready:
         return "it has no ready tasks"
-    subscribed = [worker for worker in workers if covers(worker.queues, queue.name)]
     if not subscribed:
         return f"no worker subscribes to queue {queue.name}"
     free = sum(max(0, worker.concurrency - worker.running) for worker in subscribed)
@@ -28,6 +31,14 @@ def describe_queue(queue: QueueStats, workers: Sequence[WorkerInfo]) -> str:
             f"its workers are busy in all of their {counted(sum(worker.concurrency for worker in subscribed), 'slot')}"
         )
     return f"its workers have {counted(free, 'free slot')}"
+
+
+def describe_handler_pause(queue: QueueStats, paused_handlers: Sequence[str]) -> str | None:
+    """Say that the handlers of all unfinished tasks of a queue are paused, if they are."""
+    names = [name for name, count in queue.by_handler.items() if count]
+    if not names or not set(names) <= set(paused_handlers):
+        return None
+    return f"its handler {names[0]} is paused" if len(names) == 1 else "its handlers are paused"
 
 
 def pause_reason(queue: QueueStats) -> Reason:
@@ -42,7 +53,7 @@ def queue_limit_reasons(queue: QueueStats) -> Iterator[Reason]:
     """Evaluate the queue's concurrency and rate limits."""
     subject, limit, rate = f"its queue {queue.name}", queue.config.max_running, queue.config.rate
     if limit is not None and queue.running >= limit:
-        cause = f"{subject} is at its limit of {counted(queue.running, 'running task')} (max_running={limit})"
+        cause = f"{subject} is at its limit of {counted(limit, 'running task')} (max_running={limit})"
         remedy = Remedy("to raise the limit", f"taskmq queue configure {queue.name} --max-running N")
         yield Reason("queue", cause, "max_running", running=queue.running, remedies=[remedy])
     elif limit is not None:
@@ -68,7 +79,7 @@ def quota_reasons(store: Store) -> Iterator[Reason]:
     running, opens_at = starts.current, starts.opens_at(store.now())
     remedies = [Remedy("ask the server's administrator for a higher quota")]
     if starts.most is not None and running >= starts.most:
-        cause = f"its application is at its limit of {counted(running, 'running task')}"
+        cause = f"its application is at its limit of {counted(starts.most, 'running task')}"
         details = [f"its quota is max_running={starts.most}"]
         yield Reason("application", cause, "application_max_running", None, running, details, remedies)
     elif starts.most is not None:

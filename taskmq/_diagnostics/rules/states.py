@@ -10,6 +10,7 @@ from taskmq._diagnostics.failing import error_class
 from taskmq._diagnostics.reasons import Reason, Remedy, ask_why, format_time
 from taskmq._diagnostics.rules.workers import has_misfit, misfit_reason
 from taskmq._endings.members import unhandled_failed_children, unretriable_children
+from taskmq._endings.replaced import replacements
 from taskmq._long_tasks.listing import stored_warnings
 from taskmq._long_tasks.state_names import is_deferred
 from taskmq._utils.text import counted
@@ -44,6 +45,16 @@ def finished_reason(task: TaskInfo) -> Reason:
     reason = f" ({task.reason})" if task.reason else ""
     error = f": {task.error}" if task.error else ""
     return Reason("state", f"{cause}{reason}{error}", "ended")
+
+
+def with_replacement(store: Store, task: TaskInfo, reason: Reason) -> Reason:
+    """Add that a finished task was replaced or cancelled by its key, if it was."""
+    for successor_id in replacements(store, [task]).values():
+        if successor_id is None:
+            return reason.with_details(f"it was replaced or cancelled by its key {task.key}")
+        detail = f"it was replaced, and task {successor_id} now has its key {task.key}"
+        return reason.with_details(detail).with_remedies(ask_why(successor_id))
+    return reason
 
 
 def running_reason(task: TaskInfo) -> Reason:

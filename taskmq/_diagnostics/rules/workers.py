@@ -11,14 +11,22 @@ from taskmq._diagnostics.slot_holders import are_busy, find_slot_holder, longest
 from taskmq._diagnostics.wait_counts import count_paused_ready
 from taskmq._utils.text import counted
 from taskmq.errors import ConfigError
-from taskmq.state import TaskInfo
-from taskmq.transport.base import PartitionInfo, QueueStats, Store, WorkerInfo
+from taskmq.state import UNKNOWN, TaskInfo, TaskState
+from taskmq.transport.base import MAX_COUNTED, Line, PartitionInfo, QueueStats, Store, WorkerInfo
 
 
-def no_worker_reason(task: TaskInfo) -> Reason:
-    """Explain that the task's queue has no worker."""
-    remedy = Remedy("to start one", f"taskmq worker module:app --queues {task.queue}")
-    return Reason("workers", f"no worker subscribes to its queue {task.queue}", "no_worker", remedies=[remedy])
+def no_worker_reason(queue: str) -> Reason:
+    """Explain that a task's queue has no worker."""
+    remedy = Remedy("to start one", f"taskmq worker module:app --queues {queue}")
+    return Reason("workers", f"no worker subscribes to its queue {queue}", "no_worker", remedies=[remedy])
+
+
+def has_expired_lease(store: Store, queue: QueueStats) -> bool:
+    """Return whether a task counts as running although its lease has ended. Only a claim would return it."""
+    with suppress(ConfigError):  # a server's token may not list tasks
+        tasks = store.line(Line(queue=queue.name, state=TaskState.RUNNING, limit=1)).tasks if queue.running else []
+        return any((task.lease_until or UNKNOWN) < store.now() for task in tasks)
+    return False
 
 
 def handler_reason(task: TaskInfo, workers: Sequence[WorkerInfo]) -> Reason:
@@ -84,6 +92,7 @@ def turn_reason(
     )
     if partition is not None and partition.waiting > 1:
         others = counted(partition.waiting - 1, "other waits", "others wait")
+        others = f"at least {others}" if partition.waiting == MAX_COUNTED else others
         reason = reason.with_details(f"{others} in its {partition_name(partition.code)}")
     reason = reason.with_details(*_share_details(task, queue, partition))
     if partition is not None and (paused_count := count_paused_ready(queue, store.paused_handlers())):

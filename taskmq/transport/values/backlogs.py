@@ -21,6 +21,8 @@ from taskmq.transport.values.inspection import MAX_COUNTED
 
 MAX_PARTITIONS = 1000
 """The number of partitions that are read in turn, and the number of stopped ones."""
+MAX_RANKED = 10_000
+"""The number of a queue's customers that are ranked by their backlogs."""
 MAX_STARTABLE = 1000
 """The ceiling of the number of tasks that could start now."""
 AGE_SAMPLE = 20
@@ -75,13 +77,14 @@ class QueueBacklog(NamedTuple):
     * ``stopped_since``: When the oldest task of a stopped partition was first due.
     * ``since_by_customer``: The same for each customer, and for each other partition, whether stopped or not.
     * ``startable``: The limit, or None, of each task whose partition lets it start now, up to ``MAX_STARTABLE``.
+      It is None if these tasks were not read.
     * ``rated_count``: How many of these tasks have a customer with a rate.
     """
 
     since: Mapping[int, int]
     stopped_since: int | None
     since_by_customer: Mapping[str, int]
-    startable: Sequence[Limit | None]
+    startable: Sequence[Limit | None] | None = None
     rated_count: int = 0
 
 
@@ -112,8 +115,8 @@ class BacklogReader(Protocol):
         """Count each customer's tasks in its orders' ready lists. The age also covers a partition's parked tasks."""
 
 
-def read_queue_backlog(reader: BacklogReader) -> QueueBacklog:
-    """Return the waits in a queue's partitions, and the tasks that could start now."""
+def read_queue_backlog(reader: BacklogReader, reads_startable: bool) -> QueueBacklog:
+    """Return the waits in a queue's partitions, and optionally the tasks that could start now."""
     partitions = {partition.code: partition for partition in reader.active_partitions()}
     since: dict[int, int] = {}
     since_by_customer: dict[str, int] = {}
@@ -129,6 +132,8 @@ def read_queue_backlog(reader: BacklogReader) -> QueueBacklog:
     for task in reader.parked_tasks(MAX_PARTITIONS):
         if name := task.customer or task.partition:
             since_by_customer[name] = min(task.available_at, since_by_customer.get(name, task.available_at))
+    if not reads_startable:
+        return QueueBacklog(since, min(stopped_times, default=None), since_by_customer)
     startable = list(reader.startable_tasks([item for item in partitions.values() if item.room], MAX_STARTABLE))
     start_counts = Counter(code for task in startable for code in (task.partition, task.customer) if code is not None)
     startable += _with_room(reader.overdue_tasks(MAX_STARTABLE), partitions, start_counts)

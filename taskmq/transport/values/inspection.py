@@ -286,6 +286,8 @@ class PartitionInfo:
     """The weight, ``max_running`` and rate that tasks have declared and no plan replaces, if the store says so."""
     _is_stalled: bool = field(default=False, compare=False, repr=False)
     """Whether the partition has a token, but waits for the limit of its head (policy/partition_rate.py)."""
+    _used_starts: int | None = field(default=None, compare=False, repr=False)
+    """How many of the starts that ``rate`` allows at once are used now."""
     _blocking_seq: int | None = field(default=None, compare=False, repr=False)
     """The seq of the task whose delay or ending is the cause of ``blocked_until``."""
     _excess_time: dict[int, int] = field(default_factory=dict, compare=False, repr=False)

@@ -110,12 +110,6 @@ function ready() {
   }
   const form = document.querySelector("form[data-again]");
   if (form) setTimeout(() => { if (!leaving && form.isConnected) again(form); }, Number(form.dataset.again));
-  for (const choice of document.querySelectorAll("input[type=radio][name=n]")) {
-    choice.onchange = () => {
-      const button = choice.form.querySelector("button");
-      button.textContent = button.dataset[choice.value];
-    };
-  }
 }
 
 document.addEventListener("keydown", (event) => {
