@@ -51,7 +51,7 @@ def _enqueue(app: App, messages: list[Message]) -> None:
 
 def _measure_pages(app: App, store: str, tasks: int) -> None:
     for name, (path, query) in PAGES.items():
-        uncached, cached = [], []
+        uncached, cached = list[float](), list[float]()
         for _ in range(ROUNDS + 1):  # the first round compiles the templates
             dashboard = Dashboard(app, access=lambda request: Access("bench", act=True))
             for times in (uncached, cached):
@@ -79,7 +79,7 @@ def _measure_cancellation(app: App, store: str, name: str, queue: str) -> None:
 
     thread = Thread(target=run_other_tasks)
     thread.start()
-    tasks, cursor, cancelled, batch_times = WaitingTasks(None, name, app.store.now()), None, 0, []
+    tasks, cursor, cancelled, batch_times = WaitingTasks(None, name, app.store.now()), None, 0, list[float]()
     while not batch_times or cursor is not None:
         began = time.perf_counter()
         tally, cursor = tasks.cancel(app.store, cursor, BATCH_SIZE)

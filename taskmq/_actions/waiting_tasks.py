@@ -1,7 +1,8 @@
 """Cancel the waiting tasks of a queue or a customer in batches, so that the caller can show progress and stop.
 
 A first pass cancels the tasks whose cancellation can start no other task. The last batch has all the others, such as
-steps, children and the first tasks of orders, and those that a worker has moved behind the first pass.
+steps, children and the first tasks of orders, and those that a worker has moved behind the first pass. Orders and
+jobs that fit into one page need no progress, so they are cancelled at once.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import NamedTuple
 from taskmq._actions.bulk import PREVIEW_PAGE_SIZE, Batch, Tally, tally_cancellations
 from taskmq._diagnostics.backlogs import complete_partitions
 from taskmq._diagnostics.search import scan
-from taskmq._endings.purges import WAITING, is_in_job, purge_tasks
+from taskmq._endings.purges import WAITING, is_in_job, is_linked, purge_tasks
 from taskmq._utils.paging import pages_of
 from taskmq._workflows.blockers import in_ordered_partition
 from taskmq.state import TaskInfo, TaskState
@@ -45,6 +46,10 @@ class WaitingTasks(NamedTuple):
 
     def cancel(self, store: Store, after: str | None, limit: int) -> tuple[Tally, str | None]:
         """Cancel one batch. Return its tally, and the next cursor unless it was the last."""
+        if after is None:
+            page = self.read(store, None, PREVIEW_PAGE_SIZE)
+            if page.cursor is None and any(map(is_linked, page.tasks)):
+                return self._cancel_rest(store), None
         batch = self.read(store, after, limit)
         tally = tally_cancellations(purge_tasks(store, _independent_ids(store, batch.tasks)))
         del tally.left["stopping"]  # the last batch counts the running tasks

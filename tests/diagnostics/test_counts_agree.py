@@ -14,13 +14,13 @@ from taskmq import App, Limit, Partition, current
 from taskmq._diagnostics.explain import reasons, why
 from taskmq._diagnostics.wait_counts import COUNTED_STATES
 from taskmq._long_tasks.listing import AWAITS_MESSAGE, activities
-from taskmq._long_tasks.state_names import state_name
 from taskmq._workflows.runtime import ROOT
 from taskmq.cli.status import command as status_command
 from taskmq.outcome import Ack, Dead, Retry
 from taskmq.state import TaskState
 from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Access, Dashboard
+from taskmq.web.pages.tasks import STATE_LABELS
 from tests.sizes import every_nth_case, exhaustive
 from tests.support.servers import RedisServer
 from tests.support.waiting import until
@@ -117,7 +117,7 @@ def check_counts(app):
             for key, state in COUNTED_STATES.items():
                 assert queue[key] == listed[state], (name, key)
                 assert f'taskmq_queue_tasks{{queue="{name}",state="{key}"}} {listed[state]}.0' in metrics
-                assert all(re.search(rf"{state_name(state).capitalize()} {listed[state]}\b", page) for page in pages)
+                assert all(re.search(rf"{STATE_LABELS[state]} {listed[state]}\b", page) for page in pages)
             waits = {
                 "steps": listed[TaskState.WAITING],
                 "limit": sum(task.parked for task in tasks),

@@ -87,7 +87,8 @@ def _tls_proxy(folder: Path, address: str) -> Iterator[str]:
         f"""daemon off; master_process off; pid {folder}/nginx.pid; events {{}}
         http {{ access_log off; {"".join(f"{kind}_temp_path {folder}/{kind};" for kind in kinds)}
           server {{ listen 127.0.0.1:{port} ssl; ssl_certificate cert.pem; ssl_certificate_key key.pem;
-            location /tasks/ {{ proxy_pass {address.removesuffix("/tasks")}/; proxy_set_header Host $http_host; }} }} }}"""
+            location /tasks/ {{ proxy_pass {address.removesuffix("/tasks")}/;
+              proxy_set_header Host $http_host; }} }} }}"""
     )
     command = [program, "-p", str(folder), "-e", str(folder / "error.log"), "-c", str(folder / "nginx.conf")]
     with GuardedProcess(command, str(folder)) as process:

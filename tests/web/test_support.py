@@ -159,7 +159,8 @@ def test_customers_are_ranked_by_backlog(app):
 
 
 @on_each_store
-def test_no_task_of_an_order_starts_between_the_batches_of_a_cancellation(app):
+def test_no_task_of_an_order_starts_between_the_batches_of_a_cancellation(app, monkeypatch):
+    monkeypatch.setattr("taskmq._actions.waiting_tasks.PREVIEW_PAGE_SIZE", 5)
     enqueue(app, 12, ordered_by="a")
     enqueue(app, 1, ordered_by="a", priority=9)
     (head,) = claim(app)
