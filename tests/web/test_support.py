@@ -122,7 +122,7 @@ def test_customer_s_page_has_all_queues_with_their_plans(app):
     assert "In queue default: At its maximum" in page
     assert "Backlog 3 ready, retrying or deferred, and 20 delayed" in page
     assert "Basic plan At most 2 running Rate 10 in 60 s: 2 of 10 used" in page
-    assert "reminders Only delayed tasks 0 20 " in page
+    assert "reminders Only delayed tasks No limits 0 20 " in page
     assert "exports" not in page.partition("In each queue")[2]
 
 
