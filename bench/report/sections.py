@@ -128,6 +128,13 @@ SECTIONS = (
         [*_each_store("throughput.start", 100, 100), "throughput.start rabbitmq 100"],
     ),
     Section(
+        "Enqueueing from SQL",
+        "One worker converts the rows of an [inbox](../docs/guides/inbox.md). Redis has its inbox in PostgreSQL. The "
+        "periodic task is the usual recipe for an outbox, which takes 500 rows of a customer each second. The sender "
+        "inserts 5,000 rows singly, in one transaction and without round trips.",
+        _each_store("features.inbox", 100_000, 100_000),
+    ),
+    Section(
         "Ordered partitions",
         "A task in an ordered partition starts only after the previous task's outcome is stored. A "
         "[batch handler](../docs/guides/batches.md) takes up to 100 consecutive tasks per call.",

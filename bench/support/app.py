@@ -25,6 +25,11 @@ def noop(number: int) -> None:
     _note(number)
 
 
+@app.task(name="unserved", queue="other")
+def unserved(number: int) -> None:
+    """Stay in a queue that the measured workers do not serve."""
+
+
 @app.task(name="padded", queue="q")
 def padded(number: int, padding: str) -> None:
     """Do nothing with an argument of a typical size."""

@@ -20,7 +20,7 @@ from taskmq.worker.core.idle import IdleTimer
 from taskmq.worker.core.problems import Problem
 from taskmq.worker.services.maintenance import MaintenanceLease
 
-POLL_INTERVAL, STANDBY_POLL_INTERVAL = 0.04, 1.0
+POLL_INTERVAL, STANDBY_POLL_INTERVAL = 0.03, 1.0
 MAX_RETRY_DELAY = 5.0
 REJECTION_DELAY = 3.0
 """Seconds for which a row that this worker cannot convert is left to the workers of another release."""
