@@ -48,7 +48,12 @@ _POSTGRESQL = (
     *("tests/transport/sql/test_bookmarks.py", "tests/transport/sql/test_old_snapshots.py"),
     *("tests/transport/sql/test_postgresql_keys.py", *_SERVED),
 )
-_MYSQL = ("tests/conformance/test_mariadb.py", "tests/transport/sql/test_mariadb_statistics.py", *_SERVED)
+_MYSQL = (
+    "tests/conformance/test_mariadb.py",
+    "tests/transport/sql/test_mariadb_statistics.py",
+    "tests/inbox",
+    *_SERVED,
+)
 _MYSQLCLIENT = (
     "tests/conformance/test_mariadb_mysqlclient.py",
     *(f"tests/transport/sql/test_{name}.py" for name in ("mariadb_tls", "outages", "unresponsive_server")),

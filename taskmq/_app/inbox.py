@@ -280,11 +280,21 @@ class InboxConverter:
             elif isinstance(error, QueueFull):
                 self._full_queues.add(message.queue)
                 self._full_queues.handlers.add(row.handler.decode())
-            elif isinstance(error, IdempotencyConflict) and messages.has_lasting_key(message):
-                batch.stored_ids.append(row.id)  # a worker with other options has enqueued this row
+            elif isinstance(error, IdempotencyConflict) and self._is_duplicate(message, error, batch.connection):
+                batch.stored_ids.append(row.id)
             else:
                 batch.reject(row, str(error))
             return
         for row, message in calls:
             batch.stored_ids.append(row.id)
             self._full_queues.record_stored(message.queue, row.customer)
+
+    def _is_duplicate(self, message: Message, conflict: IdempotencyConflict, connection: Any) -> bool:
+        """Return whether the key's holder is this row's own task, or the same call in another spelling."""
+        if messages.has_lasting_key(message) or conflict.task_id == message.id:
+            return True
+        if conflict.differs != ("arguments",):
+            return False
+        store, task_ids = self._app._enqueue_store, [conflict.task_id]
+        (holder,) = store.get(task_ids) if connection is None else store.get_within(task_ids, connection)
+        return holder is not None and messages.has_same_arguments(self._handlers[message.handler], message, holder)

@@ -13,11 +13,13 @@ from msgspec.structs import replace
 from taskmq._handlers.inheritance import Heritage, inherit, takes_customer
 from taskmq._inbox.table import InboxTable, Row, parse_time
 from taskmq._utils.envelope import EMPTY_ARGS, EMPTY_KWARGS, with_inheritance_mark
+from taskmq._utils.envelope import decode as decode_envelope
 from taskmq._utils.validation import short
 from taskmq.errors import InvalidArgument
 from taskmq.message import DEFAULT_RETENTION_OK, Message
 from taskmq.options import PublishOptions
 from taskmq.queue import Partition
+from taskmq.state import TaskInfo
 from taskmq.task import Task
 
 UNKNOWN_HANDLER = "no worker has the handler"
@@ -68,6 +70,16 @@ def with_lasting_key(message: Message) -> Message:
 def has_lasting_key(message: Message) -> bool:
     """Return whether a message has the key from ``with_lasting_key``."""
     return message.key == _KEY_PREFIX + message.id
+
+
+def has_same_arguments(task: Task[..., Any], message: Message, holder: TaskInfo) -> bool:
+    """Compare two calls by parameter name. A key's digest depends on the keywords' order, which jsonb changes."""
+    signature, call = task.signature, decode_envelope(message.body)
+    try:
+        stored = signature.decode(Raw(json.encode(holder.args)), Raw(json.encode(holder.kwargs)))
+        return signature.named(*stored) == signature.named(*signature.decode(call.args, call.kwargs))
+    except Exception:  # the handler's types may raise anything
+        return False
 
 
 def _decode(column: str, value: bytes) -> str:

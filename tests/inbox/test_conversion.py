@@ -282,6 +282,17 @@ def test_rejected_row_holds_only_later_ordered_rows_of_its_customer(app, sender,
     assert numbers[2:] == list(range(1 if "UPDATE" in remedy else 2, 12))
 
 
+def test_equal_call_in_another_spelling_is_a_duplicate(app, sender):
+    @app.task(name="charge", key=lambda invoice, **_: invoice)
+    def charge(invoice: int, tax: int = 0) -> None: ...
+
+    charge.enqueue(invoice=1, tax=5)
+    calls = [{"tax": 5, "invoice": 1}, [1, 5], [2], {"invoice": 2, "tax": 0}, [2, 1]]
+    sender.insert_many([("charge", arguments, "") for arguments in calls])
+    drain(app)
+    assert (len(list(app.tasks())), sender.execute("SELECT id FROM shop_inbox")) == (2, [(5,)])
+
+
 def test_key_conflict_holds_the_ordered_rows_of_the_same_batch(app, sender):
     numbers = declare(app, ordered_by="doc", key=lambda number: number // 10)
     sender.insert_many([("save", [number], "") for number in (10, 10, 11, 20)])

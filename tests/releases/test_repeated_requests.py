@@ -53,7 +53,8 @@ def send_requests(client):
 
 def test_every_field_is_sent():
     names = {name for fields in (*FIELDS, *SUBMIT_FIELDS) for name in fields}
-    assert names == {*TaskFields.__struct_fields__, *Submit.__struct_fields__} - {"queue", "queue_id", "handler"}
+    unsent_names = {"queue", "queue_id", "handler", "debounce"}  # debounce can only be null, which is not content
+    assert names == {*TaskFields.__struct_fields__, *Submit.__struct_fields__} - unsent_names
 
 
 @pytest.mark.parametrize("release", ROLLBACK_RELEASES)
