@@ -169,9 +169,14 @@ class _MysqlConnection(_DriverConnection):
         self._driver_error = self._settings.driver.error
 
     def _connect(self) -> Any:
-        from taskmq.transport.sql.mysql.connection import connect
+        from taskmq.transport.sql.mysql.connection import connect, is_mariadb
 
-        return connect(self._settings, self._settings.read_timeout)
+        connection = connect(self._settings, self._settings.read_timeout)
+        # A join buffer loses the order of the index, so each batch would sort all pending rows.
+        setting = "join_cache_level = 0" if is_mariadb(connection) else "optimizer_switch = 'block_nested_loop=off'"
+        with self._settings.driver.cursor(connection) as cursor:
+            cursor.execute(f"SET SESSION {setting}")
+        return connection
 
     @contextmanager
     def transaction(self) -> Iterator[None]:

@@ -188,6 +188,16 @@ def test_customers_take_turns(app, sender, monkeypatch):
     assert customers[:6] == ["acme", "bolt", "bolt", "bolt", "bolt", "crest"]
 
 
+@extended
+@pytest.mark.parametrize("layout", ["mariadb"])
+def test_batch_does_not_read_the_whole_flood(app, sender):
+    sender.insert_many([("save", [1], "acme")] * 5000)
+    with closing(app._open_inbox()) as table:
+        assert len(table.read_pending(None, 10, ["save"], [])) == 10
+        counters = table.connection.query("SHOW SESSION STATUS LIKE 'Handler_read%%'")
+    assert sum(int(count) for _, count in counters) < 1000
+
+
 def test_rows_of_a_full_queue_wait_and_other_queues_go_on(make_app, sender, monkeypatch):
     monkeypatch.setattr(inbox, "BATCH_SIZE", 5)
     app = make_app(queues={"small": QueueConfig(max_queued=2)})

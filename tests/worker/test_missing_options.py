@@ -110,6 +110,13 @@ def test_schedule_can_be_corrected_with_none(app):
     assert {task.state for task in app.tasks()} >= {"FAILED", "SUCCEEDED"}
 
 
+def test_eager_mode_fails_the_task_too():
+    with App("memory://", eager=True) as app:
+        app.task(name="charge", key="charge-7")(lambda: None)
+        assert app.ref("charge").enqueue().info().reason == "missing_options"
+        assert app.ref("charge", key=None).enqueue().info().state == "SUCCEEDED"
+
+
 def test_sandbox_fails_the_task_too(app):
     declare(app, key="charge-7")
     with Sandbox(app) as tasks:
