@@ -25,6 +25,7 @@ class Script:
 
     facts = offered = Facts(records=True, fairness=True)
     assumes_commit = False
+    allows_shared_polls = False
     awatch, load_checkpoints = Store.awatch, Store.load_checkpoints
 
     def __init__(self, *states: TaskState | Exception, **last: Any) -> None:
