@@ -13,7 +13,7 @@ from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from taskmq._utils.envelope import is_replaceable
 from taskmq.errors import IdempotencyConflict
 from taskmq.message import Message
-from taskmq.state import TaskState
+from taskmq.state import TaskInfo, TaskState
 from taskmq.transport.base import Receipt, Store
 from taskmq.transport.common.idempotency import are_different_customers, customer_refusal, digests_like
 from taskmq.transport.values.keys import KeyHolder, QueueKey, Replaced
@@ -99,13 +99,18 @@ class Replacement:
 
     @property
     def cancelled_ids(self) -> list[str]:
-        """The ids of the tasks to cancel."""
-        return [holder.task_id for holder in self.replaced_holders if holder.is_cancellable]
+        """The ids of the cancelled tasks that may have steps, children or a parent, which must follow."""
+        holders = [holder for holder in self.replaced_holders if holder.is_cancellable]
+        return [holder.task_id for holder in holders if holder.task is None or _may_have_family(holder.task)]
 
     def result(self, stored: Iterable[Receipt]) -> Replaced:
         """Return the result for the whole batch, given the receipts for ``messages``."""
         receipts = iter(stored)
         return Replaced([duplicate or next(receipts) for duplicate in self._duplicates], self.cancelled_ids)
+
+
+def _may_have_family(task: TaskInfo) -> bool:
+    return bool(task.epoch or task.returned or task.parent)
 
 
 def _is_duplicate(message: Message, holder: KeyHolder) -> bool:

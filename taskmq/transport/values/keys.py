@@ -33,7 +33,7 @@ class KeyHolder(NamedTuple):
 
 
 class Replaced(NamedTuple):
-    """A receipt for each message, and the ids of the replaced tasks that were ``is_cancellable``."""
+    """A receipt for each message, and the ids of the cancelled holders that may have steps, children or a parent."""
 
     receipts: list[Receipt]
     cancelled_ids: list[str]
