@@ -120,6 +120,7 @@ MATRIX: Mapping[str, Mapping[str, Access]] = {
     "POST /v1/store/stats": _ANY_QUEUE_SCOPE,
     "POST /v1/store/partitions": _READING,
     "POST /v1/store/change_customer": {_Q: "+*"},
+    "POST /v1/store/customer_records": _READING,
     "POST /v1/store/limits": _READING,
     "POST /v1/store/workers": _READING,
     "POST /v1/store/now": dict.fromkeys(SCOPES, "+"),

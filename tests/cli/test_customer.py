@@ -379,9 +379,10 @@ def test_list_ranks_by_backlog_on_request(app):
     assert [json.loads(line)["customer"] for line in lines] == ["large", "medium", "small"]
 
 
-@without_server
 def test_pause_that_remains_for_later_queues_is_reported_and_listed(app):
     app.customer("acme").pause()
+    for queue in set(app.store.queue_names()) - set(QUEUES):  # a server has a queue of its own
+        app.partition(queue, "acme").resume()
     for queue, rest in (("default", "mail, later queues"), ("mail", "later queues")):
         result = CliRunner().invoke(cli, ["customer", "resume", "acme", "--queue", queue])
         assert f"acme stays paused in {rest}; to resume it there: taskmq customer resume acme" in result.stderr

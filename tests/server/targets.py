@@ -261,6 +261,7 @@ REQUESTS: dict[str, Callable[[Target], list[Request]]] = {
     "POST /v1/store/end_delays": lambda t: [Request({"ids": [t.queued]})],
     "POST /v1/store/stats": lambda t: [Request({"names": names}) for names in ([t.queue], [t.queue_id], [])],
     "POST /v1/store/partitions": lambda t: [Request({"queue": queue}) for queue in t.names],
+    "POST /v1/store/customer_records": _same({"code": "acme"}),
     "POST /v1/store/change_customer": _same({"code": "acme", "paused": False}),
     "POST /v1/store/limits": _same({"names": ["key"]}),
     "POST /v1/store/workers": _same({}),

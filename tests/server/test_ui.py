@@ -93,3 +93,16 @@ def test_customer_pages_show_only_the_queues_of_the_token(server: Running) -> No
             assert "payroll" not in page.text
             assert "/do/" not in page.text
         assert client.get("/ui/partitions?queue=payroll").status_code == 404
+
+
+def test_pause_for_later_queues_is_shown_and_resumed(server: Running) -> None:
+    task = server.submit("one", partition="acme")
+    narrow_token, _ = server.grant(Grant("tasks:read", [task["queue_id"]]))
+    with signed_in(server, server.token) as client, signed_in(server, narrow_token) as narrow_client:
+        client.post("/ui/do/pause_partition", data={"code": "acme"}, headers=OWN)
+        page = client.post("/ui/do/resume_partition", data={"code": "acme", "queue": "initial"}, headers=OWN)
+        assert "It stays paused in later queues" in page.text
+        assert "In later queues" in client.get("/ui/partitions?code=acme").text
+        assert "In later queues" not in narrow_client.get("/ui/partitions?code=acme").text
+        client.post("/ui/do/resume_partition", data={"code": "acme"}, headers=OWN)
+        assert "In later queues" not in client.get("/ui/partitions?code=acme").text

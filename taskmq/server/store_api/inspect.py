@@ -218,6 +218,17 @@ async def change_customer(call: Call) -> Reply:
     return data_reply(True)
 
 
+async def customer_records(call: Call) -> Reply:
+    """Return the records of customers by code. They belong to all queues, so a narrower token gets none."""
+    body: store_api.CustomerRecords = call.body
+    if not call.access.allows_all(READ):
+        return data_reply({})
+    store = call.node.store_of(call.identity)
+    if body.code is None:
+        return data_reply(await call.on_thread(store.customer_records, body.after))
+    return data_reply({body.code: await call.on_thread(store.customer_record, body.code)})
+
+
 async def limits(call: Call) -> Reply:
     """Return limits by key. Listing all keys requires read access to every queue of the environment."""
     if not call.body.names and not call.access.allows_all(READ):

@@ -52,6 +52,7 @@ ROUTES = (
     _route("stats", inspect.stats, store_api.Names),
     _route("partitions", inspect.partitions, store_api.Partitions),
     _route("change_customer", inspect.change_customer, store_api.ChangeCustomer),
+    _route("customer_records", inspect.customer_records, store_api.CustomerRecords),
     _route("limits", inspect.limits, store_api.Names),
     _route("workers", inspect.workers, store_api.Nothing),
     _route("now", inspect.now, store_api.Now),
