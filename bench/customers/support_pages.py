@@ -70,6 +70,7 @@ def _measure_cancellation(app: App, store: str, name: str, queue: str) -> None:
 
     def run_other_tasks() -> None:
         with App(app.config.url) as other_app:
+            other_app.store.now()  # connects
             while not is_done.wait(0.02):
                 began = time.perf_counter()
                 other_app.ref("send", queue=queue, partition="other", priority=9).enqueue()

@@ -341,7 +341,7 @@ def test_sign_in_leads_to_the_linked_page_and_sign_out_ends_it(browser: Browser,
             page.goto(other_site)
             page.click("a")
             proceed()
-            page.wait_for_selector("h1:text('acme')")
+            page.wait_for_selector("h1:has-text('acme')")
 
         page.click("text=Sign out")
         page.wait_for_selector("button:text('Sign in')")
