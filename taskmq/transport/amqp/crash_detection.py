@@ -20,9 +20,8 @@ from taskmq.policy.lease import DIED, MAX_BLAMED, POISON
 from taskmq.transport.amqp import settle
 from taskmq.transport.amqp.browse import count_crashes
 from taskmq.transport.amqp.buffers import ReceivedMessage
-from taskmq.transport.amqp.claims import Claims
 from taskmq.transport.amqp.crash_guard import CrashGuards
-from taskmq.transport.amqp.publishing import AmqpPublishing
+from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.records import StoredTask
 from taskmq.transport.amqp.shards import CrashNotice, ShardMessage
 from taskmq.transport.amqp.topology import ReadyList
@@ -33,10 +32,9 @@ ORDERED_GUARD_THRESHOLD = 10
 """The threshold in ordered partitions, where rebalancing also causes redeliveries."""
 
 
-class AmqpCrashDetection(AmqpPublishing):
+class AmqpCrashDetection(AmqpInspect):
     """The methods of ``AmqpTransport`` that detect tasks which crash their workers."""
 
-    _claims: Claims
     _crash_guards: CrashGuards
 
     def _is_poison(self, message: ShardMessage, now: int) -> bool:

@@ -15,7 +15,6 @@ from taskmq.transport.amqp import unsupported
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.confirms import OutgoingMessage
 from taskmq.transport.amqp.connection import ConfirmTimeout
-from taskmq.transport.amqp.delay_queues import DelayQueues
 from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.records import StoredTask, outgoing_message, to_stored_task
 from taskmq.transport.amqp.topology import HandlerVersion, ReadyList, shard_of
@@ -27,8 +26,6 @@ MAX_SEND_ATTEMPTS = 3
 
 class AmqpPublishing(AmqpInspect):
     """The methods of ``AmqpTransport`` that publish messages."""
-
-    _delay_queues: DelayQueues
 
     def publish(self, params: Publish) -> list[Receipt]:
         now = self.now()

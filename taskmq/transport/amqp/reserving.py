@@ -21,10 +21,10 @@ from taskmq.transport.amqp import policies, settle
 from taskmq.transport.amqp.buffers import ReceivedMessage
 from taskmq.transport.amqp.claim_slots import ClaimSlots, priority_sort_key
 from taskmq.transport.amqp.delay_queues import remaining_delay
+from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.records import UNREADABLE, delivery
 from taskmq.transport.amqp.rpc import Steps
 from taskmq.transport.amqp.settle import SettleResult
-from taskmq.transport.amqp.settling import AmqpSettling
 from taskmq.transport.amqp.shards import CLAIM_BITS, ShardMessage
 from taskmq.transport.amqp.topology import HandlerVersion
 from taskmq.transport.base import IncompleteClaim, Reserve, Reserved
@@ -35,7 +35,7 @@ SHARD_SYNC_TIMEOUT = 5.0
 """The maximum number of seconds that an empty claim waits for the connections of shards."""
 
 
-class AmqpReserving(AmqpSettling):
+class AmqpReserving(AmqpInspect):
     """The methods of ``AmqpTransport`` that claim tasks."""
 
     _last_claimed: dict[tuple[str, int], int]

@@ -20,10 +20,10 @@ from taskmq.transport.amqp import settle
 from taskmq.transport.amqp.acks import wait_for_quorum_log
 from taskmq.transport.amqp.buffers import ReceivedMessage, by_channel
 from taskmq.transport.amqp.confirms import OutgoingMessage
-from taskmq.transport.amqp.crash_detection import AmqpCrashDetection
+from taskmq.transport.amqp.inspect import AmqpInspect
 from taskmq.transport.amqp.records import MILLISECOND, StoredTask, cap_delay, outgoing_message
 from taskmq.transport.amqp.settle import SettleResult
-from taskmq.transport.amqp.shards import ShardMessage, Shards
+from taskmq.transport.amqp.shards import ShardMessage
 from taskmq.transport.amqp.topology import HandlerVersion
 from taskmq.transport.base import Extend, Renewed, Settle, WorkerInfo
 
@@ -33,10 +33,9 @@ ACK_FLUSH_TIMEOUT = 2.0
 """The maximum number of seconds that a stopping process waits for the broker to apply its acknowledgements."""
 
 
-class AmqpSettling(AmqpCrashDetection):
+class AmqpSettling(AmqpInspect):
     """The methods of ``AmqpTransport`` that settle and extend deliveries."""
 
-    _shards: Shards
     _workers: dict[str, WorkerInfo]
     _has_unflushed_acks: bool
 

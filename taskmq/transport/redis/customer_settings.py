@@ -14,8 +14,7 @@ from taskmq.queue import Rate
 from taskmq.transport.common.inheritance import inherit_before_change
 from taskmq.transport.common.limit_encoding import rate_in, rate_terms
 from taskmq.transport.redis.client.scripts import script
-from taskmq.transport.redis.handler_pauses import RedisHandlerPauses
-from taskmq.transport.redis.inspect import PARTITION
+from taskmq.transport.redis.inspect import PARTITION, RedisInspect
 from taskmq.transport.redis.keys import CONTROLS
 from taskmq.transport.values.customer_settings import NO_RECORD, SLICE, CustomerSettings
 
@@ -23,7 +22,7 @@ CHANGE_CUSTOMER, INHERIT = script("change_customer"), script("inherit")
 _DONE = b"done"
 
 
-class RedisCustomerSettings(RedisHandlerPauses):
+class RedisCustomerSettings(RedisInspect):
     """Keep the records of customers, and copy them into new queues."""
 
     def change_customer(self, code: str, changes: Mapping[str, Any]) -> None:

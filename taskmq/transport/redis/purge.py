@@ -10,17 +10,17 @@ from itertools import islice
 
 from taskmq.transport.base import Find
 from taskmq.transport.redis.client.scripts import script
+from taskmq.transport.redis.inspect import RedisInspect
 from taskmq.transport.redis.listing import HEADER_BYTES
 from taskmq.transport.redis.records import PARKED, Record, number
 from taskmq.transport.redis.scan import WAITING, ScanCursor, TaskScan
-from taskmq.transport.redis.search import RedisSearch
 
 EMPTY = script("empty")
 BATCH = 128
 """Number of tasks that one script cancels. The server is blocked while it runs."""
 
 
-class RedisPurge(RedisSearch):
+class RedisPurge(RedisInspect):
     """Cancelling a whole queue on Redis."""
 
     def cancel_waiting(self, queue: str, partition: str | None = None) -> int:

@@ -25,8 +25,9 @@ from taskmq._utils.validation import MAX_PRIORITY
 from taskmq.message import DEFAULT_RETENTION_BAD, DEFAULT_RETENTION_OK
 from taskmq.state import UNKNOWN, TaskState
 from taskmq.transport.base import Find
+from taskmq.transport.redis.inspect import RedisInspect
 from taskmq.transport.redis.keys import Keys
-from taskmq.transport.redis.listing import CLAIM, PRIORITY, SPEC, Entry, Member, RedisListings, members
+from taskmq.transport.redis.listing import CLAIM, PRIORITY, SPEC, Entry, Member, members
 from taskmq.transport.redis.records import LETTER_OF, config, encode_spec, queue_state
 
 WAITING = frozenset({TaskState.WAITING, TaskState.QUEUED, TaskState.RETRYING, TaskState.SCHEDULED})
@@ -90,7 +91,7 @@ class _Range(NamedTuple):
 class TaskScan:
     """Scans some queues for candidate tasks, starting at a cursor."""
 
-    def __init__(self, store: RedisListings, queues: Sequence[str], params: Find, start: ScanCursor) -> None:
+    def __init__(self, store: RedisInspect, queues: Sequence[str], params: Find, start: ScanCursor) -> None:
         self._store = store
         self._start = start
         self._part = start.part

@@ -17,14 +17,13 @@ import msgspec
 from taskmq.state import TaskState
 from taskmq.transport.base import Find, Found
 from taskmq.transport.common.listing import decode_cursor
-from taskmq.transport.redis.inspect import PAGE_SIZE
+from taskmq.transport.redis.inspect import PAGE_SIZE, RedisInspect
 from taskmq.transport.redis.listing import CLAIM, HEADER_BYTES, ID
 from taskmq.transport.redis.records import Record
 from taskmq.transport.redis.scan import WAITING, ScanCursor, TaskScan, set_of_ended
-from taskmq.transport.redis.tag_index import RedisTagIndex
 
 
-class RedisSearch(RedisTagIndex):
+class RedisSearch(RedisInspect):
     """``find``."""
 
     def find(self, params: Find) -> Found:

@@ -22,8 +22,8 @@ from taskmq.errors import ConfigError
 from taskmq.transport.common import aborted
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import script
-from taskmq.transport.redis.inspect import PAGE_SIZE
-from taskmq.transport.redis.listing import FIRST_CHUNK, HEADER_BYTES, RedisListings
+from taskmq.transport.redis.inspect import PAGE_SIZE, RedisInspect
+from taskmq.transport.redis.listing import FIRST_CHUNK, HEADER_BYTES
 
 INDEX_TAGS = script("index_tags")
 REBUILD_BATCH = 48
@@ -32,7 +32,7 @@ _TASK_KEY = re.compile(rb"(?:\{(.*)\}:)?t:([0-9a-f]{32})", re.DOTALL)
 """A task's key without the prefix. Captures its key group, in a cluster, and its id."""
 
 
-class RedisTagIndex(RedisListings):
+class RedisTagIndex(RedisInspect):
     """The tag index. Each key group has its own."""
 
     def _count_tagged(self, queues: Sequence[str], tag: str) -> int | None:

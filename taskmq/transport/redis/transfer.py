@@ -15,16 +15,15 @@ from taskmq.transport.base import MOVE_BATCH, Find
 from taskmq.transport.common.transfer import MOVED, MOVED_ERROR, key_message
 from taskmq.transport.redis import records
 from taskmq.transport.redis.client.scripts import script
-from taskmq.transport.redis.inspect import CANCEL
+from taskmq.transport.redis.inspect import CANCEL, RedisInspect
 from taskmq.transport.redis.scan import WAITING
-from taskmq.transport.redis.search import RedisSearch
 
 SUCCEED_COPY = script("succeed_copy")
 _MOVED_OUTCOME = msgspec.json.encode({"reason": MOVED, "error": MOVED_ERROR})[1:-1]
 """The outcome line of a moved task's record, which is a JSON object without its braces."""
 
 
-class RedisTransfer(RedisSearch):
+class RedisTransfer(RedisInspect):
     """Moving tasks out of Redis."""
 
     def waiting(self, queues: Sequence[str], batch: int = MOVE_BATCH) -> Iterator[Sequence[Message]]:

@@ -23,18 +23,18 @@ from taskmq.message import Message
 from taskmq.outcome import Await
 from taskmq.policy.workflow import CONCLUSION_DELAY, as_waiting
 from taskmq.state import UNKNOWN, TaskState
-from taskmq.transport.base import PUBLISH_BATCH, Maintain, Maintained, Publish, Receipt, Settlement, Start
+from taskmq.transport.base import PUBLISH_BATCH, Publish, Receipt, Settlement, Start
 from taskmq.transport.redis.client.cluster import Bundle, slot_of
 from taskmq.transport.redis.client.pipeline import Command
 from taskmq.transport.redis.client.scripts import script
 from taskmq.transport.redis.full_memory import write_even_if_full
+from taskmq.transport.redis.inspect import RedisInspect
 from taskmq.transport.redis.keys import WORKFLOWS, workflow_key_group
-from taskmq.transport.redis.transport import RedisTransport
 
 COUNT, RELEASE_WAITING_TASKS = script("count"), script("release_waiting_tasks")
 
 
-class ClusterWorkflows(RedisTransport):
+class ClusterWorkflows(RedisInspect):
     """Workflows across slots."""
 
     _counted: dict[bytes, Sequence[bytes]]
@@ -164,15 +164,13 @@ class ClusterWorkflows(RedisTransport):
             for workflow, happened in events.items():
                 self._advance(workflow, [event for *_, event in sorted(happened)])
 
-    def maintain(self, params: Maintain) -> Maintained:
-        """Run one bounded round of maintenance, and deliver the pending notes of all queues."""
-        done = super().maintain(params)
+    def _deliver_pending_notes(self) -> None:
+        """Deliver the pending notes of all queues."""
         queues = self.queue_names()
         noted = self._commands(
             [("EXISTS", self._keys_in(self._key_group(queue)).of_queue("ends", queue)) for queue in queues]
         )
         self._deliver_notes([queue for queue, has_notes in zip(queues, noted, strict=True) if has_notes])
-        return done
 
     def cancel(self, task_ids: Sequence[str]) -> list[TaskState | None]:
         """Cancel waiting tasks and ask running ones to stop."""
