@@ -1,13 +1,16 @@
-"""Tasks that version 1.0.0 has suspended continue. Every store holds the same strings as this SQLite file."""
+"""Tasks that an earlier release has suspended continue. Every store holds the same strings."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from taskmq import App, current
+import pytest
+
+from taskmq import App, TransportUnavailable, current
 from taskmq.outcome import Defer
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
@@ -65,3 +68,36 @@ def test_concurrent_steps_without_a_rank_replay_in_their_stored_order():
             app.store.settle(Settle(items=[Settlement(delivery, Defer(0), 0)]))
             tasks.run("3h")
             assert (handle.result(), calls) == (["fast", "slow", "new"], ["new"])
+
+
+@pytest.mark.parametrize(
+    ("name", "rebuilt_name"), [("ServerUnreachable", "ServerUnreachable"), ("Removed", "StepFailed")]
+)
+def test_caught_error_of_a_module_that_has_moved_is_raised_again(name, rebuilt_name):
+    # The path and the format are those of 1.6.
+    classes = [f"taskmq.transport.connections.reconnect:{name}", "taskmq.errors:TransportUnavailable"]
+    failure = {"classes": classes, "text": "no answer", "args": ["no answer"], "has_path": True}
+    entry = {"value": [failure | {"open": 1, "scope": "", "id": "1.1"}], "position": 1}
+    calls = []
+
+    with App("memory://") as app:
+
+        @app.task
+        def order():
+            current().sleep("upgrade", "1h")
+            try:
+                current().checkpoint("ship", calls.append, "ship")
+            except TransportUnavailable as error:
+                return [kind.__name__ for kind in type(error).__mro__]
+
+        with Sandbox(app) as tasks:
+            handle = order.enqueue()
+            (delivery,) = app.store.reserve(Reserve(queues=["default"], limit=1, worker="old")).deliveries
+            later_sleep = json.dumps({"value": None, "position": 2, "until": 0})
+            app.store.save_checkpoints(
+                delivery, {"failure:ship\x1fstep": json.dumps(entry), "sleep:pause": later_sleep}
+            )
+            app.store.settle(Settle(items=[Settlement(delivery, Defer(0), 0)]))
+            tasks.run("3h")
+            assert rebuilt_name in handle.result()
+    assert calls == []
