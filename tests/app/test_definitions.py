@@ -8,11 +8,11 @@ from typing import get_args
 import msgspec
 import pytest
 
-from taskmq import QueueConfig, Rate, Retry, client
+from taskmq import QueueConfig, Rate, Retry, TaskInfo, client
 from taskmq._config.queue_settings import SETTINGS
 from taskmq._protocol import tasks
 from taskmq._protocol.queues import QueueSettings
-from taskmq._utils.envelope import Envelope, RetryWire
+from taskmq._utils.envelope import OPTIONS, Envelope, RetryWire
 from taskmq.cli.queue import configure
 from taskmq.client import requests
 from taskmq.client.queue_settings import as_library, as_server, stored_config
@@ -56,8 +56,14 @@ def test_client_queue_has_the_defaults_of_the_server() -> None:
 )
 def test_queue_settings_survive_the_conversion_to_http_and_back(config: QueueConfig) -> None:
     created = msgspec.json.decode(requests.create_queue("mail", as_server(asdict(config))).body, type=NewQueue)
-    assert as_library(requests.as_queue({"queue_id": "", **msgspec.to_builtins(created)}, {})) == config
-    assert stored_config(asdict(created.config())) == config
+    sent = msgspec.to_builtins(created)
+    assert as_library(requests.as_queue({"queue_id": "", **sent}, {})) == config
+    assert (
+        stored_config(
+            asdict(msgspec.convert({name: sent[name] for name in sent.keys() - {"name"}}, QueueSettings).config())
+        )
+        == config
+    )
 
 
 def test_client_task_has_every_field_that_the_server_sends() -> None:
@@ -65,7 +71,9 @@ def test_client_task_has_every_field_that_the_server_sends() -> None:
 
 
 def test_option_tables_name_existing_fields() -> None:
+    assert OPTIONS.keys() <= set(Envelope.__struct_fields__) & set(TaskInfo.__struct_fields__)
     assert tasks.ENVELOPE_FIELDS.keys() <= set(tasks.TaskFields.__struct_fields__)
+    assert tasks.ENVELOPE_FIELDS.keys() <= set(tasks.DispatchedOptions.__struct_fields__)
     assert {*tasks.MESSAGE_FIELDS, *tasks.ShownOptions.__struct_fields__} <= set(tasks.Submit.__struct_fields__)
     assert set(tasks.MESSAGE_FIELDS.values()) <= set(Message.__struct_fields__)
     assert ATTEMPT_LIMITS.keys() <= set(tasks.ENVELOPE_FIELDS.values()) <= set(Envelope.__struct_fields__)
