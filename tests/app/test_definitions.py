@@ -58,12 +58,8 @@ def test_queue_settings_survive_the_conversion_to_http_and_back(config: QueueCon
     created = msgspec.json.decode(requests.create_queue("mail", as_server(asdict(config))).body, type=NewQueue)
     sent = msgspec.to_builtins(created)
     assert as_library(requests.as_queue({"queue_id": "", **sent}, {})) == config
-    assert (
-        stored_config(
-            asdict(msgspec.convert({name: sent[name] for name in sent.keys() - {"name"}}, QueueSettings).config())
-        )
-        == config
-    )
+    del sent["name"]
+    assert stored_config(asdict(msgspec.convert(sent, QueueSettings).config())) == config
 
 
 def test_client_task_has_every_field_that_the_server_sends() -> None:
