@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 
+from taskmq._diagnostics.backlogs import Backlogs
 from taskmq._doctor.checks import CHECKS, failing, handlers, partitions, without_workers
 from taskmq._doctor.encryption import examine_keys
 from taskmq._doctor.facts import ExaminedApp, read, read_facts, read_queue_facts, unusable
@@ -19,11 +20,14 @@ from taskmq.transport.base import Finding, Store
 from taskmq.transport.connections.reconnect import check_writable
 
 
-def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[Finding]:
+def examine(
+    app: ExaminedApp, write: bool = True, quick: bool = False, backlogs: Backlogs | None = None
+) -> list[Finding]:
     """Return all findings, errors first. A store failure is reported as a finding and not raised.
 
     ``write=False`` skips the write test. ``quick`` is for callers that poll: it skips the integrity check of a whole
-    SQLite file, and scans neither for stalled workflows nor for the encryption keys in use.
+    SQLite file, and scans neither for stalled workflows nor for the encryption keys in use. A caller that has just
+    read the ``backlogs`` passes them.
     """
     try:
         store = app.store
@@ -33,7 +37,7 @@ def examine(app: ExaminedApp, write: bool = True, quick: bool = False) -> list[F
     findings += read(store.quick_checkup if quick else store.checkup, findings)
     if write:
         findings += _writable(store)
-    facts = read_facts(app, store, findings, quick)
+    facts = read_facts(app, store, findings, quick, backlogs)
     findings += chain.from_iterable(check(facts) for check in CHECKS)
     if app.config.inbox is not None:
         from taskmq._doctor.inbox import examine_inbox  # imported lazily, because few apps have an inbox
