@@ -8,10 +8,10 @@ from pathlib import Path
 from sqlalchemy import MetaData
 
 import taskmq
-from taskmq.server.database.tables import metadata as of_a_server
-from tests.transport.sql.tables import metadata as of_every_store
+from taskmq._server.database.tables import metadata as of_a_server
+from tests.stores.sql.tables import metadata as of_every_store
 
-LUA = Path(taskmq.__file__).parent / "transport" / "redis" / "lua"
+LUA = Path(taskmq.__file__).parent / "_stores" / "redis" / "lua"
 KEY = re.compile(r"-- ([a-z]+(?::<\S*(?:<[^>]*>\S*)*)?)(?:\s{2,}(\S.*))?")
 MORE = re.compile(r"--\s{7,}(\S.*)")
 OTHERS = {

@@ -16,7 +16,7 @@ from functools import partial
 from bench.peers import OURS, PEERS, Peer
 from bench.support.common import Median, report
 from bench.support.stores import NAMES, empty_rabbitmq, new_url, read_words, redis_of, server_of, settle_down
-from taskmq.transport.registry import open_schema
+from taskmq._stores.registry import open_schema
 
 ROUNDS = 3
 WAYS = {"single": "single enqueue", "hundred": "batches of 100", "work": "one worker"}

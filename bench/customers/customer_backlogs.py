@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from bench.support.common import alternate, duration, fill, report, seconds
 from bench.support.stores import NAMES, each_store, new_url, settle_down
 from taskmq import App, Partition
-from taskmq._utils.ids import new_id
+from taskmq._model.ids import new_id
+from taskmq._stores.base import Claim, Settle, Settlement, WorkerInfo
 from taskmq.outcome import Ack, Dead
-from taskmq.transport.base import Reserve, Settle, Settlement, WorkerInfo
 from taskmq.web import Access, Dashboard
 from taskmq.web.http import Request, Response
 
@@ -46,9 +46,7 @@ def prepare(app: App, count: int) -> None:
     fill(store, count, lambda number: replace(templates[number % ORDERS], id=new_id()))
     claims: list[tuple[int, Ack | Dead | None]] = [*[(100, Ack())] * 10, (50, Dead("failed")), (100, None)]
     for limit, outcome in claims:
-        deliveries = store.reserve(
-            Reserve(queues=["default"], limit=limit, worker="w", lease=HOUR, runs=False)
-        ).deliveries
+        deliveries = store.claim(Claim(queues=["default"], limit=limit, worker="w", lease=HOUR, runs=False)).deliveries
         if outcome is not None:
             store.settle(Settle(items=[Settlement(delivery, outcome, 1000) for delivery in deliveries]))
 

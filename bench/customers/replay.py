@@ -23,12 +23,12 @@ from typing import NamedTuple
 
 from bench.support.stores import new_url
 from taskmq import App, Partition, QueueConfig
-from taskmq._importer.reader import Reading, Row, RowError, read_rows
-from taskmq.message import Delivery
+from taskmq._model.message import Delivery
+from taskmq._stores.base import Claim, Enqueue, Settle, Settlement
+from taskmq._stores.registry import open_store
+from taskmq.cli.importer.reader import Reading, Row, RowError, read_rows
 from taskmq.outcome import Ack
 from taskmq.testing.clock import FakeClock
-from taskmq.transport.base import Publish, Reserve, Settle, Settlement
-from taskmq.transport.registry import open_store
 
 SECOND, DAY = 1_000_000, 86_400
 MAX_ARRIVAL, MAX_DURATION = 100 * 365 * DAY, 30 * DAY
@@ -118,13 +118,13 @@ def replay(entries: Sequence[Entry], slots: int, rule: str, url: str = "memory:/
             while arrivals and arrivals[0].arrival == now:
                 message = task.using(partition=None if rule == "no partitions" else arrivals[0].customer).message()
                 waiting[message.id] = arrivals.popleft()
-                store.publish(Publish(messages=[message]))
+                store.enqueue(Enqueue(messages=[message]))
             while running and running[0][0] == now:
                 _, _, duration, delivery = heapq.heappop(running)
                 store.settle(Settle(items=[Settlement(delivery, Ack(), round(duration * SECOND))]))
             while waiting and len(running) < slots:
-                claim = Reserve(queues=["default"], limit=1, worker="replay", lease=2 * MAX_DURATION * SECOND)
-                for delivery in store.reserve(claim).deliveries:
+                claim = Claim(queues=["default"], limit=1, worker="replay", lease=2 * MAX_DURATION * SECOND)
+                for delivery in store.claim(claim).deliveries:
                     entry = waiting.pop(delivery.id)
                     waits.append((entry, now - entry.arrival))
                     heapq.heappush(running, (now + entry.duration, delivery.id, entry.duration, delivery))

@@ -18,12 +18,12 @@ from threading import Event, Thread
 from bench.support.common import Median, duration, report
 from bench.support.stores import NAMES, each_store, new_url, settle_down
 from taskmq import App
-from taskmq._actions.bulk import BATCH_SIZE
-from taskmq._actions.waiting_tasks import WaitingTasks
+from taskmq._model.message import Message
+from taskmq._operate.actions.bulk import BATCH_SIZE
+from taskmq._operate.actions.waiting_tasks import WaitingTasks
+from taskmq._stores.base import Claim, Settle, Settlement, WorkerInfo
 from taskmq._utils.paging import pages_of
-from taskmq.message import Message
 from taskmq.outcome import Ack
-from taskmq.transport.base import Reserve, Settle, Settlement, WorkerInfo
 from taskmq.web import Access, Dashboard
 from taskmq.web.http import Request
 
@@ -74,7 +74,7 @@ def _measure_cancellation(app: App, store: str, name: str, queue: str) -> None:
             while not is_done.wait(0.02):
                 began = time.perf_counter()
                 other_app.ref("send", queue=queue, partition="other", priority=9).enqueue()
-                deliveries = other_app.store.reserve(Reserve(queues=[queue], limit=1, worker="w")).deliveries
+                deliveries = other_app.store.claim(Claim(queues=[queue], limit=1, worker="w")).deliveries
                 other_app.store.settle(Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries]))
                 delays.append(time.perf_counter() - began)
 

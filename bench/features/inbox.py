@@ -24,8 +24,8 @@ from bench.support.common import Median, alternate, duration, percent, rate, rep
 from bench.support.stores import NAMES, new_url, read_words
 from bench.support.worker_processes import Workers
 from taskmq import App
-from taskmq._inbox.connections import Connection, connection_to
-from taskmq._inbox.schema import create_statements
+from taskmq._app.inbox.connections import Connection, connection_to
+from taskmq._app.inbox.schema import create_statements
 
 ROUNDS, SINGLE_ROWS, SENDER_ROWS, RECIPE_BATCH = 3, 80, 5000, 500
 IDLE_TIME = 10.0

@@ -20,8 +20,8 @@ from bench.peers import HERE, Peer
 from bench.support.common import ARGUMENT, Median, alternate, claim, claims, duration, fill, message, report, seconds
 from bench.support.stores import NAMES, each_store, new_url, settle_down
 from taskmq import App, current
+from taskmq._stores.base import Settle, Settlement, Store
 from taskmq.outcome import Suspend
-from taskmq.transport.base import Settle, Settlement, Store
 
 ROUNDS, CALLS, LATENCIES = 5, 200, 40
 STEPS, THREADS = 10, 8

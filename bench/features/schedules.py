@@ -19,15 +19,15 @@ from msgspec.structs import replace
 
 from bench.support.common import BODY, Median, acknowledge, alternate, claim, duration, fill, message, report, seconds
 from bench.support.stores import NAMES, each_store, new_url
-from taskmq._scheduling.scheduler import BATCH, build_write, decide_due
-from taskmq._utils.ids import new_id
-from taskmq.message import Message
-from taskmq.policy import schedule as policy
-from taskmq.policy.schedule import Cron, Decision, Definition
+from taskmq._jobs.schedules.scheduler import BATCH, build_write, decide_due
+from taskmq._model.ids import new_id
+from taskmq._model.message import Message
+from taskmq._rules import schedule as policy
+from taskmq._rules.schedule import Cron, Decision, Definition
+from taskmq._stores.base import Store
+from taskmq._stores.registry import open_store
+from taskmq._stores.values.scheduling import WriteSchedule
 from taskmq.testing.clock import FakeClock
-from taskmq.transport.base import Store
-from taskmq.transport.registry import open_store
-from taskmq.transport.values.scheduling import WriteSchedule
 
 NOON = 1_800_014_400_000_000
 ROUNDS = 3
@@ -101,7 +101,7 @@ def claims_meanwhile(store: str, count: int) -> tuple[float, float]:
 def measure(store: str, count: int) -> None:
     """Report the time per schedule."""
 
-    def publish() -> float:
+    def enqueue() -> float:
         with closing(open_store(new_url(store))) as opened:
             return seconds(lambda: fill(opened, count, lambda _: message(), BATCH)) / count
 
@@ -117,7 +117,7 @@ def measure(store: str, count: int) -> None:
             assert opened.stats(["q"])[0].ready == count
             return took / count
 
-    bare, decided = alternate([publish, decide], ROUNDS)
+    bare, decided = alternate([enqueue, decide], ROUNDS)
     report("one of many due schedules, relative to an enqueue", NAMES[store], decided, duration, decided.over(bare))
     quiet, busy = map(Median, zip(*(claims_meanwhile(store, count) for _ in range(ROUNDS)), strict=True))
     report("a claim meanwhile, relative to one when none falls due", NAMES[store], busy, duration, busy.over(quiet))

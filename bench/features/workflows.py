@@ -27,35 +27,35 @@ from bench.support.common import (
 from bench.support.processes import Work, together
 from bench.support.stores import NAMES, each_store, new_url
 from taskmq import App, ended
-from taskmq.transport.registry import open_store
+from taskmq._stores.registry import open_store
 
 ROUNDS, CALLBACKS, PROCESSES = 3, 30, 8
-Publish = Callable[[App, int], None]
+Enqueue = Callable[[App, int], None]
 
 
 def measure(store: str, tasks: int) -> None:
     """Report all three measurements."""
     with App(new_url(store)) as plain_app, App(new_url(store)) as other:
 
-        def alone(app: App, publish: Publish) -> float:
-            publish(app, tasks)
+        def alone(app: App, enqueue: Enqueue) -> float:
+            enqueue(app, tasks)
             return work_off(app.store, tasks, 50)
 
-        def in_processes(app: App, publish: Publish) -> float:
-            return together(PROCESSES, worker, (app.config.url,), partial(publish, app, tasks))
+        def in_processes(app: App, enqueue: Enqueue) -> float:
+            return together(PROCESSES, worker, (app.config.url,), partial(enqueue, app, tasks))
 
         ways = {"claiming and settling steps": alone, f"the same by {PROCESSES} processes at once": in_processes}
         for name, run_tasks in ways.items():
             if run_tasks is alone or plain_app.store.is_shared:
                 plain, batch = alternate(
-                    [partial(run_tasks, plain_app, publish_plain), partial(run_tasks, other, start_batch)], ROUNDS
+                    [partial(run_tasks, plain_app, enqueue_plain), partial(run_tasks, other, start_batch)], ROUNDS
                 )
                 report(f"{name}, relative to plain tasks", NAMES[store], batch, ratio=batch.over(plain))
     with App(new_url(store)) as app:
         report("from the last of 100 steps to the callback", NAMES[store], Median(callback_delays(app)), duration)
 
 
-def publish_plain(app: App, tasks: int) -> None:
+def enqueue_plain(app: App, tasks: int) -> None:
     """Enqueue tasks that no other task waits for."""
     fill(app.store, tasks, lambda i: message())
 

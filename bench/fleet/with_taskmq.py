@@ -31,13 +31,14 @@ def task_for(order):
 
 
 def run_worker(number):
-    reserve = app.store.reserve
+    method = "claim" if hasattr(app.store, "claim") else "reserve"  # the name before 2.0
+    claim_tasks = getattr(app.store, method)
 
     def record_claim(claim):
         record("claim")
-        return reserve(claim)
+        return claim_tasks(claim)
 
-    app.store.reserve = record_claim
+    setattr(app.store, method, record_claim)
     with app.worker(queues=["default"], concurrency=SETTINGS["slots"]):
         record("ready")
         signal.pause()

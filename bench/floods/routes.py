@@ -16,9 +16,9 @@ from urllib.parse import parse_qs, urlsplit
 
 from bench.support.common import claim, seconds
 from taskmq import App, Handle
-from taskmq.message import Message
+from taskmq._model.message import Message
+from taskmq._stores.base import ENQUEUE_BATCH, Settle, Settlement
 from taskmq.outcome import Dead
-from taskmq.transport.base import PUBLISH_BATCH, Settle, Settlement
 
 TASKS_PER_ORDER = 3
 DOCUMENT_BYTES = 200_000
@@ -111,7 +111,7 @@ def prepare_fan_out(shop: Shop) -> Flood:
 
 def prepare_large_arguments(shop: Shop) -> Flood:
     """Enqueue a fiftieth of the tasks with large arguments, and then the others."""
-    count, document = min(shop.size // 50, PUBLISH_BATCH), random.randbytes(DOCUMENT_BYTES // 2).hex()
+    count, document = min(shop.size // 50, ENQUEUE_BATCH), random.randbytes(DOCUMENT_BYTES // 2).hex()
     documents = [shop.task("large", n // TASKS_PER_ORDER).message("large", n, document) for n in range(count)]
     other_messages = shop.messages()[count:]
     return lambda: (shop.app.enqueue_many(documents), shop.app.enqueue_many(other_messages))

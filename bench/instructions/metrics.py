@@ -1,6 +1,6 @@
 """Count the instructions that metrics cost a worker for each task that does nothing.
 
-A worker always counts how its attempts end (``worker/core/counters.py``); ``--metrics`` only reads these counts when
+A worker always counts how its attempts end (``_worker/core/counters.py``); ``--metrics`` only reads these counts when
 Prometheus asks. So this compares the worker of ``plain.py`` with one of a copy of taskmq that does not count.
 The ratio in the row ``work client`` is the worker's. The other rows are the rest of a task; their ratios are noise.
 
@@ -29,7 +29,7 @@ def main() -> None:
         parser.error(f"unknown store {', '.join(sorted(unknown))}: there are {', '.join(STORES)}")
     with tempfile.TemporaryDirectory(prefix="taskmq-metrics-") as folder:
         copy = shutil.copytree(HERE / "taskmq", Path(folder, "taskmq"))
-        with (copy / "worker/core/counters.py").open("a") as meter:
+        with (copy / "_worker/core/counters.py").open("a") as meter:
             meter.write(NO_COUNTING)
         print("thousands of instructions a task, with metrics and without")
         for store in stores:

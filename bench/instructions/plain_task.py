@@ -8,11 +8,11 @@ The program runs with the taskmq of any checkout, so it uses only features that 
 from __future__ import annotations
 
 import gc
+import subprocess
 import sys
 from collections.abc import Callable
 
 from taskmq import App
-from taskmq.transport.registry import open_schema
 
 ARGUMENT = "x" * 96
 
@@ -20,7 +20,9 @@ ARGUMENT = "x" * 96
 def main(url: str) -> None:
     """Execute each command, and respond with an empty line."""
     if url.startswith(("postgresql:", "mariadb:")):
-        open_schema(url).up()
+        subprocess.run(
+            [sys.executable, "-Pm", "taskmq", "migrate", "up", "--url", url], check=True, capture_output=True
+        )
     app = App(url)
 
     @app.task(name="noop", queue="q")

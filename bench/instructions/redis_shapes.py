@@ -25,10 +25,10 @@ import redis
 
 from bench.support.callgrind import callgrind
 from taskmq import App, Limit, QueueConfig
-from taskmq.message import Message
+from taskmq._model.message import Message
+from taskmq._stores.base import Claim, Enqueue, Settle, Settlement, Wait
 from taskmq.options import PublishOptions
 from taskmq.outcome import Ack
-from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Wait
 
 TASKS, RUNNING, CUSTOMERS = 576, 150, 64
 """The number of tasks in a phase, of those that keep running meanwhile as in a fleet, and of the other customers."""
@@ -61,25 +61,25 @@ Phases = Iterator[tuple[str, int, Callable[[], object]]]
 """The name of each phase, its number of tasks or calls, and the function to measure. Other code is not measured."""
 
 
-def build_claim(room: int) -> Reserve:
+def build_claim(room: int) -> Claim:
     """Return a claim as a worker sends it."""
-    return Reserve(queues=["default"], limit=room, worker="host:1234:abcdef", lease=HOUR, runs=False)
+    return Claim(queues=["default"], limit=room, worker="host:1234:abcdef", lease=HOUR, runs=False)
 
 
 def drain(app: App, room: int, task_count: int) -> None:
     """Claim and settle as a worker does, until a claim is empty."""
-    deliveries = app.store.reserve(build_claim(room)).deliveries
+    deliveries = app.store.claim(build_claim(room)).deliveries
     while deliveries:
         task_count -= len(deliveries)
         items = [Settlement(task, Ack(), 1000, ran_for=900 if task.partition else None) for task in deliveries]
-        deliveries = app.store.settle_and_reserve(Settle(items=items), build_claim(room))[1].deliveries
+        deliveries = app.store.settle_and_claim(Settle(items=items), build_claim(room))[1].deliveries
     assert task_count == 0
 
 
 def enqueue(app: App, messages: Iterator[Message], count: int, batch_size: int = 1) -> None:
     """Enqueue the next messages."""
     for _ in range(count // batch_size):
-        app.store.publish(Publish(messages=list(itertools.islice(messages, batch_size))))
+        app.store.enqueue(Enqueue(messages=list(itertools.islice(messages, batch_size))))
 
 
 def run_without_backlog(app: App, messages: Iterator[Message], order_size: int, task_count: int) -> None:
@@ -116,12 +116,12 @@ def fleet_phases(shape: str, order_size: int, app: App) -> Phases:
     app.store.configure_queues({"default": QUEUE_CONFIGS.get(shape, QueueConfig())})
     messages = generate_messages(app, shape, order_size)
     enqueue(app, messages, RUNNING * order_size, 50)
-    app.store.reserve(build_claim(RUNNING * order_size))
+    app.store.claim(build_claim(RUNNING * order_size))
     run_with_backlog(app, messages, BATCH, BACKLOG)  # Redis encodes the set of finished tasks differently while small
     yield SINGLE_CALLS, TASKS, partial(run_without_backlog, app, messages, order_size, TASKS)
     yield "single calls, backlog", BACKLOG, partial(run_with_backlog, app, messages, 1, BACKLOG)
     yield BATCHES, 2 * TASKS, partial(run_with_backlog, app, messages, BATCH, 2 * TASKS)
-    yield "an empty claim", BACKLOG, lambda: [app.store.reserve(build_claim(8)) for _ in range(BACKLOG)]
+    yield "an empty claim", BACKLOG, lambda: [app.store.claim(build_claim(8)) for _ in range(BACKLOG)]
     yield "a poll", BACKLOG, lambda: [app.store.wait(Wait(queues=["default"], timeout=0)) for _ in range(BACKLOG)]
 
 
@@ -130,7 +130,7 @@ def deep_phases(app: App) -> Phases:
     for customer in range(64):
         task = app.ref("ship", partition=str(customer), limit=Limit(f"customer:{customer}", 5))
         app.enqueue_many([task.message("order", step) for step in range(48)])
-    yield "64 per call", 3 * 64, lambda: [app.store.reserve(build_claim(64)) for _ in range(3)]
+    yield "64 per call", 3 * 64, lambda: [app.store.claim(build_claim(64)) for _ in range(3)]
 
 
 def handler_phases(app: App) -> Phases:

@@ -15,8 +15,8 @@ from bench.support.common import Median, duration, report, seconds
 from bench.support.large_store import fill_up
 from bench.support.stores import NAMES, each_store, new_url, settle_down
 from taskmq import App
+from taskmq._stores.base import Line
 from taskmq.state import TaskState
-from taskmq.transport.base import Line
 from taskmq.web import Access, Dashboard
 from taskmq.web.http import Request
 

@@ -23,9 +23,9 @@ from bench.support.common import (
     seconds,
 )
 from bench.support.stores import NAMES, each_store, new_url, settle_down
-from taskmq.message import Message
-from taskmq.transport.base import Store
-from taskmq.transport.registry import open_store
+from taskmq._model.message import Message
+from taskmq._stores.base import Store
+from taskmq._stores.registry import open_store
 
 FEW, BATCH = 1000, 10
 ROUNDS = 7

@@ -16,10 +16,10 @@ from itertools import cycle, islice
 
 from bench.support.common import acknowledge, alternate, claim, duration, fill, message, report, seconds, work_off
 from bench.support.stores import NAMES, SQL, each_store, new_url, server_of, settle_down
+from taskmq._model.message import Delivery
+from taskmq._stores.base import Claim, Maintain, Store, Wait
+from taskmq._stores.registry import open_store
 from taskmq.control import QueueControl
-from taskmq.message import Delivery
-from taskmq.transport.base import Maintain, Reserve, Store, Wait
-from taskmq.transport.registry import open_store
 from tests.support.sql_fill import SqliteFile, fill_queues
 
 FEW, MANY = 10, 10_000
@@ -55,13 +55,13 @@ class Side:
         else:
             self.store = open_store(url)
             names = {kind: [f"{kind}{i}" for i in range(count)] for kind, (count, _) in sizes.items()}
-            self._publish(names["idle"], len(names["idle"]) * tasks_per_queue, ended=True)
-            self._publish(names["busy"] + names["other"], tasks, ended=True)
-            self._publish(names["busy"] + names["other"], tasks)
+            self._enqueue(names["idle"], len(names["idle"]) * tasks_per_queue, ended=True)
+            self._enqueue(names["busy"] + names["other"], tasks, ended=True)
+            self._enqueue(names["busy"] + names["other"], tasks)
         self.idle, self.busy = names["idle"], names["busy"]
         self.store.maintain(Maintain())
 
-    def _publish(self, queues: list[str], tasks: int, *, ended: bool = False) -> None:
+    def _enqueue(self, queues: list[str], tasks: int, *, ended: bool = False) -> None:
         """Enqueue this many tasks, evenly spread over these queues."""
         for at in range(0, len(queues), 100):
             queue_group = queues[at : at + 100]
@@ -75,17 +75,17 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
     """Return the measurements, each of which returns the seconds of single calls."""
     store, queues = side.store, cycle(side.idle)
 
-    def publish(count: int) -> Iterator[float]:
+    def enqueue(count: int) -> Iterator[float]:
         while True:
             yield seconds(lambda: fill(store, count, lambda _: message("one")))
 
     def claims(names: list[str]) -> Iterator[float]:
-        params = Reserve(queues=names, limit=BATCH, worker="w", runs=False)
+        params = Claim(queues=names, limit=BATCH, worker="w", runs=False)
         while True:
             if names is not side.busy:
                 fill(store, BATCH, lambda _: message(next(queues) if len(names) > 1 else "one"))
             deliveries: list[Delivery] = []
-            took = seconds(lambda deliveries=deliveries: deliveries.extend(store.reserve(params).deliveries))  # type: ignore[misc]
+            took = seconds(lambda deliveries=deliveries: deliveries.extend(store.claim(params).deliveries))  # type: ignore[misc]
             assert len(deliveries) == BATCH, f"claimed {len(deliveries)}"
             acknowledge(store, deliveries)  # before the round may end: idle queues have no running tasks
             if names is side.busy:
@@ -113,8 +113,8 @@ def _calls(side: Side) -> dict[str, Callable[[], Iterator[float]]]:
             yield seconds(lambda: store.maintain(Maintain()))
 
     return {
-        "publish one": lambda: publish(1),
-        "publish a hundred": lambda: publish(100),
+        "publish one": lambda: enqueue(1),
+        "publish a hundred": lambda: enqueue(100),
         "claim ten from one queue": lambda: claims(["one"]),
         "claim ten from 2,000 queues, all others idle": lambda: claims(side.idle),
         "claim ten from 2,000 queues that all have work": lambda: claims(side.busy),

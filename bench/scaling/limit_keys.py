@@ -10,8 +10,8 @@ from tempfile import TemporaryDirectory
 
 from bench.support.common import Median, alternate, duration, report, seconds
 from bench.support.stores import NAMES, each_store
-from tests.stores.conformance.kit import Kit
 from tests.stores.factories import STORES
+from tests.stores.scenarios.kit import Kit
 from tests.support.many_keys import SITUATIONS, prepare
 
 FEW_KEYS, CLAIM_SIZE, ROUNDS = 20, 8, 11
@@ -21,7 +21,7 @@ def time_claim(kit: Kit) -> float:
     """Return the seconds of one claim."""
 
     def claim() -> None:
-        assert len(kit.reserve(CLAIM_SIZE).deliveries) == CLAIM_SIZE
+        assert len(kit.request_claim(CLAIM_SIZE).deliveries) == CLAIM_SIZE
 
     return seconds(claim)
 

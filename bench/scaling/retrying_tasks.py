@@ -12,7 +12,7 @@ from bench.customers.customer_backlogs import time_request
 from bench.support.common import alternate, duration, report, seconds
 from bench.support.stores import NAMES, each_store, new_url, settle_down
 from taskmq import App, Retry, outcome
-from taskmq.transport.base import Reserve, Settle, Settlement
+from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.web import Dashboard
 from taskmq.web.http import Request
 
@@ -34,7 +34,7 @@ def prepare(app: App, count: int) -> None:
         app.enqueue_many(task.message(start + number) for number in range(BATCH_SIZE))
         for delay in (HOUR,) if start else (0, 0, HOUR):
             deliveries = []
-            while claimed := app.store.reserve(Reserve(queues=["default"], limit=BATCH_SIZE, worker="w")).deliveries:
+            while claimed := app.store.claim(Claim(queues=["default"], limit=BATCH_SIZE, worker="w")).deliveries:
                 deliveries += claimed
             retry = outcome.Retry(delay, "KeyError: 'e_mail'")
             app.store.settle(Settle(items=[Settlement(delivery, retry) for delivery in deliveries]))

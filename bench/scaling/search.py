@@ -10,8 +10,8 @@ from functools import partial
 from bench.support.common import Median, duration, report, seconds
 from bench.support.stores import NAMES, each_store, new_url, redis_of, settle_down
 from taskmq import App
+from taskmq._stores.base import Claim, Settle, Settlement
 from taskmq.outcome import Ack
-from taskmq.transport.base import Reserve, Settle, Settlement
 from taskmq.web import Access, Dashboard
 from taskmq.web.http import Request
 
@@ -35,8 +35,8 @@ def fill(app: App, tasks: int) -> None:
             (send if number % 10 else send.using(tags=[f"customer-{number}"])).message(f"u{number}@example.com", number)
             for number in range(start, start + BATCH)
         )
-        while deliveries := app.store.reserve(
-            Reserve(queues=["default"], limit=BATCH, worker="bench", runs=False)
+        while deliveries := app.store.claim(
+            Claim(queues=["default"], limit=BATCH, worker="bench", runs=False)
         ).deliveries:
             app.store.settle(Settle(items=[Settlement(delivery, Ack(), 0) for delivery in deliveries]))
 

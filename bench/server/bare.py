@@ -19,9 +19,9 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-from taskmq._utils.ids import new_id
-from taskmq.server.run import bind
-from taskmq.server.settings import Settings
+from taskmq._model.ids import new_id
+from taskmq._server.run import bind
+from taskmq._server.settings import Settings
 
 CREATE = "CREATE TABLE IF NOT EXISTS bare_tasks (id text PRIMARY KEY, idempotency_key text UNIQUE, body text)"
 POOL_SIZE = 8

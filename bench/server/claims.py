@@ -6,11 +6,11 @@ import statistics
 
 from bench.server.served import Served
 from bench.support.common import BODY, CLAIMS, alternate, duration, fill, report, seconds
-from taskmq._utils.durations import Moment
-from taskmq._utils.ids import new_id
-from taskmq.message import Delivery, Message
-from taskmq.transport.base import Reserve
-from taskmq.transport.common.server_store import HandBack, ServingStore
+from taskmq._model.durations import Moment
+from taskmq._model.ids import new_id
+from taskmq._model.message import Delivery, Message
+from taskmq._stores.base import Claim
+from taskmq._stores.common.server_store import HandBack, ServingStore
 
 FEW, BATCH, ROUNDS = 1000, 10, 5
 LATER = Moment(round(30 * 86_400e6), relative=True)
@@ -36,13 +36,13 @@ def _message(queue: str, handler: str, run_after: Moment | None = None) -> Messa
 
 def claims(store: ServingStore, queue: str) -> float:
     """Return the median seconds of a claim of ten tasks from this queue."""
-    request = Reserve(
+    request = Claim(
         queues=[queue], limit=BATCH, worker="w", handlers=(("bench", "v1"),), keys=False, reservation=True, runs=False
     )
 
     def time_claim() -> float:
         deliveries: list[Delivery] = []
-        took = seconds(lambda: deliveries.extend(store.reserve(request).deliveries))
+        took = seconds(lambda: deliveries.extend(store.claim(request).deliveries))
         assert len(deliveries) == BATCH
         store.steps("w", [HandBack(delivery.id, delivery.epoch) for delivery in deliveries])
         return took

@@ -11,8 +11,8 @@ import time
 from bench.server.served import Served
 from bench.server.sockets import workers
 from bench.support.common import BODY, alternate, fill, report, work_off
-from taskmq._utils.ids import new_id
-from taskmq.message import Message
+from taskmq._model.ids import new_id
+from taskmq._model.message import Message
 
 CONNECTIONS, ROUNDS = 120, 3
 MOST = {1: 2500, 10: 10_000}

@@ -21,9 +21,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from taskmq._utils.ids import new_id
-from taskmq.server.permissions import SCOPES, Grant
-from tests.server.kit import LOOPBACK, Running, Socket, running
+from taskmq._model.ids import new_id
+from taskmq._server.permissions import SCOPES, Grant
+from tests.unit.server.kit import LOOPBACK, Running, Socket, running
 
 PAYLOAD_BYTES = 262_000
 PAYLOADS: dict[str, Any] = {

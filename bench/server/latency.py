@@ -9,7 +9,7 @@ from typing import Any
 
 from bench.server.served import Served
 from bench.support.common import Median, duration, report
-from taskmq._utils.ids import new_id
+from taskmq._model.ids import new_id
 from taskmq.client import Client, Worker
 
 RATES = {"one task a second": 1.0, "100 tasks a second": 100.0}

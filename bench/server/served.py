@@ -15,12 +15,12 @@ from pathlib import Path
 from sqlalchemy import Connection
 
 from bench.support.stores import NAMES, new_url
+from taskmq._server.database import tenants
+from taskmq._server.database.engine import Database
+from taskmq._server.permissions import BOOTSTRAP, WORKER, Grant
+from taskmq._server.stores import Stores
+from taskmq._stores.common.server_store import ServingStore
 from taskmq.client import Client
-from taskmq.server.database import tenants
-from taskmq.server.database.engine import Database
-from taskmq.server.permissions import BOOTSTRAP, WORKER, Grant
-from taskmq.server.stores import Stores
-from taskmq.transport.common.server_store import ServingStore
 
 APPLICATION, ENVIRONMENT, QUEUE = "a", "e", "initial"
 """In these benchmarks, a namespace has the name of its application."""

@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 
 from bench.server.served import SERVER, Served
 from bench.support.common import ARGUMENT, BODY, alternate, report, seconds
-from taskmq._utils.ids import new_id
-from taskmq.message import Message
-from taskmq.transport.base import Publish
+from taskmq._model.ids import new_id
+from taskmq._model.message import Message
+from taskmq._stores.base import Enqueue
 
 CLIENTS, BATCH, ROUNDS = 16, 100, 3
 TASK = {"queue": "initial", "handler": "bench", "payload": ARGUMENT}
@@ -113,4 +113,4 @@ def _batches(at: Served, count: int) -> None:
 def _library(at: Served, count: int) -> None:
     for _ in range(count):
         messages = [Message(id=new_id(), queue="q", handler="bench", body=BODY, key=new_id()) for _ in range(BATCH)]
-        at.store().publish(Publish(messages=messages))
+        at.store().enqueue(Enqueue(messages=messages))

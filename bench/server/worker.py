@@ -7,9 +7,9 @@ import time
 
 from bench.server.served import Served
 from bench.support.common import BODY, Median, fill, report
-from taskmq._utils.ids import new_id
+from taskmq._model.ids import new_id
+from taskmq._model.message import Message
 from taskmq.client import Execution, Worker
-from taskmq.message import Message
 
 CAPACITY, ROUNDS = 100, 3
 

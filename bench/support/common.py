@@ -8,13 +8,13 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from taskmq._utils.durations import Moment
-from taskmq._utils.envelope import Envelope, encode
-from taskmq._utils.ids import new_id
-from taskmq.message import Delivery, Message
+from taskmq._model.durations import Moment
+from taskmq._model.envelope import Envelope, encode
+from taskmq._model.ids import new_id
+from taskmq._model.message import Delivery, Message
+from taskmq._model.queue import Limit, Partition
+from taskmq._stores.base import Claim, Enqueue, Settle, Settlement, Store
 from taskmq.outcome import Ack
-from taskmq.queue import Limit, Partition
-from taskmq.transport.base import Publish, Reserve, Settle, Settlement, Store
 
 ARGUMENT = "x" * 96
 """With its quotes and brackets, this makes 100 bytes of arguments."""
@@ -42,12 +42,12 @@ def message(
 def fill(store: Store, count: int, make: Callable[[int], Message], batch: int = 1000) -> None:
     """Enqueue this many tasks."""
     for start in range(0, count, batch):
-        store.publish(Publish(messages=[make(i) for i in range(start, min(start + batch, count))]))
+        store.enqueue(Enqueue(messages=[make(i) for i in range(start, min(start + batch, count))]))
 
 
 def claim(store: Store, n: int, *queues: str) -> list[Delivery]:
     """Claim up to n tasks of these queues, or of ``q``."""
-    return store.reserve(Reserve(queues=queues or ["q"], limit=n, worker="w", runs=False)).deliveries
+    return store.claim(Claim(queues=queues or ["q"], limit=n, worker="w", runs=False)).deliveries
 
 
 def acknowledge(store: Store, deliveries: Sequence[Delivery]) -> None:
@@ -67,11 +67,11 @@ def work_off(store: Store, count: int, batch: int, *queues: str) -> float:
 
 def claims(store: Store, n: int, *queues: str) -> float:
     """Return the median seconds of a claim of n tasks. The queue must hold enough tasks for all claims."""
-    params = Reserve(queues=queues or ["q"], limit=n, worker="w", runs=False)
+    params = Claim(queues=queues or ["q"], limit=n, worker="w", runs=False)
 
     def time_claim() -> float:
         deliveries: list[Delivery] = []
-        took = seconds(lambda: deliveries.extend(store.reserve(params).deliveries))
+        took = seconds(lambda: deliveries.extend(store.claim(params).deliveries))
         assert len(deliveries) == n, f"claimed {len(deliveries)} of {n}"
         acknowledge(store, deliveries)
         return took

@@ -9,9 +9,9 @@ from __future__ import annotations
 import msgspec
 
 from bench.support.common import claim, fill, message
-from taskmq.message import Message
+from taskmq._model.message import Message
+from taskmq._stores.base import Settle, Settlement, Store
 from taskmq.outcome import Ack, Dead
-from taskmq.transport.base import Settle, Settlement, Store
 
 BATCH = 1000
 TO_A_PARTITION = 5

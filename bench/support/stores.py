@@ -16,9 +16,9 @@ from functools import cache
 
 import pika
 
-from taskmq.transport.redis.client.connection import Server as Connection
-from taskmq.transport.redis.client.settings import Settings
-from taskmq.transport.registry import open_schema, open_store
+from taskmq._stores.redis.client.connection import Server as Connection
+from taskmq._stores.redis.client.settings import Settings
+from taskmq._stores.registry import open_schema, open_store
 from tests.support.mariadb_server import mariadb_server
 from tests.support.rabbitmq_server import rabbitmq_server
 from tests.support.servers import RedisServer, free_port

@@ -16,8 +16,8 @@ from types import TracebackType
 
 from bench.server.served import Served
 from bench.support.common import ARGUMENT
+from taskmq._model.ids import new_id
 from taskmq._protocol.credentials import Credentials
-from taskmq._utils.ids import new_id
 from taskmq.client import Client, Execution, Worker
 from taskmq.errors import TaskMQError
 

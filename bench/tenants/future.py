@@ -5,9 +5,9 @@ from __future__ import annotations
 from bench.server.claims import FEW, ROUNDS, claims
 from bench.server.served import Served
 from bench.support.common import BODY, alternate, duration, fill, report
-from taskmq._utils.durations import Moment
-from taskmq._utils.ids import new_id
-from taskmq.message import Message
+from taskmq._model.durations import Moment
+from taskmq._model.ids import new_id
+from taskmq._model.message import Message
 
 
 def among_scheduled(at: Served, tasks: int) -> None:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from bench.server.served import QUEUE, Served
 from bench.support.common import Median, alternate, duration, memory, report, seconds
 from bench.support.worker_processes import own_memory
-from taskmq._utils.ids import new_id
+from taskmq._model.ids import new_id
 
 FEW, TASKS, ROUNDS = 10, 100, 3
 TASK = {"queue": QUEUE, "handler": "bench"}

@@ -13,9 +13,9 @@ from bench.server.sockets import Worker, workers
 from bench.support.common import BODY, Median, alternate, duration, fill, rate, report
 from bench.support.worker_processes import processor
 from bench.tenants.flood import Flood
-from taskmq._utils.ids import new_id
-from taskmq.message import Message
-from taskmq.server.database.engine import Database
+from taskmq._model.ids import new_id
+from taskmq._model.message import Message
+from taskmq._server.database.engine import Database
 
 WORKERS, SECONDS, ROUNDS, TASKS = 22, 2.0, 3, 5_000
 LOCKED = {

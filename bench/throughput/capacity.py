@@ -20,7 +20,7 @@ from typing import Any
 from bench.support.common import alternate, duration, report
 from bench.support.stores import new_url, read_words, server_of
 from taskmq import App, QueueConfig
-from taskmq.transport.base import WorkerInfo
+from taskmq._stores.base import WorkerInfo
 from tests.support.redis_cluster import redis_cluster
 
 CUSTOMERS, STEPS_PER_ORDER, SLOTS, ROUNDS = 1000, 3, 64, 3
@@ -29,7 +29,7 @@ IDLE_TIME = 1.0
 QUEUE_COUNTS = (1, 3, 12)
 QUEUE_NAMES = tuple(f"sync{number}" for number in (*range(1, 12), 14))
 """The first three and all twelve are spread evenly over three masters. With ``sync12``, one master would have five."""
-LOCKING_CALLS = ("reserve", "settle", "settle_and_reserve", "maintain")
+LOCKING_CALLS = ("claim", "settle", "settle_and_claim", "maintain")
 
 
 class Workload:

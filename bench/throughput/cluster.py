@@ -27,8 +27,8 @@ from bench.support.common import (
 )
 from bench.support.stores import redis_of
 from taskmq import App, QueueConfig
-from taskmq.transport.base import Store
-from taskmq.transport.registry import open_store
+from taskmq._stores.base import Store
+from taskmq._stores.registry import open_store
 from tests.support.redis_cluster import RedisCluster
 
 QUEUES = tuple(f"q{number}" for number in range(12))
@@ -36,7 +36,7 @@ BATCH, ROUNDS = 10, 5
 COLUMN = "Redis Cluster"
 
 
-def publish(store: Store, tasks: int) -> float:
+def enqueue(store: Store, tasks: int) -> float:
     """Return the tasks per second when batches are enqueued to each queue in turn."""
     return tasks / seconds(lambda: fill(store, tasks, lambda i: message(QUEUES[i // BATCH % 12]), BATCH))
 
@@ -71,14 +71,14 @@ def main(tasks: int) -> None:
     cluster = RedisCluster()
     stores = [open_store(url) for url in (redis_of().tcp, cluster.url())]
     for store in stores:
-        publish(store, 12 * BATCH)
+        enqueue(store, 12 * BATCH)
         work_off(store, 12 * BATCH, BATCH, *QUEUES)  # open the connections and load the scripts
-    single_node, three = alternate([partial(publish, store, tasks) for store in stores], ROUNDS)
+    single_node, three = alternate([partial(enqueue, store, tasks) for store in stores], ROUNDS)
     report("enqueueing in batches of ten", COLUMN, three, ratio=three.over(single_node))
     single_node, three = alternate([partial(work_off, store, tasks, BATCH, *QUEUES) for store in stores], ROUNDS)
     report("claiming and settling in batches of ten", COLUMN, three, ratio=three.over(single_node))
     for store in stores:
-        publish(store, (ROUNDS * CLAIMS + 12) * BATCH)
+        enqueue(store, (ROUNDS * CLAIMS + 12) * BATCH)
     single_node, three = alternate([partial(claims, store, BATCH, *QUEUES) for store in stores], ROUNDS)
     report("a claim of ten", COLUMN, three, duration, three.over(single_node))
     report_masters(cluster, tasks)

@@ -18,7 +18,7 @@ from bench.support.common import ARGUMENT, Median, duration, fill, memory, messa
 from bench.support.stores import NAMES, each_store, new_url, redis_of, server_of, settle_down
 from bench.support.worker_processes import Workers, tree_cpu_time
 from taskmq import App
-from taskmq.transport.registry import open_store
+from taskmq._stores.registry import open_store
 
 
 def measure(store: str, tasks: int) -> None:

@@ -22,11 +22,11 @@ import psycopg
 from bench.support.common import Median, alternate, duration, fill, message, report, seconds
 from bench.support.stores import new_url, settle_down
 from taskmq import App, Limit
-from taskmq.message import Delivery, Message
+from taskmq._model.message import Delivery, Message
+from taskmq._stores.base import Claim, Settle, Settlement, Store
+from taskmq._stores.registry import open_store
+from taskmq._stores.sql.postgresql.old_snapshots import MIN_SECONDS
 from taskmq.outcome import Ack
-from taskmq.transport.base import Reserve, Settle, Settlement, Store
-from taskmq.transport.registry import open_store
-from taskmq.transport.sql.postgresql.old_snapshots import MIN_SECONDS
 from tests.support.counting_proxy import CountingProxy
 
 ROUNDS, PROCESSES, CUSTOMERS, TRANSACTIONS = 3, 4, 100, 12
@@ -143,7 +143,7 @@ def commits(tasks: int) -> None:
 def settle_and_claim(store: Store, deliveries: list[Delivery], count: int) -> list[Delivery]:
     """Acknowledge these deliveries, and claim up to ``count`` tasks in the same call."""
     settle = Settle(items=[Settlement(delivery, Ack()) for delivery in deliveries])
-    return store.settle_and_reserve(settle, Reserve(queues=["q"], limit=count, worker="w", runs=False))[1].deliveries
+    return store.settle_and_claim(settle, Claim(queues=["q"], limit=count, worker="w", runs=False))[1].deliveries
 
 
 def run_tasks(store: Store, count: int, make: Callable[[int], Message]) -> float:

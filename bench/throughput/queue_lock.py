@@ -15,9 +15,9 @@ from itertools import product
 from bench.support.common import Median, fill, report
 from bench.support.stores import new_url
 from bench.throughput.production import ROUND_TRIPS, ROUNDS, SHAPES, settle_and_claim
-from taskmq.message import Message
-from taskmq.transport.base import Store
-from taskmq.transport.registry import open_store
+from taskmq._model.message import Message
+from taskmq._stores.base import Store
+from taskmq._stores.registry import open_store
 from tests.support.counting_proxy import CountingProxy
 
 CLAIMERS, CLAIM_SIZES = 6, (1, 8, 32)

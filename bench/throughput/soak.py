@@ -16,7 +16,7 @@ from bench.support.stores import NAMES, each_store, new_url, server_of
 from bench.support.worker_processes import Workers
 from bench.throughput.costs import store_size
 from taskmq import App
-from taskmq.message import Delivery
+from taskmq._model.message import Delivery
 
 RETENTION = "10s"
 BATCH, MAX_BACKLOG, PROBES = 500, 5000, 15

@@ -38,15 +38,15 @@ def measure(store: str, tasks: int) -> None:
         before = workers.processor()
         time.sleep(IDLE)
         idle = (workers.processor() - before) / IDLE
-        published, started = [], []
+        enqueued, started = [], []
         for number in range(tasks):
             time.sleep(REST)
             begun = time.monotonic()
             task.enqueue(number)
-            published.append(time.monotonic() - begun)
+            enqueued.append(time.monotonic() - begun)
             started.append(workers.note().started - begun)
     report("a single task, idle worker", name, Median(started), duration)
-    report("the part until `enqueue()` returns", name, Median(published), duration)
+    report("the part until `enqueue()` returns", name, Median(enqueued), duration)
     flood = _urgent(store, tasks, FLOOD, 8, tasks // 10 * 1000)  # eight threads need 0.3 s for a thousand of these
     report("an urgent task behind a flood", name, Median(flood), duration)
     long = _urgent(store, tasks // 3, LONG, 4, tasks * 4)

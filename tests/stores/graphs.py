@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from taskmq.policy.workflow import Edge, When, fulfils
+from taskmq._rules.workflow import Edge, When, fulfils
 
 
 def random_edges(rng: random.Random, max_size: int = 14) -> list[tuple[Edge, ...]]:

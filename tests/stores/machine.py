@@ -17,40 +17,40 @@ import msgspec
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from taskmq._actions.customer_records import follow_record
-from taskmq._utils.durations import Moment
-from taskmq._utils.envelope import Envelope, encode
-from taskmq._utils.ids import new_id
-from taskmq.debounce import for_store
-from taskmq.errors import IdempotencyConflict, QueueFull
-from taskmq.message import Debouncing, Delivery, Message
-from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Outcome, Retry, Suspend, WithLimit, Yield
-from taskmq.policy.partition_settings import RateSetting
-from taskmq.queue import Budget, Limit, Partition, QueueConfig, Rate
-from taskmq.state import Progress, TaskInfo, TaskState
-from taskmq.testing.clock import FakeClock
-from taskmq.transport.base import (
+from taskmq._model.debounce import for_store
+from taskmq._model.durations import Moment
+from taskmq._model.envelope import Envelope, encode
+from taskmq._model.ids import new_id
+from taskmq._model.message import Debouncing, Delivery, Message
+from taskmq._model.queue import Budget, Limit, Partition, QueueConfig, Rate
+from taskmq._operate.actions.customer_records import follow_record
+from taskmq._rules.partition_settings import RateSetting
+from taskmq._stores.base import (
+    Claim,
+    Claimed,
+    Enqueue,
     Extend,
     Find,
     Maintain,
     Maintained,
-    Publish,
     Renewal,
-    Reserve,
-    Reserved,
     Settle,
     Settlement,
     Store,
     WorkerInfo,
 )
-from taskmq.transport.common.checkpoints import stored_values
-from taskmq.transport.common.limit_rules import encode_rules, label_of
-from taskmq.transport.sql.engine import Writer
-from taskmq.transport.sql.operations import due
-from taskmq.transport.sql.operations.due import FEW_QUEUES
-from taskmq.transport.sql.sqlite.memory import MemoryTransport
-from taskmq.transport.values.customer_settings import PLAN_NAMES
-from taskmq.transport.values.settings import StoredDefinitions
+from taskmq._stores.common.checkpoints import stored_values
+from taskmq._stores.common.limit_rules import encode_rules, label_of
+from taskmq._stores.sql.engine import Writer
+from taskmq._stores.sql.operations import due
+from taskmq._stores.sql.operations.due import FEW_QUEUES
+from taskmq._stores.sql.sqlite.memory import MemoryStore
+from taskmq._stores.values.customer_settings import PLAN_NAMES
+from taskmq._stores.values.settings import StoredDefinitions
+from taskmq.errors import IdempotencyConflict, QueueFull
+from taskmq.outcome import Ack, Dead, Defer, DeferLimit, Leave, Outcome, Retry, Suspend, WithLimit, Yield
+from taskmq.state import Progress, TaskInfo, TaskState
+from taskmq.testing.clock import FakeClock
 
 SECOND = 1_000_000
 QUEUES = ("a", "b", "c")
@@ -158,12 +158,12 @@ outcomes: st.SearchStrategy[Outcome] = st.one_of(
 )
 
 
-class Model(MemoryTransport):
+class Model(MemoryStore):
     """The store with which others are compared. It opens every queue, even if a test lowers the threshold for that."""
 
     def _exchange_in_selected_queues(
-        self, items: Sequence[Settlement], claim: Reserve | None, write: Writer
-    ) -> tuple[list[bool], Reserved]:
+        self, items: Sequence[Settlement], claim: Claim | None, write: Writer
+    ) -> tuple[list[bool], Claimed]:
         return self._exchange_fast_or_locked(items, claim, write)
 
     def maintain(self, params: Maintain) -> Maintained:
@@ -215,15 +215,15 @@ class StoreMachine(RuleBasedStateMachine):
         return {name: replace(config, share=None) for name, config in settings.items()}
 
     @rule(batch=st.lists(contents, min_size=1, max_size=4))
-    def publish(self, batch: list[dict[str, Any]]) -> None:
-        """Publish a batch."""
+    def enqueue(self, batch: list[dict[str, Any]]) -> None:
+        """Enqueue a batch."""
         if self.apart:
             batch = [{**content, "queue": batch[0]["queue"]} for content in batch]
         messages = [self._message(content) for content in batch]
 
         def operation(store: Store) -> Any:
             try:
-                return store.publish(Publish(messages=messages))
+                return store.enqueue(Enqueue(messages=messages))
             except IdempotencyConflict as conflict:
                 return (conflict.key, conflict.task_id)
             except QueueFull as full:
@@ -308,7 +308,7 @@ class StoreMachine(RuleBasedStateMachine):
         keys=st.sampled_from([True, True, True, False]),
         without=exclusions,
     )
-    def reserve(
+    def claim(
         self,
         queues: list[str],
         n: int,
@@ -320,37 +320,37 @@ class StoreMachine(RuleBasedStateMachine):
         """Claim tasks, sometimes restricted to certain handlers."""
         if self.plain:
             can, keys = None, True
-        params = Reserve(queues=queues, limit=n, worker=worker, lease=LEASE, handlers=can, keys=keys, without=without)
-        self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
+        params = Claim(queues=queues, limit=n, worker=worker, lease=LEASE, handlers=can, keys=keys, without=without)
+        self._compare_claims(queues, self.model.claim(params), self.store.claim(params))
 
     @rule(queues=queue_sets, n=st.integers(1, 3), without=st.sampled_from([[("g", "")], [("g", ""), ("h", "!")]]))
-    def reserve_and_set_aside(self, queues: list[str], n: int, without: list[tuple[str, str]]) -> None:
+    def claim_and_set_aside(self, queues: list[str], n: int, without: list[tuple[str, str]]) -> None:
         """Claim as a worker that has found that no worker can run some handlers."""
         set_aside = [(queue, *pair) for queue in queues for pair in without] if self.store.facts.fairness else []
-        params = Reserve(queues=queues, limit=n, worker="w1", lease=LEASE, without=without, set_aside=set_aside)
-        self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
+        params = Claim(queues=queues, limit=n, worker="w1", lease=LEASE, without=without, set_aside=set_aside)
+        self._compare_claims(queues, self.model.claim(params), self.store.claim(params))
 
     @rule(queues=queue_sets)
-    def reserve_until_empty(self, queues: list[str]) -> None:
+    def claim_until_empty(self, queues: list[str]) -> None:
         """Claim single tasks until a claim is empty and has no ``more``. Check that the next claim agrees."""
-        params = Reserve(queues=queues, limit=1, worker="w1", lease=LEASE)
+        params = Claim(queues=queues, limit=1, worker="w1", lease=LEASE)
 
         def finds_work() -> bool:
-            expected = self.model.reserve(params)
-            self._compare_claims(queues, expected, self.store.reserve(params))
+            expected = self.model.claim(params)
+            self._compare_claims(queues, expected, self.store.claim(params))
             return bool(expected.deliveries or expected.more)
 
         if not all(finds_work() for _ in range(MAX_CLAIMS)):
             assert not finds_work(), "a claim has reported that no task can start, although one can"
 
     @rule(queues=queue_sets, n=st.integers(1, 3), size=st.integers(2, 4), can=capabilities)
-    def reserve_batches(self, queues: list[str], n: int, size: int, can: list[tuple[str, str]] | None) -> None:
+    def claim_batches(self, queues: list[str], n: int, size: int, can: list[tuple[str, str]] | None) -> None:
         """Claim as a worker whose handler ``h`` is a batch handler."""
         batches = [("h", size)] if self.store.facts.fairness else []
-        params = Reserve(queues=queues, limit=n, worker="w2", lease=LEASE, handlers=can, runs=False, batches=batches)
-        self._compare_claims(queues, self.model.reserve(params), self.store.reserve(params))
+        params = Claim(queues=queues, limit=n, worker="w2", lease=LEASE, handlers=can, runs=False, batches=batches)
+        self._compare_claims(queues, self.model.claim(params), self.store.claim(params))
 
-    def _compare_claims(self, queues: list[str], expected: Reserved, actual: Reserved) -> None:
+    def _compare_claims(self, queues: list[str], expected: Claimed, actual: Claimed) -> None:
         answers = [[_plain(delivery) for delivery in side.deliveries] for side in (actual, expected)]
         assert answers[0] == answers[1], f"\n got {answers[0]}\nwant {answers[1]}"
         assert actual.more == expected.more
@@ -375,14 +375,14 @@ class StoreMachine(RuleBasedStateMachine):
         n=st.integers(1, 5),
         without=exclusions,
     )
-    def settle_and_reserve(
+    def settle_and_claim(
         self, picks: list[tuple[int, Outcome]], queues: list[str], n: int, without: tuple[tuple[str, str], ...]
     ) -> None:
         """Settle and claim in one call, without runs, as workers do."""
         expected, actual = self._settlements(picks)
-        params = Reserve(queues=queues, limit=n, worker="w1", lease=LEASE, runs=False, without=without)
-        expected_results, want_claim = self.model.settle_and_reserve(expected, params)
-        results, claim = self.store.settle_and_reserve(actual, params)
+        params = Claim(queues=queues, limit=n, worker="w1", lease=LEASE, runs=False, without=without)
+        expected_results, want_claim = self.model.settle_and_claim(expected, params)
+        results, claim = self.store.settle_and_claim(actual, params)
         assert results == expected_results
         self._compare_claims(queues, want_claim, claim)
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from taskmq import App
-from taskmq._scheduling.scheduler import declare
-from taskmq.transport.base import Store, WorkerInfo
+from taskmq._jobs.schedules.scheduler import declare
+from taskmq._stores.base import Store, WorkerInfo
 
 YEAR = 365 * 86_400_000_000
 

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, cast
 
+from taskmq._stores.base import Store
 from taskmq.errors import OutcomeUnknown, TransportUnavailable
-from taskmq.transport.base import Store
 from tests.support.signals import Record
 
 Fault = Callable[[], BaseException]

@@ -10,8 +10,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from taskmq._inbox.schema import DIALECTS, create_statements
-from taskmq.transport.registry import open_schema
+from taskmq._app.inbox.schema import DIALECTS, create_statements
+from taskmq._stores.registry import open_schema
 from tests.support.mariadb_server import mariadb_server
 from tests.support.sql_servers import postgres_server
 

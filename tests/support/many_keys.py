@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from taskmq import Limit
 from taskmq.outcome import Ack
-from tests.stores.conformance.kit import Kit
+from tests.stores.scenarios.kit import Kit
 
 SITUATIONS = ("free slots", "unused turns", "new tokens")
 """The reasons for which all keys need a claim. With unused turns, a second handler waits behind each turn."""
@@ -21,10 +21,10 @@ def park_tasks(kit: Kit, key_count: int, handlers: Sequence[str] = ("a", "a"), r
     keys = [f"{number:05}" for number in range(key_count)]
     for start in range(0, key_count, BATCH_SIZE):
         limits = [Limit(key, 1, rate=rate) for key in keys[start : start + BATCH_SIZE]]
-        kit.publish_all([kit.message(limit.key, handler="a", limit=limit) for limit in limits])
+        kit.enqueue_all([kit.message(limit.key, handler="a", limit=limit) for limit in limits])
         assert len(kit.claim(len(limits))) == len(limits)
         for position, handler in enumerate(handlers):
-            kit.publish_all([kit.message(f"{limit.key}/{position}", handler=handler, limit=limit) for limit in limits])
+            kit.enqueue_all([kit.message(f"{limit.key}/{position}", handler=handler, limit=limit) for limit in limits])
         assert kit.claim(1) == []
         kit.advance(0.001)
     return keys
@@ -43,6 +43,6 @@ def prepare(kit: Kit, situation: str, key_count: int) -> None:
     kit.advance(61)
     if situation == "unused turns":
         kit.configure(max_running=1)
-        while kit.reserve(BATCH_SIZE).more:
+        while kit.request_claim(BATCH_SIZE).more:
             pass
         kit.configure()

@@ -124,7 +124,7 @@ class MariadbServer(SqlServer):
         return f"{scheme}://{user}@localhost/{database}?unix_socket={quote(self.socket)}{options}"
 
     def _make(self, database: str) -> None:
-        from taskmq.transport.registry import open_schema
+        from taskmq._stores.registry import open_schema
 
         self.execute(f"CREATE DATABASE {database}")
         open_schema(self.url(database)).up()

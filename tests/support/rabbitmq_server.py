@@ -26,7 +26,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from taskmq.transport.amqp.topology import PERMISSIONS
+from taskmq._stores.amqp.topology import PERMISSIONS
 from tests.support.guarded import GuardedProcess, freeze
 from tests.support.servers import free_port, openssl, skip_or_fail
 
@@ -184,7 +184,7 @@ class RabbitServer:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def alarm(self, resource: Alarm, on: bool) -> None:
-        """Let it be short of this, and take no publishes, or have enough again."""
+        """Let it be short of this, and take no enqueues, or have enough again."""
         operation, short, enough = ALARMS[resource]
         self.control(operation, *(short if on else enough))
 

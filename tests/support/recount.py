@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from taskmq.transport.sql.constants import DUE, PARKED, RUNNING
-from taskmq.transport.sql.transport import SqlTransport
+from taskmq._stores.sql.constants import DUE, PARKED, RUNNING
+from taskmq._stores.sql.store import SqlStore
 
 _TASKS = "SELECT count(*) FROM taskmq_tasks t WHERE t.queue_id=f.queue_id"
 _IS_LENT = f"t.code=f.code AND t.customer IS NOT NULL AND t.lane<>f.flow_id AND t.state<>{DUE}"
@@ -20,7 +20,7 @@ FROM taskmq_flows f
 
 def find_miscounts(store: Any) -> list[str]:
     """Describe each counter of a partition that differs from its tasks. Other stores than SQL ones have none."""
-    if not isinstance(store, SqlTransport):
+    if not isinstance(store, SqlStore):
         return []
     return [
         f"partition {code!r} has {counter}={stored}, but {counted} such tasks"

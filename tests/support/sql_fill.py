@@ -8,12 +8,12 @@ from contextlib import closing
 from hashlib import md5
 from typing import Any
 
-from taskmq._utils.envelope import Envelope, encode
-from taskmq._utils.ids import new_id
-from taskmq.message import Message
-from taskmq.transport.base import Publish
-from taskmq.transport.registry import open_store
-from taskmq.transport.sql.constants import COUNT_READY, READY, SUCCEEDED
+from taskmq._model.envelope import Envelope, encode
+from taskmq._model.ids import new_id
+from taskmq._model.message import Message
+from taskmq._stores.base import Enqueue
+from taskmq._stores.registry import open_store
+from taskmq._stores.sql.constants import COUNT_READY, READY, SUCCEEDED
 from tests.support.mariadb_server import MariadbServer
 from tests.support.sql_servers import PostgresServer
 
@@ -98,11 +98,11 @@ SELECT md5(concat('ended-{{prefix}}-', s.n*{{stride}}+h.handler_id)), q.queue_id
 
 
 def register(server: Server, schema: str, queue: str, handlers: Sequence[str]) -> None:
-    """Make the queue know the handlers, as one published task of each does; they are cancelled again."""
+    """Make the queue know the handlers, as one enqueued task of each does; they are cancelled again."""
     with closing(open_store(server.url(schema))) as store:
         for name in handlers:
             task = Message(id=new_id(), queue=queue, handler=name, body=encode(Envelope()))
-            store.publish(Publish(messages=[task]))
+            store.enqueue(Enqueue(messages=[task]))
             store.cancel([task.id])
 
 

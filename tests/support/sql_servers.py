@@ -237,7 +237,7 @@ class PostgresServer(SqlServer):
         return f"postgresql://{user}@/{database}?host={quote(self.folder)}{options}"
 
     def _make(self, schema: str) -> None:
-        from taskmq.transport.registry import open_schema
+        from taskmq._stores.registry import open_schema
 
         self.execute(f"CREATE SCHEMA {schema}")
         open_schema(self.url(schema)).up()

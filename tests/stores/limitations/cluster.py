@@ -22,11 +22,11 @@ LIMITATIONS: Mapping[str, str] = {
         "cross_queue_limits: a limit's key counts in each queue by itself",
     ),
     **dict.fromkeys(
-        ("publish_of_a_batch_is_atomic_over_queues", "publish_refuses_a_batch_for_one_full_queue_of_several"),
+        ("enqueue_of_a_batch_is_atomic_over_queues", "enqueue_refuses_a_batch_for_one_full_queue_of_several"),
         "batches: all or none within a queue; the error says what was stored for the others",
     ),
     "step_is_ready_with_the_settle": "workflows: a step is opened after the exchange that ended the last before it",
     "start_that_is_refused_stores_nothing": "batches: all or none within a queue",
-    "publish_numbers_tasks_in_order_of_acceptance": "seq: each queue has its own",
-    "publish_takes_braces_in_a_name": "names: a brace decides where a key lives, so it is refused with ConfigError",
+    "enqueue_numbers_tasks_in_order_of_acceptance": "seq: each queue has its own",
+    "enqueue_takes_braces_in_a_name": "names: a brace decides where a key lives, so it is refused with ConfigError",
 }

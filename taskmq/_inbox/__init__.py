@@ -1,1 +1,0 @@
-"""Access to an app's inbox: a table of the application, whose rows workers turn into tasks (_app/inbox.py)."""

@@ -1,0 +1,42 @@
+"""Recognize a run that only waits for paused customers, so that it does not stop the runs of all the others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache
+from itertools import chain, islice
+
+from taskmq._jobs.long_tasks.child_outcomes import awaited_children
+from taskmq._jobs.workflows.blockers import WorkflowView
+from taskmq._stores.base import Store
+from taskmq.state import TaskInfo, TaskState
+
+
+def waits_only_for_paused_customers(store: Store, run: TaskInfo) -> bool:
+    """Return whether each step or child that a run waits for, at any depth, belongs to a paused customer.
+
+    That does not apply if the run's own customer is paused, because its later runs could only pile up.
+    """
+
+    @cache
+    def is_paused(queue: str, customer: str | None) -> bool:
+        return customer is not None and any(info.paused for info in store.partitions(queue, [customer], limit=1))
+
+    if not store.facts.complete or run.state is TaskState.RUNNING or is_paused(run.queue, run._customer):
+        return False
+    unvisited = [iter([run])]
+    while unvisited:
+        if (task := next(unvisited[-1], None)) is None:
+            unvisited.pop()
+        elif (first := next(members := _awaited_members(store, task), None)) is not None:
+            unvisited.append(chain([first], members))
+        elif task.state is TaskState.RUNNING or not is_paused(task.queue, task._customer):
+            return False
+    return True
+
+
+def _awaited_members(store: Store, task: TaskInfo) -> Iterator[TaskInfo]:
+    if task.state is TaskState.WAITING and task.returned is not None:
+        view = WorkflowView(store, task.returned.workflow)
+        return islice(view.active_steps(), view.live_count)
+    return iter(awaited_children(store, task))

@@ -1,0 +1,100 @@
+-- The fast path serves the usual calls on a queue in which nothing is due. It goes straight from its reads to its
+-- writes, and derives each new record from the old one by string operations. The general path builds tables for
+-- everything that it reads and changes, which for a single task costs more than the work itself.
+--
+-- fast_enqueue.lua, fast_claim.lua and fast_settle.lua have the operations, and base.lua lists the other files.
+--
+-- Three rules keep the two paths equal:
+--   * An operation that finds any other case returns nil before its first write and its first wake-up. The call then
+--     takes the general path (enqueue.lua, claim.lua, settle.lua). A claim's candidate sets `halted` instead.
+--   * Calls reuse the tables of queues and partitions, because creating one costs as much as claiming a task. An
+--     operation must assign each field before it reads that field. The tests overwrite all fields between two uses.
+--   * Both paths write the same bytes, which tests/stores/redis/test_path_equivalence.py checks.
+--
+-- These are the reasons to fall back, each with a case in tests/stores/redis/test_fast_path_fallback.py:
+--
+--   any call
+--     unknown_setting         the queue has a setting that _rules/fast_paths.py does not list
+--     something_due           something in the queue is due
+--     busy_key                a limit key is full, has waiting tasks, a rate, a budget or a pause, or there are rules
+--     rated_limit             a task's limit has a rate or a budget
+--     parked_task             a partition has a parked task, or one that has returned from its key
+--     aging_with_partitions   partitions in an aging queue
+--     special_partition       a partition is paused or held
+--     special_customer        a customer is paused or held
+--     mixed_order             an order has tasks with a customer and others without
+--     plan_not_applied        a change of the queue's plan has not reached a partition yet
+--     changed_by_hand         a partition is in a state that no script produces
+--   enqueue
+--     more_than_1000_messages
+--     more_than_2000_tags
+--     several_queues          messages for more than one queue
+--     several_handlers        messages for more than one handler, or with more than one version
+--     new_queue               the queue was never used
+--     new_handler             the queue has had no task of this handler
+--     empty_queue             a claim from many queues found the queue empty and removed it from `live`
+--     max_queued              the queue has max_queued
+--     same_id                 two messages have the same id
+--     known_id                the message was stored before
+--     times                   a message has run_after, expires or a deadline
+--     key                     a message has an idempotency key
+--     limit                   a message has a limit, and no other task of the queue has
+--     limit_seen              the messages have no partition, and the queue may have a task with a limit
+--     some_in_partitions      some messages have a partition and others none
+--     first_partition         the queue has no partition yet
+--     overridden_setting      a message changes a setting of its partition that an operator has overridden
+--     settings_for_special    a message has settings for a customer that is paused
+--     stopped_order           the order of a message with a customer has lent no task, because it is stopped
+--     new_head                a message is more urgent than the first task of its order
+--     later_head              a message is more urgent than an earlier one that begins its order
+--     customer_for_order      a message gives a customer to an order whose tasks have none
+--   reserve
+--     more_than_1000_tasks
+--     more_than_500_queues
+--     no_task                 a claim of 0 tasks
+--     named_handlers          the worker runs only some handlers
+--     without_limits          the worker takes no tasks with a limit
+--     digest_of_queues        a digest replaces the names of many queues; claim.lua calls again with a few
+--     same_queue              a queue is named twice
+--     unknown_queue           one of the queues was never used
+--     inheriting              one of the queues has not copied the settings of customers
+--     paused_handler          any handler is paused
+--     tasks_set_aside         one of the queues has tasks that no worker could run
+--     rate                    one of the queues has a rate
+--     nothing_found           no task can be claimed, and a queue is paused or the claim is from many queues
+--     limit_seen              the queue has unpartitioned tasks or due parked lists, and may have a task with a limit
+--     no_limit_met            the queue may have a task with a limit, but the claim meets none
+--     concludes               a task may only conclude its steps, and so take no token of its partition's rate
+--     expiry                  a task can expire
+--     retried                 a task waited for a retry
+--     progress                a task has reported progress in an earlier attempt
+--     deleted_record          the record of a task is gone
+--   settle
+--     more_than_1000_results
+--     more_than_500_queues
+--     no_success              an outcome is not a success
+--     damaged_record          the record of a task is corrupt
+--     same_task               a task is named twice
+--     lost_lease              the delivery has ended before
+--     no_retention            the task is deleted immediately
+--     child                   the task has a parent, which must be told
+--     key_ends                the task's idempotency key is released when it finishes, or has a TTL
+--     out_of_order            the task is not the first of its partition's run
+--     paused_order            the order of a lent task is stopped
+--     next_can_expire         the next task of the order can expire, or has waited for a retry
+--     next_has_other_customer the next task of the order has a customer that is paused
+--     opens_steps             the task is a step of a workflow, and another step may run after it
+--     deleted_record          the record of a task is gone
+--
+-- A peek at a queue of a cluster has no fast path.
+--
+-- Tables reserve the size needed for one task. Lists grow by one item per statement, because `t[n], t[n + 1] = a, b`
+-- assigns the second item first, which lands in the table's hash part and doubles the number of rehashes.
+--
+-- A call for one plain task runs some Lua and seven to ten commands, each costing the server about 5,000 instructions.
+-- Fewer commands would need a different key layout, which workers of other versions share.
+--
+-- @export MAX_FAST_QUEUES MAX_FAST_TASKS
+
+-- A call sends one MSET, with up to four arguments for each task and six for each queue. `unpack` fails at 8,000.
+local MAX_FAST_TASKS, MAX_FAST_QUEUES = 1000, 500

@@ -1,1 +1,0 @@
-"""The store's operations, implemented with a ``Session`` and the rules in ``taskmq.policy``."""

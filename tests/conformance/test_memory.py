@@ -1,7 +1,0 @@
-"""Run the conformance suite on SQLite in memory."""
-
-from taskmq.transport.registry import open_store
-from tests.stores.conformance import conformance
-
-LACKS = ("durable", "shared")  # it lives in this process
-globals().update(conformance(lambda clock, folder: open_store("memory://", clock=clock), lacks=LACKS))

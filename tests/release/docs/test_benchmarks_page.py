@@ -1,0 +1,142 @@
+"""The page that ``make bench`` writes. Nothing is measured here."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import defaultdict
+from importlib.util import find_spec
+from xml.etree import ElementTree
+
+import pytest
+
+from bench.comparison.realistic import VARIANTS
+from bench.fleet.__main__ import PARTS, overload_remark
+from bench.fleet.runs import Fleet, _figures
+from bench.floods.__main__ import CANCELLATIONS
+from bench.report import manual, sections
+from bench.report.page import chart_text, parse, run, section_text, with_section
+from bench.report.sections import QUEUES, SECTIONS, Section
+from bench.report.tables import Cell, read_cells
+from bench.server.__main__ import PARTS as SERVER_PARTS
+from bench.support.stores import NAMES
+from tests.release.docs.pages import PAGES
+
+COMPARISON = [
+    Cell("taskmq, Redis", "one worker", "20,000/s (19,000 to 21,000/s)"),
+    Cell("slow 1.0, Redis", "one worker", "1,000/s, 20 × (19 to 21 ×)"),
+    Cell("quick 2.0, Redis", "one worker", "10,000/s, 2.00 × (1.90 to 2.10 ×)"),
+    Cell("taskmq, Redis", "single enqueue", "4,000/s (3,000 to 5,000/s)"),
+    Cell("quick 2.0, Redis", "single enqueue", "8,000/s, 0.50 × (0.40 to 0.60 ×)"),
+]
+
+
+@pytest.mark.parametrize("command", [command for section in SECTIONS for command in section.commands])
+def test_command_names_existing_script_and_stores(command: str) -> None:
+    script, *stores, size = command.split()
+    assert find_spec(f"bench.{script}")
+    assert set(stores) <= {*NAMES, *VARIANTS, *PARTS, *SERVER_PARTS, *CANCELLATIONS}
+    assert int(size)
+
+
+@pytest.mark.parametrize(
+    ("spread", "is_shown"),
+    [("990 to 1,100/s", False), ("0.50 to 0.61 ×", True), ("0.95 to 1.05 ×", True), ("913 µs to 20.2 ms", True)],
+)
+def test_only_wide_ranges_are_shown(spread: str, is_shown: bool) -> None:
+    assert list(parse(f"| row | column | 1 | {spread} |")) == [
+        Cell("row", "column", f"1 ({spread})" if is_shown else "1")
+    ]
+
+
+def test_failed_command_is_listed_on_the_page() -> None:
+    text = section_text(Section("Missing", "", ["nowhere 1"]), list(run("nowhere 1")))
+    assert "* `python -m bench.nowhere 1` failed: " in text
+    assert "No module named bench.nowhere" in text
+
+
+def test_separately_measured_section_replaces_only_its_own_text() -> None:
+    page = "## First\n\nold\n\n## Second\n\nkept\n"
+    text = with_section(page, Section("First", "new", ["fleet 1"]), [Cell("row", "column", "5/s")])
+    assert re.fullmatch(r"(?s)## First\n\nnew\n.*\| row \| 5/s \|\n\n\* Machine: [^\n]*\n\n## Second\n\nkept\n", text)
+
+
+def published_cells(section: Section) -> list[Cell]:
+    """Return the cells of a section's table on the page in the repository."""
+    return read_cells(manual.RESULTS.read_text(), section.title)
+
+
+def ratios(comparison: list[Cell], realistic: list[Cell]) -> dict[str, dict[str, float]]:
+    """Return taskmq's figures divided by those of each ``library, store``, for each column of the comparisons."""
+    own_values = {(cell.store, cell.column): cell.value for cell in realistic if cell.library == "taskmq"}
+    cell_ratios = {cell: cell.ratio for cell in comparison if cell.ratio is not None}
+    for cell in realistic:
+        if cell.library != "taskmq" and (cell.store, cell.column) in own_values:
+            cell_ratios[cell] = own_values[cell.store, cell.column] / cell.value
+    columns: dict[str, dict[str, float]] = defaultdict(dict)
+    for cell, ratio in cell_ratios.items():
+        library = re.sub(r" [\d.]+", "", cell.library)
+        columns[cell.column][f"{library}, {cell.store}"] = ratio
+    return columns
+
+
+def test_manual_follows_from_the_results() -> None:
+    assert manual.PAGE.read_text() == manual.page_text(manual.RESULTS.read_text()), "run python -m bench.report.manual"
+
+
+def test_conclusions_on_rates_and_floods_hold() -> None:
+    page = manual.PAGE.read_text()
+    assert max(cell.value for cell in read_cells(page, "Floods")) < 1
+    assert max(read_cells(page, "Highest rates"), key=lambda cell: cell.value).column == "Redis"
+    rates = {(cell.row, cell.column): cell.value for cell in read_cells(page, "Ordered tasks")}
+    assert rates["taskmq", "PostgreSQL"] == max(rate for (_, store), rate in rates.items() if store == "PostgreSQL")
+    assert rates["taskmq", "Redis"] < rates["GroupMQ", "Redis"]
+
+
+def test_published_summary_agrees_with_its_tables() -> None:
+    columns = ratios(published_cells(sections.COMPARISON), published_cells(sections.REALISTIC))
+    assert min(columns["one worker"].values()) > 1
+    better_libraries = {
+        row.partition(",")[0]
+        for column, rows in columns.items()
+        for row, ratio in rows.items()
+        if (ratio > 1 if "latency" in column or "CPU" in column else ratio < 1)
+    }
+    paragraph = manual.TEXT.partition("{realistic}")[2].partition("\n## ")[0]
+    assert [library for library in better_libraries if library not in paragraph] == []
+
+
+@pytest.mark.parametrize("store", ["SQLite", "Redis", "PostgreSQL", "MariaDB"])
+def test_capacity_page_follows_from_the_published_costs(store: str) -> None:
+    section = next(section for section in SECTIONS if section.title == "Cost per task")
+    costs = {cell.row: cell.value for cell in published_cells(section) if cell.column == store and "CPU" in cell.row}
+    producer, worker = ("producer", "worker") if store == "SQLite" else ("store", "store")
+    rates = [
+        1 / (costs[f"{producer} CPU, {call}"] + costs[f"{worker} CPU, running a backlog"])
+        for call in ("`enqueue_many()` of 100", "`enqueue()`")
+    ]
+    lines = PAGES["capacity.md"].read_text().splitlines()
+    row = next(line for line in lines if line.startswith("| ") and store in line.split("|")[1])
+    assert re.findall(r"([\d,]+)/s", row) == [f"{float(f'{rate:.2g}'):,.0f}" for rate in rates], (
+        "update the rates in docs/operation/capacity.md"
+    )
+
+
+def test_estimate_for_many_queues_follows_from_the_published_times() -> None:
+    master_time, lock_time = (cell.value for cell in published_cells(QUEUES) if cell.row == "12 queues")
+    masters, queues = (math.ceil(10_000 * time) for time in (3 * master_time, 12 * lock_time))
+    assert f"{masters} masters of a Redis Cluster busy, or the locks of {queues} " in PAGES["capacity.md"].read_text()
+
+
+@pytest.mark.parametrize(
+    ("start_counts", "producers", "remark"),
+    [([90], 1, ""), ([89], 1, "overload"), ([89], 0, ""), ([50, 99, 99], 1, ""), ([50, 50, 99], 1, "overload")],
+)
+def test_figure_is_an_overload_if_most_rounds_fell_behind(start_counts: list[int], producers: int, remark: str) -> None:
+    fleet = Fleet(rate=100, producers=producers)
+    assert overload_remark([_figures([["start"]] * count, fleet, 1.0, 0) for count in start_counts]) == remark
+
+
+def test_chart_bars_are_proportional_to_rates() -> None:
+    _background, *bars = ElementTree.fromstring(chart_text(COMPARISON)).findall("{*}rect")
+    assert [int(bar.attrib["width"]) for bar in bars] == [230, 115, 12, 115, 230]

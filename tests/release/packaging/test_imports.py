@@ -1,0 +1,24 @@
+"""The package's import graph."""
+
+from __future__ import annotations
+
+import re
+from graphlib import TopologicalSorter
+from pathlib import Path
+
+import grimp
+
+
+def test_modules_have_no_import_cycles() -> None:
+    """Imports inside functions and under TYPE_CHECKING count too."""
+    graph = grimp.build_graph("taskmq", cache_dir=None)
+    graph.remove_import(importer="taskmq.app", imported="taskmq._worker.worker")  # App.worker() creates Worker(app)
+    graph.remove_import(importer="taskmq.app", imported="taskmq._worker.execution.eager")  # an eager app runs tasks
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    imports["taskmq"] = set()  # it only re-exports names, on first use
+    assert len([*TopologicalSorter(imports).static_order()]) == len(imports)  # CycleError names the modules
+
+
+def test_no_module_imports_a_test_file():
+    pattern = re.compile(r"^ *from tests[\w.]*(\.| import )test_", re.MULTILINE)
+    assert [path for path in Path(__file__).parents[2].rglob("*.py") if pattern.search(path.read_text("utf-8"))] == []

@@ -1,0 +1,13 @@
+"""Mutants of pending endings."""
+
+from __future__ import annotations
+
+import pytest
+
+from taskmq._stores.common import aborted
+from tests.stores.conformance.mutants import mutant
+
+
+@mutant("endings")
+def pending_ending_keeps_no_record(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(aborted, "KEPT_FOR_ENDING", 0)

@@ -1,0 +1,12 @@
+"""Names for the queues and tenants of tests."""
+
+from __future__ import annotations
+
+from taskmq.client import Client
+from tests.unit.server.kit import Running
+
+
+def own_name(tenant: Running) -> str:
+    """The environment's name."""
+    with Client(tenant.url, tenant.credentials()) as api:
+        return api.whoami().environment

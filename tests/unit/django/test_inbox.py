@@ -1,0 +1,55 @@
+"""Django's backend takes the inbox's settings, and Django's tests never reach the real table."""
+
+import uuid
+from contextlib import closing
+
+import pytest
+
+from taskmq._app.inbox.schema import create_statements
+from taskmq._stores.registry import open_schema
+from taskmq.testing import Sandbox
+from tests.support.inbox import Sender
+from tests.unit.django.databases import add_database, django_test_run, mariadb, postgresql, sqlite
+
+INSERT = "INSERT INTO shop_inbox (handler, arguments) VALUES ('tests.unit.django.django_tasks.due', '[\"2027-01-05\"]')"
+
+
+@pytest.fixture(params=[sqlite, postgresql, mariadb])
+def connection(request, site, tmp_path):
+    with closing(add_database(f"shop_{uuid.uuid4().hex}", request.param(tmp_path))) as connection:
+        yield connection
+
+
+def execute(connection, *statements):
+    with connection.cursor() as cursor:
+        for statement in statements:
+            cursor.execute(statement)
+
+
+def test_row_in_djangos_database_calls_a_django_task(backend, tasks, connection):
+    execute(connection, *create_statements(connection.vendor, "shop_inbox"), INSERT)
+    with backend(database=connection.alias, inbox="shop_inbox") as app:
+        open_schema(app.config.url).up()
+        with app.worker() as worker:
+            assert worker.drain(60)
+        (task,) = app.tasks()
+        assert (task.priority, tasks.due.get_result(task.id).return_value) == (9, "Tuesday")
+
+
+def test_sandbox_converts_the_rows_of_a_test_case_and_not_the_real_ones(backend, tasks, connection, tmp_path):
+    from django.db import transaction
+
+    test_case = transaction.atomic(using=connection.alias)
+    test_case._from_testcase = True
+    with closing(Sender("sqlite", tmp_path)) as real_sender, django_test_run():
+        real_sender.insert("tests.unit.django.django_tasks.add", [1])
+        options = {"database": connection.alias, "inbox": "shop_inbox", "inbox_url": real_sender.url}
+        with backend(**options) as app, Sandbox(app) as sandbox:
+            with test_case:
+                assert sandbox.run() == 0  # the missing table must not abort the transaction
+                execute(connection, "SELECT 1")
+            execute(connection, *create_statements(connection.vendor, "shop_inbox"))
+            with test_case:
+                execute(connection, INSERT)
+                assert (sandbox.run(), len(sandbox.enqueued(tasks.due))) == (1, 1)
+        assert real_sender.errors() == [None]

@@ -1,0 +1,558 @@
+"""Every write of taskmq follows ``atomic()`` if the store is Django's database, and the sandbox behaves alike."""
+
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from types import SimpleNamespace
+
+import pytest
+
+from taskmq import ConfigError, IdempotencyConflict, InvalidArgument, QueueFull, ScheduleNotFound, TaskState, ended
+from taskmq._stores.base import Settle, Settlement
+from taskmq._stores.registry import open_schema
+from taskmq.outcome import Dead, Defer
+from taskmq.testing import Sandbox
+from tests.stores.sql.helpers import claim, work_off
+from tests.support.mariadb_server import mariadb_server
+from tests.support.sql_servers import postgres_server
+from tests.unit.django.databases import add_database, django_test_run, mariadb, postgresql, sqlite
+
+
+def url_of(settings):
+    """Return a URL for a database of Django's, as a user would write it."""
+    if "sqlite" in settings["ENGINE"]:
+        return f"sqlite:///{settings['NAME']}"
+    if "mysql" in settings["ENGINE"]:
+        return mariadb_server().url(settings["NAME"])
+    return postgres_server().url(settings["OPTIONS"]["options"].partition("=")[2])
+
+
+@pytest.fixture(params=[sqlite, postgresql, mariadb, "sandbox"])
+def shop(request, backend, tmp_path, monkeypatch):
+    """An app whose TASKMQ_URL names Django's database, or its sandbox in a TestCase."""
+    from django.db import transaction
+
+    alias, is_sandbox = f"shop_{uuid.uuid4().hex}", request.param == "sandbox"
+    settings = (sqlite if is_sandbox else request.param)(tmp_path)
+    connection = add_database(alias, settings)
+    open_schema(url_of(settings)).up()
+    monkeypatch.setenv("TASKMQ_URL", url_of(settings))
+
+    @contextmanager
+    def rolled_back():
+        with suppress(ZeroDivisionError), transaction.atomic(using=alias):
+            yield
+            _ = 1 / 0
+
+    with ExitStack() as stack:
+        stack.callback(connection.close)
+        app = stack.enter_context(backend(database=alias))
+        if is_sandbox:
+            stack.enter_context(django_test_run())
+            test_case = transaction.atomic(using=alias)
+            test_case._from_testcase = True
+            stack.enter_context(test_case)
+            stack.enter_context(Sandbox(app))
+        yield SimpleNamespace(
+            app=app,
+            send=app.ref("h", queue="q"),
+            atomic=lambda: transaction.atomic(using=alias),
+            rolled_back=rolled_back,
+            connection=connection,
+        )
+
+
+def messages_of_check():
+    from django.core.checks import run_checks
+
+    return [message.msg for message in run_checks() if message.id == "taskmq.I001"]
+
+
+@pytest.mark.parametrize("shop", [sqlite, postgresql, mariadb], indirect=True)
+def test_task_is_in_the_transaction_when_a_url_names_the_database(shop):
+    assert messages_of_check() == []
+    with shop.atomic(), shop.connection.cursor() as cursor:
+        handle = shop.send.enqueue()
+        cursor.execute("SELECT id FROM taskmq_tasks")
+        assert list(cursor.fetchall()) == [(handle.id,)]
+
+
+@pytest.mark.parametrize("cause", ["memory", "database", "privilege"])
+def test_check_says_when_tasks_are_enqueued_after_the_commit(backend, tmp_path, cause):
+    from django.db import transaction
+
+    server, alias = postgres_server(), f"other_{uuid.uuid4().hex}"
+    settings = postgresql(tmp_path)
+    url = "memory://" if cause == "memory" else url_of(settings)
+    open_schema(url_of(settings)).up()
+    if cause == "database":
+        settings["NAME"] = "template1"
+    elif cause == "privilege":
+        server.execute(f"CREATE ROLE {alias} LOGIN")
+        settings["USER"] = alias
+    connection = add_database(alias, settings)
+    with backend(database=alias, url=url) as app:
+        (message,) = messages_of_check()
+        assert ("may not write" if cause == "privilege" else "not in that database") in message
+        with transaction.atomic(using=alias):
+            handle = app.ref("h").enqueue()
+            connection.cursor().execute("SELECT 1")
+        assert handle.state() is TaskState.QUEUED
+    connection.close()
+
+
+def test_duplicates_and_rejections_show_at_the_call(shop):
+    keyed = shop.send.using(key="k")
+    shop.app.queue("small").configure(max_queued=1)
+    with shop.rolled_back():
+        keyed.enqueue(0)
+    with shop.atomic():
+        first, second = keyed.enqueue(1), keyed.enqueue(1)
+        workflow = shop.app.start(shop.send.step(), key="w")
+        shop.send.using(queue="small").enqueue()
+        with pytest.raises(QueueFull):
+            shop.send.using(queue="small").enqueue()
+        with pytest.raises(IdempotencyConflict):
+            keyed.enqueue(2)
+    with shop.atomic():
+        third = keyed.enqueue(1)
+        assert [(handle.id, handle.duplicate) for handle in (first, second, third)] == [
+            (first.id, False),
+            (first.id, True),
+            (first.id, True),
+        ]
+        repeated = shop.app.start(shop.send.step(), key="w")
+        assert (repeated.id, repeated.duplicate) == (workflow.id, True)
+        with pytest.raises(IdempotencyConflict):
+            keyed.enqueue(2)
+
+
+@pytest.mark.parametrize("replace", [False, True])
+def test_key_of_another_customer_is_rejected_at_the_call(shop, replace):
+    acme, bolt = (shop.send.using(key="k", replace=replace, ordered_by=7, partition=name) for name in ("acme", "bolt"))
+    with shop.atomic():
+        first = acme.enqueue(1)
+        with pytest.raises(IdempotencyConflict, match="another customer"):
+            bolt.enqueue(1)
+    with shop.atomic(), pytest.raises(IdempotencyConflict, match="another customer"):
+        bolt.enqueue(1)
+    assert [(task.id, task.state) for task in shop.app.tasks()] == [(first.id, TaskState.QUEUED)]
+
+
+def test_schedules_follow_the_transaction(shop):
+    app, message = shop.app, shop.send.message()
+    with shop.rolled_back():
+        assert app.schedule("a", message, every=60).info().status == "waiting"
+    with pytest.raises(ScheduleNotFound):
+        app.schedule("a").info()
+    with shop.atomic():
+        schedule = app.schedule("a", message, every=60)
+    with shop.rolled_back():
+        schedule.pause()
+        schedule.run()
+        assert schedule.info().status == "paused"
+        schedule.delete()
+    assert (schedule.info().status, list(schedule.info().decisions)) == ("waiting", [])
+    with shop.atomic():
+        schedule.delete()
+    assert app.store.schedules() == []
+
+
+def test_controls_follow_the_transaction(shop):
+    app = shop.app
+    failed = shop.send.enqueue()
+    app.store.settle(Settle(items=[Settlement(delivery, Dead("no")) for delivery in claim(app.store)]))
+    waiting, delayed = shop.send.enqueue(), shop.send.using(delay=600).enqueue()
+    tagged, customer = shop.send.using(tags=["t"]).enqueue(), shop.send.using(partition="p").enqueue()
+    handles = [app.handle(handle.id) for handle in (failed, waiting, delayed, tagged, customer)]
+
+    def change():
+        app.queue("q").pause()
+        app.partition("q", "other").pause()
+        return [
+            failed.retry(),
+            waiting.cancel(),
+            delayed.run_now(),
+            app.tasks(tag="t").cancel_all(),
+            app.partition("q", "p").purge(),
+            app.queue("q").configure(max_running=3).max_running,
+        ]
+
+    def observe():
+        config, other = app.queue("q").stats().config, app.partition("q", "other").info()
+        return [
+            *(handle.state() for handle in handles),
+            config.paused,
+            config.max_running,
+            bool(other and other.paused),
+        ]
+
+    before = observe()
+    with shop.rolled_back():
+        change()
+        app.dead_letters("q").purge()
+        app.queue("q").purge()
+    assert observe() == before
+    with shop.atomic():
+        assert change() == [True, "CANCELLED", True, 1, 1, 3]
+    assert observe() == ["QUEUED", "CANCELLED", "QUEUED", "CANCELLED", "CANCELLED", True, 3, True]
+
+
+def test_reset_of_a_partition_follows_the_transaction(shop):
+    shop.send.using(partition="p").enqueue()
+    partition = shop.app.partition("q", "p")
+    partition.configure(weight=5)
+    with shop.rolled_back():
+        partition.reset()
+    assert partition.info().weight == 5
+    with shop.atomic():
+        partition.configure(weight=7)
+        assert partition.reset()
+    assert partition.info().weight == 1
+
+
+def test_purge_of_a_customer_in_a_transaction_clears_the_holds_of_its_orders(shop):
+    app = shop.app
+    app.queue("q").configure(on_dead="hold")
+    shop.send.using(partition="p", ordered_by="order").enqueue()
+    app.store.settle(Settle(items=[Settlement(delivery, Dead("no")) for delivery in claim(app.store)]))
+    assert app.store.partitions("q", stopped=True)
+    with shop.atomic():
+        app.partition("q", "p").purge()
+    assert app.store.partitions("q", stopped=True) == []
+
+
+def assert_purge_covers_the_transactions_tasks(app, atomic, rolled_back):
+    send = app.ref("h", queue="q", partition="p")
+    send.enqueue()
+    with atomic():
+        send.enqueue()
+        other = app.ref("h", queue="q").enqueue()
+        assert app.partition("q", "p").purge() == 2
+        after_purge = send.enqueue()
+    assert set(work_off(app.store)) == {other.id, after_purge.id}
+    with atomic():
+        restored = send.enqueue()
+        with rolled_back():
+            app.partition("q", "p").purge()
+    assert list(work_off(app.store)) == [restored.id]
+    with atomic():
+        app.ref("h", queue="q").enqueue()
+        assert app.queue("q").purge() == 1
+    assert not work_off(app.store)
+
+
+def test_purge_covers_the_tasks_of_its_transaction(shop):
+    assert_purge_covers_the_transactions_tasks(shop.app, shop.atomic, shop.rolled_back)
+
+
+@pytest.mark.parametrize("shop", [sqlite], indirect=True)
+def test_purge_covers_tasks_that_wait_for_the_commit(shop, backend):
+    with backend(database=shop.connection.alias, url="memory://") as app:
+        assert_purge_covers_the_transactions_tasks(app, shop.atomic, shop.rolled_back)
+
+
+@pytest.mark.parametrize("shop", [postgresql, mariadb], indirect=True)
+def test_purged_tasks_do_not_run_if_the_process_dies_at_the_commit(shop):
+    with shop.atomic():
+        shop.send.enqueue()
+        shop.send.using(partition="p").enqueue()
+        shop.app.queue("q").purge()
+        shop.connection.run_on_commit.clear()
+    assert not work_off(shop.app.store)
+
+
+def test_each_new_connection_asks_django_for_the_user_and_address(site, monkeypatch):
+    from django.db.utils import ConnectionHandler
+
+    from taskmq._stores.sql.postgresql.settings import Settings
+    from taskmq.django import database
+
+    settings = {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "USER": "blue", "HOST": "first"}
+    monkeypatch.setattr(database, "connections", ConnectionHandler({"default": {}, "main": settings}))
+    url = database.store_url("main")
+    assert Settings(url).password() == {}
+    settings |= {"USER": "green", "HOST": "second"}
+    assert Settings(url).password() == {"user": "green", "host": "second"}
+
+
+@pytest.mark.parametrize("remove", ["cancel", "purge"])
+@pytest.mark.parametrize("obstacle", ["same call", "other call", "full queue"])
+def test_task_can_be_cancelled_and_replaced_in_one_block(shop, remove, obstacle):
+    send = shop.send.using(key="reminder", key_until="finished")
+    if obstacle == "full queue":
+        send = shop.send
+        shop.app.queue("q").configure(max_queued=1)
+    old = send.enqueue(1)
+
+    def replace_task():
+        {"cancel": old.cancel, "purge": shop.app.queue("q").purge}[remove]()
+        return send.enqueue(2 if obstacle == "other call" else 1)
+
+    with shop.rolled_back():
+        replace_task()
+    assert [task.id for task in shop.app.tasks(state="queued")] == [old.id]
+    with shop.atomic():
+        new = replace_task()
+    assert (old.state(), new.state(), new.duplicate) == (TaskState.CANCELLED, TaskState.QUEUED, False)
+
+
+def run_ready_tasks(app):
+    """Run the ready tasks as a worker does, outside the test's transaction."""
+
+    def run():
+        with app.worker(queues=["q"], concurrency=1) as worker:
+            worker.drain()
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(run).result()
+
+
+@pytest.mark.parametrize("shop", [postgresql, mariadb], indirect=True)
+@pytest.mark.parametrize("end", ["commit", "crash after the commit", "rollback"])
+def test_cancelled_tasks_run_only_after_a_rollback(shop, end):
+    app, shipped = shop.app, []
+
+    @app.task(name="ship", queue="q")
+    def ship(name: str) -> None:
+        shipped.append(name)
+
+    @app.batch(name="ship_many", queue="q", size=2)
+    def ship_many(names: list[str]) -> None:
+        shipped.extend(names)
+
+    handles = [ship.enqueue("single"), ship_many.enqueue("batched"), app.start(ship.step("step"))]
+    ship.using(tags=["t"]).enqueue("tagged")
+    ship.using(partition="customer", ordered_by="first").enqueue("purged")
+    for name in ("skipped", "follower"):
+        ship.using(ordered_by="second").enqueue(name)
+    ship_many.enqueue("other")
+    with shop.rolled_back() if end == "rollback" else shop.atomic():
+        assert [handle.cancel() for handle in handles] == ["CANCELLED"] * 3
+        assert app.tasks(tag="t").cancel_all() == app.partition("q", "customer").purge() == 1
+        assert app.partition("q", "!second").skip_head()
+        run_ready_tasks(app)
+        assert shipped == ["other"]
+        if end == "crash after the commit":
+            shop.connection.run_on_commit.clear()
+    app.store.end_delays([task.id for task in app.tasks()])
+    run_ready_tasks(app)
+    restored = ["single", "batched", "step", "tagged", "purged", "skipped"] if end == "rollback" else []
+    assert sorted(shipped) == sorted(["other", "follower", *restored])
+    assert all(task.state.terminal for task in app.tasks())
+    if end != "rollback":
+        assert app.dead_letters("q").replay_all() == 1
+        run_ready_tasks(app)
+        assert shipped[-1] == "skipped"
+
+
+@pytest.mark.parametrize("shop", [postgresql, mariadb], indirect=True)
+def test_cancel_reports_a_claim_that_overtakes_it(shop, monkeypatch):
+    store, handle = shop.app.store, shop.send.enqueue()
+    add_intents = store.add_cancel_intents
+    monkeypatch.setattr(store, "add_cancel_intents", lambda *args: (claim(store), add_intents(*args))[1])
+    with shop.atomic():
+        assert handle.cancel() == "RUNNING"
+    assert handle.info().cancel_requested
+    assert store.load_checkpoints([handle.id]) == [{}]
+
+
+def test_results_include_the_earlier_calls_of_the_block(shop):
+    app = shop.app
+    failed = shop.send.using(queue="q").enqueue()
+    app.store.settle(Settle(items=[Settlement(delivery, Dead("no")) for delivery in claim(app.store)]))
+    send = shop.send.using(queue="other")
+    waiting, delayed = send.enqueue(), send.using(delay=600).enqueue()
+    for _ in range(2):
+        send.using(ordered_by="order").enqueue()
+    with shop.atomic():
+        with pytest.raises(InvalidArgument, match="no checkpoint"):
+            failed.retry(from_checkpoint="missing")
+        with pytest.raises(InvalidArgument, match="unfinished"):
+            app.queue("other").delete()
+        assert [failed.retry(), failed.retry(), app.dead_letters("q").purge()] == [True, False, 0]
+        assert [delayed.run_now(), delayed.run_now()] == [True, False]
+        assert [app.partition("other", "!order").skip_head() for _ in range(3)] == [True, True, False]
+        assert [waiting.cancel(), app.queue("other").purge(), app.queue("other").purge()] == ["CANCELLED", 1, 0]
+        assert app.tasks(queue="other").purge_all() == 4
+        app.queue("q").configure(max_running=3)
+        assert app.queue("q").configure(weight=2).max_running == 3
+    assert [(task.id, task.state) for task in app.tasks()] == [(failed.id, "QUEUED")]
+
+
+@pytest.mark.parametrize("shop", [postgresql, mariadb], indirect=True)
+def test_partition_is_configured_although_it_empties_before_the_commit(shop):
+    shop.send.using(partition="p").enqueue()
+    with shop.atomic():
+        assert shop.app.partition("q", "p").configure(weight=5)
+        work_off(shop.app.store)
+    assert shop.app.partition("q", "p").info().weight == 5
+
+
+@pytest.mark.parametrize("shop", [postgresql], indirect=True)
+def test_cancelled_task_is_replaced_although_a_worker_is_checking_it_at_the_commit(shop, monkeypatch):
+    send, store = shop.send.using(key="reminder", key_until="finished"), shop.app.store
+    old = send.enqueue()
+    with shop.atomic():
+        assert old.cancel() == "CANCELLED"
+        new = send.enqueue()
+        deferral = Settle(items=[Settlement(delivery, Defer(0)) for delivery in claim(store)])
+        clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: store.settle(deferral))
+        monkeypatch.setattr("taskmq.django.task_changes.time", clock)
+    assert (old.state(), new.state(), new.duplicate) == ("CANCELLED", "QUEUED", False)
+
+
+def test_purge_starts_no_step_in_another_queue(shop):
+    workflow = shop.app.start(shop.send.using(queue="other", after=ended(shop.send.step())).step())
+    with shop.atomic():
+        shop.app.queue("q").purge()
+    assert [step.state for step in workflow.steps()] == ["CANCELLED", "CANCELLED"]
+
+
+def test_erasing_a_customer_is_rejected_inside_a_transaction(shop):
+    handle = shop.send.using(partition="acme").enqueue()
+    with shop.atomic(), pytest.raises(ConfigError, match="on_commit"):
+        shop.app.customer("acme").erase()
+    assert handle.state() == "QUEUED"
+    assert shop.app.customer("acme").erase() == (1, [], [], [])
+
+
+@pytest.mark.parametrize("shop", [postgresql], indirect=True)
+def test_cancelling_a_workflow_takes_each_lock_once(shop, monkeypatch):
+    lock_names = []
+    monkeypatch.setattr("taskmq._stores.sql.postgresql.session._insert_lock", lambda name: lock_names.append(name) or 1)
+    workflow = shop.app.start([shop.send.step(number) for number in range(300)])
+    with shop.atomic():
+        workflow.cancel()
+    _root_lock, *step_locks = lock_names
+    assert len(step_locks) == len(set(step_locks)) > 0
+
+
+def change_schedule_and_queue(app):
+    app.schedule("nightly", app.ref("h").message(), every="1d")
+    app.schedule("nightly").pause()
+    app.queue("q").pause()
+    app.queue("q").resume()
+
+
+def test_change_that_follows_the_transaction_gives_no_warning(shop, caplog):
+    with shop.atomic():
+        change_schedule_and_queue(shop.app)
+    assert "inside atomic()" not in caplog.text
+
+
+def test_change_that_a_rollback_cannot_undo_warns_once(backend, caplog):
+    from django.db import transaction
+
+    with backend(url="memory://") as app:
+        with transaction.atomic():
+            transaction.on_commit(lambda: change_schedule_and_queue(app))
+        assert "inside atomic()" not in caplog.text
+        with transaction.atomic():
+            change_schedule_and_queue(app)
+    subjects = [message.partition(" was changed inside atomic()")[0] for message in caplog.messages]
+    assert subjects == ["a schedule", "a task, queue, customer or limit"]
+
+
+def test_pauses_of_handlers_and_of_customers_in_later_queues_follow_the_transaction(shop):
+    app = shop.app
+    shop.send.enqueue()
+
+    def pause():
+        app.handler("h").pause()
+        app.customer("acme").pause()
+        app.customer("acme").configure(weight=2)
+
+    def read_settings():
+        return app.handler("h").info().paused, app.store.customer_record("acme")[:2]
+
+    with shop.rolled_back():
+        pause()
+    assert read_settings() == (False, (False, None))
+    with shop.atomic():
+        pause()
+        with pytest.raises(InvalidArgument, match="no app, worker or unfinished task has the handler"):
+            app.handler("unknown").pause()
+    assert read_settings() == (True, (True, 2))
+    app.ref("other", queue="later", partition="acme").enqueue()
+    assert [(info.queue, info.paused) for info in app.customer("acme", queue="later").info()] == [("later", True)]
+
+
+def test_replacing_and_cancelling_by_key_follow_the_transaction(shop):
+    remind = shop.send.using(key="visit", replace=True)
+    old = remind.enqueue("old")
+    with shop.rolled_back():
+        remind.enqueue("rolled back")
+        shop.send.cancel_key("visit")
+    assert [(task.id, task.state) for task in shop.app.by_key("visit")] == [(old.id, TaskState.QUEUED)]
+    with shop.atomic():
+        old.cancel()
+        skipped = remind.enqueue("skipped")
+        shop.send.cancel_key("visit")
+        new = remind.enqueue("new")
+    assert (old.state(), new.state()) == (TaskState.CANCELLED, TaskState.QUEUED)
+    assert skipped.id not in [task.id for task in shop.app.tasks(state="queued")]
+    assert [task.id for task in shop.app.by_key("visit")] == [new.id]
+    with shop.atomic():
+        shop.send.cancel_key("visit")
+    assert new.state() is TaskState.CANCELLED
+
+
+@pytest.mark.parametrize("shop", [sqlite, postgresql, mariadb], indirect=True)
+def test_by_key_finds_the_task_of_the_open_transaction(shop):
+    remind = shop.send.using(key="visit", replace=True)
+    remind.enqueue("old")
+    with shop.rolled_back():
+        new = remind.enqueue("new")
+        assert [task.id for task in shop.app.by_key("visit")] == [new.id]
+
+
+@pytest.mark.parametrize(("last_call", "arguments"), [("cancel", []), ("replace", ["second"]), ("undone", ["first"])])
+def test_another_store_gets_only_the_last_call_for_a_key(backend, last_call, arguments):
+    """A worker could claim the task of an earlier call before the later call has reached the store."""
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
+        send = app.ref("send")
+        with transaction.atomic():
+            send.using(key="visit", replace=True).enqueue("first")
+            with transaction.atomic():
+                if last_call == "replace":
+                    send.using(key="visit", replace=True).enqueue("second")
+                else:
+                    send.cancel_key("visit")
+                transaction.set_rollback(last_call == "undone")
+        assert [task.args[0] for task in app.tasks()] == arguments
+
+
+def test_key_in_another_store_changes_its_customer_only_after_cancel_key(backend):
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
+        acme, bolt = (app.ref("send").using(key="visit", replace=True, partition=name) for name in ("acme", "bolt"))
+        with transaction.atomic():
+            acme.enqueue("first")
+            with pytest.raises(IdempotencyConflict, match="another customer"):
+                bolt.enqueue("second")
+        with transaction.atomic():
+            with pytest.raises(IdempotencyConflict, match="another customer"):
+                bolt.enqueue("third")
+            app.ref("send").cancel_key("visit")
+            bolt.enqueue("fourth")
+        assert {task.args[0]: task.state for task in app.tasks()} == {"first": "CANCELLED", "fourth": "QUEUED"}
+
+
+def test_key_that_cannot_be_replaced_in_another_store_is_rejected_before_the_commit(backend):
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
+        send = app.ref("send")
+        send.using(key="invoice").enqueue("first")
+        with transaction.atomic():
+            with pytest.raises(IdempotencyConflict):
+                send.using(key="invoice", replace=True).enqueue("second")
+            with pytest.raises(IdempotencyConflict):
+                send.cancel_key("invoice")
+            send.enqueue("unrelated")
+        assert sorted(task.args[0] for task in app.tasks(state="queued")) == ["first", "unrelated"]

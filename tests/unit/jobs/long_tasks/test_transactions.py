@@ -1,0 +1,106 @@
+"""Checkpoints and messages with ``connection=``, on every SQL store."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing, suppress
+
+import pytest
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import create_async_engine
+
+from taskmq import App, MessageConflict, Retry, TaskFailed, current
+from taskmq._server.database.engine import Database
+from taskmq._stores.registry import open_schema
+from tests.support.signals import TIMEOUT
+from tests.support.waiting import until
+from tests.unit.server.databases import KINDS, database
+
+
+@pytest.fixture(params=KINDS)
+def url(request, tmp_path):
+    return database(request.param, tmp_path)
+
+
+@pytest.fixture
+def app(url):
+    open_schema(url).up()
+    with App(url) as app:
+        yield app
+
+
+@pytest.fixture
+def begin(url):
+    with closing(Database(url)) as shop:
+        with shop.write() as connection:
+            connection.execute(text("CREATE TABLE credits (cents INTEGER)"))
+        yield shop.write
+
+
+def book(connection, cents):
+    connection.execute(text("INSERT INTO credits VALUES (:cents)"), {"cents": cents})
+
+
+def test_checkpoint_counts_only_if_its_transaction_commits(app, begin):
+    @app.task(retry=Retry(max_attempts=3, base=0.001))
+    def credit():
+        task = current()
+        with begin() as connection:
+            task.using(connection=connection).checkpoint("book", book, connection, task.epoch)
+            if task.epoch == 1:
+                raise OSError("before the commit")
+        task.sleep("pause", 0.01)
+
+    @app.task
+    def waits_inside():
+        with begin() as connection:
+            current().using(connection=connection).checkpoint("book", book, connection, 99)
+            current().receive("approval")
+
+    with app.worker():
+        credit.enqueue().result(TIMEOUT)
+        with pytest.raises(TaskFailed, match="would roll that checkpoint back"):
+            waits_inside.enqueue().result(TIMEOUT)
+    with begin() as connection:
+        assert connection.execute(text("SELECT cents FROM credits")).scalars().all() == [2]
+
+
+def test_message_wakes_the_task_only_if_its_transaction_commits(app, begin):
+    @app.task
+    def order():
+        return [current().receive("approval"), *(current().receive(name, topic="notes") for name in "ab")]
+
+    handle = order.enqueue()
+    with app.worker():
+        until(lambda: handle.status().waiting_for)
+        for value in ("rolled back", "committed"):
+            with suppress(OSError), begin() as connection:
+                handle.send("approval", value, connection=connection)
+                with pytest.raises(MessageConflict):
+                    handle.send("approval", "another", connection=connection)
+                for number in (1, 2):
+                    handle.post("notes", f"{value} {number}", connection=connection)
+                if value == "rolled back":
+                    raise OSError
+        assert handle.result(TIMEOUT) == ["committed", "committed 1", "committed 2"]
+
+
+def test_coroutine_stores_a_checkpoint_through_an_async_connection(tmp_path):
+    calls = []
+    with App(f"sqlite:///{tmp_path}/q.db") as app:
+
+        @app.task(retry=Retry(max_attempts=3, base=0.001))
+        async def credit():
+            engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/q.db")
+            try:
+                async with engine.begin() as connection:
+                    await current().using(connection=connection).acheckpoint("book", calls.append, current().epoch)
+                    if current().epoch == 1:
+                        raise OSError("before the commit")
+            finally:
+                await engine.dispose()
+            await asyncio.gather(current().asleep("pause", 0.1))
+
+        with app.worker():
+            credit.enqueue().result(TIMEOUT)
+    assert calls == [1, 2]

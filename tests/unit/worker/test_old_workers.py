@@ -1,0 +1,52 @@
+"""A worker refuses to start beside a worker before 1.6."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from taskmq import App, ConfigError
+from taskmq._stores.base import WorkerInfo
+from tests.stores.factories import URLS
+
+HOUR = 3_600_000_000
+OTHER = WorkerInfo(id="w1", host="web-3", pid=1, queues=["other"], pool="solo", concurrency=1, version="", started_at=0)
+
+
+@pytest.fixture(params=URLS)
+def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
+    with App(URLS[request.param](tmp_path)) as app:
+        yield app
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "1.5.0"])
+def test_worker_starts_only_after_the_old_worker_has_stopped(app: App, version: str) -> None:
+    @app.task
+    def answer() -> int:
+        return 42
+
+    handle = answer.enqueue()
+    app.store.heartbeat(replace(OTHER, version=version), HOUR)
+    with pytest.raises(ConfigError, match=f"worker w1 on web-3 runs taskmq {version}, .*stop all workers before 1.6"):
+        app.worker().start()
+    assert [worker.id for worker in app.workers()] == ["w1"]
+    assert handle.status().attempt == 0
+    app.store.forget("w1")
+    with app.worker():
+        assert handle.result(timeout=30) == 42
+
+
+@pytest.mark.parametrize("version", ["1.6.0", "1.10.0", "2.0.0", "10.1.0"])
+def test_later_worker_is_no_obstacle(app: App, version: str) -> None:
+    app.store.heartbeat(replace(OTHER, version=version), HOUR)
+    with app.worker(queues=["default"]):
+        assert len(app.workers()) == 2
+
+
+def test_record_has_the_fields_by_which_1_6_recognizes_an_old_worker() -> None:
+    record = msgspec.to_builtins(OTHER)
+    assert (record["fairness"], record["_obeys_handler_pauses"]) == (True, True)
