@@ -1,6 +1,6 @@
 """Write vectors.json: ``python -m tests.stores.make_vectors``.
 
-The expected results come from ``Reference``, which follows docs/development/claim-rule.md, imports nothing from taskmq,
+The expected results come from ``Reference``, which follows docs/development/model.md, imports nothing from taskmq,
 and scans where a store uses an index. test_vectors.py compares the stores with them.
 
 A program has a ``name``, its ``queues`` (order, weight, max_running and share; the aging step is 30 s) and ``steps``.

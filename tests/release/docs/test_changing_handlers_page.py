@@ -1,4 +1,4 @@
-"""Check changing-handlers.md by running two versions of an app side by side and killing their processes."""
+"""Check "Changing handlers" in deploy.md by running two versions of an app side by side and killing their processes."""
 
 from __future__ import annotations
 

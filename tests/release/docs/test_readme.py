@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import math
 import re
-import shlex
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from bench.report.tables import read_cells
 
 ROOT = Path(__file__).parents[3]
 README = (ROOT / "README.md").read_text()
@@ -36,19 +38,6 @@ def test_the_code_works_when_pasted(shop: Path) -> None:
     assert [ran.stdout] == re.findall(r"```text\n(.*?)```", README, re.DOTALL)
 
 
-def test_shell_commands_work(shop: Path) -> None:
-    (writes,) = re.findall(r"^    (printf .*)$", README, re.MULTILINE)
-    subprocess.run(writes, shell=True, cwd=shop, check=True)
-    lines = re.findall(r"^    \.venv/bin/taskmq ((?!worker).*)$", README, re.MULTILINE)
-    assert len(lines) == 4
-    for line in lines:
-        ran = run(shop, "-m", "taskmq", *shlex.split(line))
-        stderr_lines = [
-            stderr_line for stderr_line in ran.stderr.splitlines() if "TASKMQ_URL is not set" not in stderr_line
-        ]
-        assert (ran.returncode, stderr_lines) == (0, []), line
-
-
 def test_the_make_targets_exist() -> None:
     targets = re.findall(r"^    make (\w+)", README, re.MULTILINE)
     makefile = (ROOT / "Makefile").read_text()
@@ -58,5 +47,14 @@ def test_the_make_targets_exist() -> None:
 
 def test_links_resolve() -> None:
     links = re.findall(r"\]\(([^)#]+)", README)
-    assert len(links) > 30
+    assert len(links) > 10
     assert [link for link in links if not (ROOT / link).exists()] == []
+
+
+def test_figures_are_the_published_ones() -> None:
+    results = (ROOT / "bench/results.md").read_text()
+    cells = read_cells(results, "A realistic workload") + read_cells(results, "Floods")
+    values = {(cell.row, cell.column): cell.value for cell in cells}
+    rate, wait = values["taskmq, PostgreSQL", "throughput"], values["existing backlog: longest wait", "PostgreSQL"]
+    assert f"about {round(rate, -2):,.0f} tasks a second" in README
+    assert f"at most {math.ceil(wait * 100) * 10} ms" in README

@@ -15,7 +15,7 @@ from tests.system.torture.workloads import WORKLOADS
 ROOT = Path(__file__).parents[3]
 PAGES = {"README.md": ROOT / "README.md", **pages.PAGES}
 MARKDOWN = {name: path.read_text() for name, path in PAGES.items()}
-LIMITS = dict(re.findall(r"^### (.+?)\n(.*?)(?=^##|\Z)", MARKDOWN["known-limits.md"], re.MULTILINE | re.DOTALL))
+LIMITS = dict(re.findall(r"^### (.+?)\n(.*?)(?=^##|\Z)", MARKDOWN["guarantees.md"], re.MULTILINE | re.DOTALL))
 OLD_VERSION = re.compile(
     r"(?<![\w.\"/-])(?:0\.1|1\.[0-2])(?:\.0)?(?![\w\"%)]|\.\d| (?:s|ms|×) | link credit)"
     r"|\b(?:older|earlier|previous) (?:taskmq )?(?:releases?|versions|workers?|producers?|servers?|process(?:es)?)\b"
@@ -36,12 +36,12 @@ def find_in_pages(pattern: re.Pattern[str], *exempt_pages: str) -> list[tuple[st
 def test_known_limit_has_a_reason_and_a_guide_links_to_it(title: str) -> None:
     assert "**Reason:** " in LIMITS[title]
     anchor = re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
-    assert any(f"known-limits.md#{anchor})" in text for text in MARKDOWN.values())
+    assert any(f"guarantees.md#{anchor})" in text for text in MARKDOWN.values())
 
 
 def test_old_versions_appear_only_on_the_upgrade_page() -> None:
     assert OLD_VERSION.findall("Version 1.0 and 0.1.0, unlike older workers.") == ["1.0", "0.1.0", "older workers"]
-    assert find_in_pages(OLD_VERSION, "upgrade.md", "compatibility.md") == []
+    assert find_in_pages(OLD_VERSION, "upgrade.md") == []
 
 
 def test_measurements_appear_only_on_the_benchmarks_page() -> None:
@@ -49,26 +49,30 @@ def test_measurements_appear_only_on_the_benchmarks_page() -> None:
     assert find_in_pages(MEASUREMENT, "benchmarks.md") == []
 
 
-@pytest.mark.parametrize("name", ["README.md", "reliability.md"])
-def test_linked_checks_exist(name: str) -> None:
-    links = re.findall(r"\[`(\w+)`\]\((\S+\.py)\)", MARKDOWN[name])
-    links += [(check, path) for path, check in re.findall(r'\]\((\S+\.py) "(\w+)"\)', MARKDOWN[name])]
+def test_linked_checks_exist() -> None:
+    links, folder = re.findall(r"\[`(\w+)`\]\((\S+\.py)\)", MARKDOWN["tests.md"]), PAGES["tests.md"].parent
     assert len(links) > 5
-    assert [check for check, path in links if f"def {check}(" not in (PAGES[name].parent / path).read_text()] == []
+    assert [check for check, path in links if f"def {check}(" not in (folder / path).read_text()] == []
 
 
 def test_each_promise_has_a_check() -> None:
-    table = MARKDOWN["reliability.md"].partition("## Promises")[2].partition("\n## ")[0]
+    promises = re.findall(r"^\* \*\*(.+?)\.\*\*", MARKDOWN["guarantees.md"], re.MULTILINE)
+    table = MARKDOWN["tests.md"].partition("## The checks of each promise")[2].partition("\n## ")[0]
     _, _, *rows = (line.split("|")[1:-1] for line in table.splitlines() if line.startswith("|"))
-    assert [promise for promise, simulation, _, _ in rows if "tests/system/simulation/" not in simulation] == []
+    assert [promise.strip() for promise, simulation, _, _ in rows if "/simulation/" in simulation] == promises
     torture_names = {name for *_, torture in rows for name in re.findall(r"`(\w+)`", torture)}
     assert torture_names <= {"tasks", *WORKLOADS, *FAULTS}
 
 
 def test_manual_describes_every_fault() -> None:
-    text = MARKDOWN["reliability.md"] + MARKDOWN["fault-injection.md"]
+    text = MARKDOWN["tests.md"]
     assert [name for name in (*FAULTS, *INCIDENTS, *WORKLOADS) if f"`{name}`" not in text] == []
 
 
 def test_warnings_use_the_syntax_of_repository_browsers() -> None:
     assert [name for name, text in MARKDOWN.items() if "{warning}" in text or "**Warning" in text] == []
+
+
+def test_only_the_guarantees_send_users_to_the_specification() -> None:
+    user_pages = [name for name, path in PAGES.items() if path.parent.name != "development"]
+    assert [name for name in user_pages if "model.md" in MARKDOWN[name]] == ["guarantees.md"]

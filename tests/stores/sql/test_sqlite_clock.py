@@ -1,4 +1,4 @@
-"""SQLite handles jumps of the machine's clock as docs/reference/reliability.md describes."""
+"""SQLite handles jumps of the machine's clock as docs/reference/guarantees.md describes."""
 
 from __future__ import annotations
 

@@ -53,7 +53,7 @@ class Delay(Feature):
 class OrderedPartition(Feature):
     """Ordered partitions"""
 
-    page = "order.md#running-tasks-in-order"
+    page = "order.md"
     options = {"ordered_by": "orders"}
 
     def check(self):
@@ -224,7 +224,7 @@ class Transaction(Feature):
 class IdempotencyKey(Feature):
     """Idempotency keys"""
 
-    page = "deduplication.md"
+    page = "keys.md"
 
     def entry_options(self, name):
         return {"key": f"key-{name}"}
@@ -242,7 +242,7 @@ class IdempotencyKey(Feature):
 class KeyUntilStarted(Feature):
     """`key_until="started"`"""
 
-    page = "deduplication.md#how-long-a-key-lasts"
+    page = "keys.md#how-long-a-key-lasts"
     own_task = "sync"
 
     def entry_options(self, name):
@@ -266,7 +266,7 @@ class KeyUntilStarted(Feature):
 class Debouncing(Feature):
     """Debouncing"""
 
-    page = "deduplication.md#debouncing"
+    page = "keys.md#debouncing"
 
     def task_options(self, name):
         return {"debounce": Debounce(name, wait=WAIT)}
@@ -282,7 +282,7 @@ class Debouncing(Feature):
 class Replacing(Feature):
     """Replacing and cancelling by key"""
 
-    page = "reminders.md"
+    page = "keys.md#reminders"
     own_task = "reminder"
 
     def entry_options(self, name):
@@ -350,7 +350,7 @@ class Workflow(Feature):
 class Child(Feature):
     """Children of long tasks"""
 
-    page = "children.md"
+    page = "waiting.md#child-tasks"
     wrapper = "parent"
 
     def check(self):
@@ -462,7 +462,7 @@ class Tags(Feature):
 class Resources(Feature):
     """Resources"""
 
-    page = "resources.md"
+    page = "handlers.md#resources"
 
     def register(self, app):
         release = self.scenario.release
@@ -502,7 +502,7 @@ class Hooks(Feature):
 class Progress(Feature):
     """Progress"""
 
-    page = "progress.md"
+    page = "results.md#reporting-progress"
 
     def handle(self, run):
         if self.is_on:
@@ -666,7 +666,7 @@ class SingleAttempt(Feature):
 class NewArguments(Feature):
     """Retries with new arguments"""
 
-    page = "retry-rules.md#retrying-with-new-arguments"
+    page = "retries.md#soft-timeouts"
 
     def handle(self, run):
         if run.name == "b" and "page" not in run.item.details:
@@ -729,7 +729,7 @@ class Hold(Feature):
 class Cancellation(Feature):
     """Cancellation"""
 
-    page = "cancellation.md"
+    page = "results.md#cancelling-a-task"
     own_task = "cancelled"
 
     def handle(self, run):
@@ -822,7 +822,7 @@ class Timeout(Feature):
 class KeepResult(Feature):
     """`keep_result()`"""
 
-    page = "cancellation.md"
+    page = "results.md#cancelling-a-task"
     options = {"timeout": HOUR}
 
     def handle(self, run):

@@ -1,4 +1,4 @@
-"""Generate the tables of docs/reference/store-features.md. Run ``python -m tests.system.pairs.page`` to do so."""
+"""Generate the tables of docs/operation/stores.md. Run ``python -m tests.system.pairs.page`` to do so."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.system.pairs import rejections
 from tests.system.pairs.features import FEATURES
 from tests.system.pairs.scenario import Feature
 
-PAGE = Path(__file__).parents[3] / "docs/reference/store-features.md"
+PAGE = Path(__file__).parents[3] / "docs/operation/stores.md"
 COLUMNS = {
     "SQL": ("sqlite", "postgresql", "mariadb"),
     "Redis, Valkey, memory": ("redis", "redis-cluster", "memory"),

@@ -90,7 +90,7 @@ STORES: dict[str, dict[type[Feature], str]] = {
     },
 }
 
-IGNORED = (("rabbitmq-state", f.TaskLog), ("server", f.LaterQueue))
+IGNORED = (("rabbitmq-state", f.TaskLog),)
 """The features that a store accepts without keeping their promise, as released versions did."""
 
 

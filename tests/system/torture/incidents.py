@@ -1,4 +1,4 @@
-"""Incidents from which workers must recover by themselves (reliability.md).
+"""Incidents from which workers must recover by themselves (guarantees.md).
 
 Each incident runs real workers of incident_app.py on a store, and returns what went wrong.
 """

@@ -340,7 +340,7 @@ IMPOSSIBLE: dict[str, tuple[str, ...]] = {
     "rabbitmq": ("failover",),
     "rabbitmq-cluster": ("restart", "failover", "answers", "silence", "clock"),
 }
-"""The faults that do not apply to a store. A file has no server, and its clock is the machine's (known-limits.md).
+"""The faults that do not apply to a store. A file has no server, and its clock is the machine's (guarantees.md).
 A taskmq server has its own database, and a load balancer chooses between servers (server-operation.md)."""
 _DIRECT_STORES = ("sqlite", "postgresql", "mariadb", "redis", "redis-nolua", "redis-cluster")
 ONLY = {

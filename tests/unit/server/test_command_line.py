@@ -81,7 +81,7 @@ def test_bootstrap_writes_a_private_file_and_never_the_token_elsewhere(migrated:
 def test_the_documented_start_works_for_every_team(migrated: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The commands of the page run one after another on one database; whose namespace is taken hears what to do."""
     monkeypatch.chdir(migrated)
-    page = "".join((ROOT / f"docs/operation/server-{name}.md").read_text() for name in ("operation", "teams"))
+    page = (ROOT / "docs/operation/server-operation.md").read_text()
     commands = re.findall(r"^taskmq (admin .+)$", page.replace("\\\n", ""), re.MULTILINE)
     assert len(commands) == 5
     for command in commands:

@@ -28,7 +28,7 @@ def test_documented_examples_pass(pytester: pytest.Pytester) -> None:
     (settings,) = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
     for name, text in {"shop.py": shop, "test_shop.py": tests, "pyproject.toml": settings}.items():
         (pytester.path / name).write_text(text)
-    pytester.runpytest_subprocess("-Werror").assert_outcomes(passed=3)
+    pytester.runpytest_subprocess("-Werror").assert_outcomes(passed=4)
     assert not (pytester.path / "taskmq.db").exists()
 
 

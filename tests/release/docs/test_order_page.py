@@ -1,4 +1,4 @@
-"""The recipes of docs/guides/recipes.md keep their promises after a failure."""
+"""The recipes of docs/guides/order.md keep their promises after a failure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from taskmq import RetryLater, current
 
 
 def test_retried_edit_delays_only_its_document_and_the_next_upload(open_example) -> None:
-    page, edits = open_example("edits.py", "recipes"), []
+    page, edits = open_example("edits.py", "order"), []
 
     def record(line: str) -> None:
         if line.endswith("flaky") and current().attempt == 1:
@@ -23,7 +23,7 @@ def test_retried_edit_delays_only_its_document_and_the_next_upload(open_example)
 
 
 def test_edit_passes_the_import_and_its_summary_stays(open_example) -> None:
-    page, calls = open_example("documents.py", "imports", "recipes"), []
+    page, calls = open_example("documents.py", "imports", "order"), []
     page["call_api"] = lambda text: calls.append(text) or text.upper()
     page["upload"]("acme", ["old"] * 50)
     page["app"].enqueue_many(page["ingest"].message("acme", document) for document in range(1, 51))
