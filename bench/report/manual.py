@@ -18,26 +18,32 @@ STORES = ("SQLite", "Redis", "PostgreSQL", "MariaDB")
 TEXT = """\
 # Benchmarks
 
-This page answers four common questions. In each measurement, the producers, the workers and the store
-shared two cores, so a real deployment can reach higher rates. Compare figures only within one table.
+This page answers four common questions. Compare figures only within one table.
+
+In each measurement, the producers, the workers and the store shared two cores. The files of PostgreSQL and
+MariaDB were in memory, and Redis had no persistence. Single calls are slower with a real disk or across a network.
 
 [All results](../../bench/results.md) has the other tables, the ranges, the machine and the method.
 
 ## Highest rates
 
 *How many tasks can one queue run?* Eight producers enqueue single tasks at rising rates. In the second
-row, each task belongs to one of 1,000 customers, and has an order and a limit.
+row, each task belongs to one of 1,000 customers, and has an order and a limit
+(`python -m bench.fleet`).
 
 {highest}
 
-Redis is the fastest store. Customers, orders and a limit together lower a store's rate by up to about a quarter.
+Redis is the fastest store, and its figures are lower bounds, because the benchmark's slots allow only about 2,800
+tasks a second. Customers, orders and a limit cost up to a quarter here, where the producers use much of the CPU time. A worker on
+a backlog loses [half to two thirds](../../bench/results.md#ordered-partitions) of its rate to orders, and
+[a saturated queue](../../bench/results.md#the-ceiling-of-one-queue) can lose more.
 For higher rates, enqueue in batches and [use several queues](../operation/capacity.md#many-customers-on-one-queue).
 
 ## Floods
 
 *How long does a small customer wait for a large one?* A large customer has 20,000 tasks of 100 ms, and the
 workers have 16 slots. In a first-in, first-out queue, the small customer would wait for two minutes.
-The table has its longest wait.
+The table has its longest wait (`python -m bench.floods`).
 
 {floods}
 
@@ -47,7 +53,8 @@ for less than a second.
 ## Other libraries
 
 *Is taskmq as fast as the alternatives?* One worker with 64 slots runs handlers that wait for 10 ms.
-The start latency is the median time from `enqueue()` to the handler, at 200 tasks a second.
+The start latency is the median time from `enqueue()` to the handler, at 200 tasks a second
+(`python -m bench.comparison.realistic`).
 
 {realistic}
 
@@ -58,11 +65,12 @@ with pgqueuer. On SQLite, they are faster with huey, and as fast with the unrela
 ## Ordered tasks
 
 *How does taskmq compare with other queues that keep an order?* Each of 1,000 customers has one endless
-sequence of tasks. The table has the highest rate.
+sequence of tasks. The table has the highest rate (`python -m bench.fleet`).
 
 {groups}
 
 taskmq is faster than graphile-worker and Procrastinate, and slower than GroupMQ, which runs on Node.js.
+The benchmark's slots cap both figures for Redis, so GroupMQ's lead is larger than the table shows.
 
 ## See also
 

@@ -27,7 +27,7 @@ def test_every_check_is_on_the_page() -> None:
         "queue-lock",
         "failing",
         "fairness",
-        "options",
+        "inbox",
         "journal",
         "max-running",
         "orders",

@@ -267,7 +267,7 @@ def own_name(tenant: Running) -> str:
         return str(connection.execute(name_query).scalar_one())
 
 
-def test_workflow_of_the_server_guide_pays_for_its_sale(tenant: Running, tmp_path: Path) -> None:
+def test_documented_workflow_pays_for_its_sale(tenant: Running, tmp_path: Path) -> None:
     (body,), credentials = blocks("protocol", "json")[-1:], tmp_path / "shop.json"
     credentials.touch(0o600)
     credentials.write_text(json.dumps({"format": 1, "token": tenant.token}))
