@@ -34,9 +34,9 @@ row, each task belongs to one of 1,000 customers, and has an order and a limit
 {highest}
 
 Redis is the fastest store, and its figures are lower bounds, because the benchmark's slots allow only about 2,800
-tasks a second. Customers, orders and a limit cost up to a quarter here, where the producers use much of the CPU time. A worker on
-a backlog loses [half to two thirds](../../bench/results.md#ordered-partitions) of its rate to orders, and
-[a saturated queue](../../bench/results.md#the-ceiling-of-one-queue) can lose more.
+tasks a second. Customers, orders and a limit cost up to a quarter here, where the producers use much of the CPU
+time. A worker on a backlog loses [half to two thirds](../../bench/results.md#ordered-partitions) of its rate to
+orders, and [a saturated queue](../../bench/results.md#the-ceiling-of-one-queue) can lose more.
 For higher rates, enqueue in batches and [use several queues](../operation/capacity.md#many-customers-on-one-queue).
 
 ## Floods
