@@ -556,3 +556,22 @@ def test_key_that_cannot_be_replaced_in_another_store_is_rejected_before_the_com
                 send.cancel_key("invoice")
             send.enqueue("unrelated")
         assert sorted(task.args[0] for task in app.tasks(state="queued")) == ["first", "unrelated"]
+
+
+def test_schedule_in_another_store_runs_only_after_the_commit_of_its_definition(backend):
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
+        acme, bolt = (app.ref("sync").using(partition=name) for name in ("acme", "bolt"))
+        for version in ("new", "changed"):
+            with transaction.atomic():
+                schedule = app.schedule("sync", acme.message(version), every="1h")
+                with pytest.raises(ScheduleNotFound, match=r"only when atomic\(\) commits"):
+                    schedule.run()
+                transaction.on_commit(schedule.run)
+        with transaction.atomic():
+            with pytest.raises(InvalidArgument, match="another customer"):
+                app.schedule("sync", bolt.message(), every="1h")
+            schedule.pause()
+            schedule.run()
+        assert sorted(task.args[0] for task in app.tasks()) == ["changed", "changed", "new"]

@@ -12,7 +12,7 @@ import taskmq
 
 PACKAGE = Path(taskmq.__file__).parent
 CALLERS = {
-    "cancel": {"_jobs/endings/reactions.py", "_jobs/endings/deletions.py"},
+    "cancel": {"_jobs/endings/reactions.py", "_jobs/endings/deletions.py", "_jobs/endings/holds.py"},
     "withdraw": {"_jobs/endings/reactions.py"},
     "cancel_waiting": {"_jobs/endings/purges.py"},
     "replay": {"_jobs/endings/retries.py"},

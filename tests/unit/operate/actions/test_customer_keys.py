@@ -8,7 +8,18 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import sqlalchemy
 
-from taskmq import App, ConfigError, Debounce, IdempotencyConflict, InvalidArgument, Limit, TaskState, current
+from taskmq import (
+    App,
+    ConfigError,
+    Debounce,
+    IdempotencyConflict,
+    InvalidArgument,
+    Limit,
+    QueueConfig,
+    TaskState,
+    current,
+)
+from taskmq.testing import Sandbox
 from tests.stores.factories import URLS
 from tests.support.waiting import until
 
@@ -223,3 +234,39 @@ def test_only_a_cluster_refuses_a_constant_limit_key_across_queues(clinics, requ
         return
     with pytest.raises(ConfigError, match=r"queues a, b share the limit key 'provider'.*each queue its own key"):
         clinics.app.run_worker(burst=True, queues=["a"])
+
+
+def test_cancel_key_in_a_task_rejects_the_key_of_another_customer(clinics):
+    reminder = clinics.call("named", "acme", replace=True)
+    with pytest.raises(IdempotencyConflict, match="of another customer"):
+        clinics.within("bolt", lambda: clinics.send.cancel_key(7))
+    with pytest.raises(IdempotencyConflict, match="of another customer"):
+        clinics.send.using(partition="bolt").cancel_key(7)
+    assert reminder.state() is TaskState.QUEUED
+    for customer, send in [("acme", clinics.send), ("bolt", clinics.send.using(partition=None))]:
+        reminder = clinics.call("named", "acme", replace=True)
+        clinics.within(customer, lambda send=send: send.cancel_key(7))
+        assert reminder.state() is TaskState.CANCELLED
+
+
+def test_schedule_of_another_customer_is_not_replaced(clinics):
+    def schedule(customer, every="1h"):
+        return clinics.app.schedule("visit", clinics.send.using(partition=customer).message("text"), every=every)
+
+    schedule("acme")
+    with pytest.raises(InvalidArgument, match="belongs to another customer"):
+        schedule("bolt")
+    schedule("acme", "2h").delete()
+    schedule("bolt").run()
+    assert clinics.work_off() == [("bolt", "text")]
+
+
+@pytest.mark.parametrize(("share", "position"), [("starts", 3), (None, 0)])
+def test_priority_counts_between_the_orders_of_an_aging_queue_only_without_turns(share, position):
+    app, accounts = App("memory://", queues={"default": QueueConfig(order="aging", share=share)}), []
+    book = app.task(name="book", ordered_by=lambda account: account)(lambda account: accounts.append(account))
+    with Sandbox(app) as sandbox:
+        for account in range(4):
+            book.using(priority=9 * (account == 3)).enqueue(account)
+        sandbox.run()
+    assert accounts.index(3) == position

@@ -9,6 +9,7 @@ from contextvars import ContextVar
 import pytest
 
 from taskmq import App, Dead, Retry, TaskFailed, TaskState, TransportError, current, outcome
+from taskmq._jobs.endings import reactions
 from taskmq._jobs.endings.reactions import react_to_all_pending
 from taskmq._model import envelope
 from taskmq._model.ids import new_id
@@ -382,8 +383,8 @@ def test_only_the_parent_field_marks_a_body_as_a_child():
 
 
 @on_direct_stores
-@pytest.mark.parametrize("route", ["release", "older version"])
-def test_step_of_a_cancelled_workflow_never_runs_again(app, route):
+@pytest.mark.parametrize("route", ["cancel", "release", "older version"])
+def test_step_of_a_cancelled_workflow_never_runs_again(app, route, monkeypatch):
     runs = []
     charge = app.task(name="charge", retry=ONCE, ordered_by=lambda name: "a")(lambda name: runs.append(name) or 1 / 0)
     app.queue("default").configure(on_dead="hold")
@@ -391,15 +392,16 @@ def test_step_of_a_cancelled_workflow_never_runs_again(app, route):
     charge.enqueue("next")
     with app.worker(queues="default") as worker:
         assert worker.drain(30)
+        if route != "cancel":  # a cancellation by version 1.6 leaves the hold
+            monkeypatch.setattr(reactions, "end_holds_of_cancelled", lambda *_: None)
         workflow.cancel()
-        assert (
-            app.partition("default", "!a").release()
-            if route == "release"
-            else app.store.release_partition("default", "!a")
-        )
+        if route == "release":
+            assert app.partition("default", "!a").release()
+        elif route == "older version":
+            assert app.store.release_partition("default", "!a")
         assert worker.drain(30)
     assert runs == ["step", "next"]
-    assert next(iter(workflow.steps())).state == ("FAILED" if route == "release" else "CANCELLED")
+    assert next(iter(workflow.steps())).state == ("CANCELLED" if route == "older version" else "FAILED")
 
 
 # ── stores that record no endings ──

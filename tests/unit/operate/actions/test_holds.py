@@ -4,7 +4,20 @@ from contextlib import closing
 
 import pytest
 
-from taskmq import App, Dead, Debounce, QueueConfig, TaskState, current
+from taskmq import (
+    App,
+    Dead,
+    Debounce,
+    IdempotencyConflict,
+    QueueConfig,
+    Retry,
+    TaskFailed,
+    TaskState,
+    current,
+    failed,
+    optional,
+)
+from taskmq._jobs.endings.workflow_recovery import recover_workflows
 from taskmq._operate.why.explain import why
 from taskmq._stores.common import queue_config
 from taskmq.testing.clock import FakeClock
@@ -16,11 +29,11 @@ pytestmark = pytest.mark.parametrize("store_name", ["sqlite", "postgresql", "mar
 class Shop:
     def __init__(self, store, **settings):
         self.app, self.stages = App("memory://", **settings), []
-        self.app._store = store
+        self.app._store, self.is_fixed = store, False
 
         @self.app.task(name="process", ordered_by=lambda parcel, **_: parcel)
         def process(parcel: str, stage: str) -> None:
-            if stage == "bad":
+            if stage == "bad" and not self.is_fixed:
                 raise Dead("no address")
             self.stages.append(stage)
 
@@ -32,7 +45,46 @@ class Shop:
                 else current().spawn("edit", process.message("7", "bad")).result()
             )
 
-        self.process, self.upload = process, upload
+        @self.app.task(name="parent", retry=Retry(max_attempts=1))
+        def parent(kind: str) -> None:
+            task = current()
+            first = task.spawn("first", upload.message("step") if kind == "nested" else process.message("7", "bad"))
+            try:
+                if kind in ("refund", "nested"):
+                    task.result(first)
+                second = task.spawn("second", process.message("7", "next"))
+                task.results([first, second] if kind == "both" else [second])
+            except TaskFailed:
+                if kind not in ("refund", "nested"):
+                    raise
+                task.result(task.spawn("refund", process.message("7", "refund")))
+
+        self.process, self.upload, self.parent = process, upload, parent
+        self.report = self.app.task(name="report")(lambda rows: len(rows))
+
+    def start(self, kind):
+        """Start a job whose first ordered step or child fails."""
+        bad, following = self.process.step("7", "bad"), self.process.step("7", "next")
+        if kind.startswith("child "):
+            return self.parent.enqueue(kind.removeprefix("child "))
+        if kind in ("refund", "nested refund"):
+            bad = bad if kind == "refund" else self.upload.step("step")
+            return self.app.start(bad, self.process.using(after=failed(bad)).step("7", "refund"))
+        values = {
+            "plain": self.report.step([bad, following]),
+            "optional": self.report.step([optional(bad), optional(following)]),
+            "optional value": [optional(bad)],
+            "late": [bad, self.process.using(after=self.report.step([])).step("7", "next")],
+        }
+        return self.app.start(values[kind])
+
+    def finish(self):
+        """Run the tasks, and the checks that are due later."""
+        for _ in range(2):
+            self.run()
+            self.app.store._clock.advance(70)
+            recover_workflows(self.app.store)
+        return self.run()
 
     def run(self):
         with self.app.worker(concurrency=2) as worker:
@@ -80,10 +132,74 @@ def test_replacing_a_failed_job_ends_its_hold(store, call, failure):
     # A parent retries its failed child later.
     assert (shop.run(), first.state()) == ([], TaskState.RETRYING if failure == "child" else TaskState.FAILED)
     if call == "replace":
-        shop.process.using(key="offer", replace=True).enqueue("7", "corrected")
+        shop.process.using(key="offer", replace=True).enqueue("8", "corrected")
     else:
         task.cancel_key("offer")
-    assert shop.run() == ["ship", "corrected"][: 1 + (call == "replace")]
+    assert sorted(shop.run(), reverse=True) == ["ship", "corrected"][: 1 + (call == "replace")]
+
+
+@pytest.mark.parametrize("customer", [None, "acme"])
+@pytest.mark.parametrize("remedy", ["cancel", "cancel_key"])
+def test_replacement_is_rejected_if_the_held_tasks_would_run_before_it(store, customer, remedy):
+    shop = Shop(store)
+    process = shop.process.using(partition=customer) if customer else shop.process
+    pack = process.using(key="pack-7", replace=True)
+    pack.enqueue("7", "bad")
+    ship = process.enqueue("7", "ship")
+    shop.run()
+    with pytest.raises(IdempotencyConflict, match="would run before its replacement: cancel them"):
+        pack.enqueue("7", "pack")
+    assert shop.run() == []
+    ship.cancel() if remedy == "cancel" else pack.cancel_key("pack-7")
+    pack.enqueue("7", "pack")
+    process.enqueue("7", "ship again")
+    assert shop.run() == ["ship", "pack", "ship again"][remedy == "cancel" :]
+
+
+@pytest.mark.parametrize(
+    ("kind", "stages", "state"),
+    [
+        ("refund", ["refund"], TaskState.FAILED),
+        ("nested refund", ["refund"], TaskState.FAILED),
+        ("optional", ["next"], TaskState.SUCCEEDED),
+        ("optional value", [], TaskState.SUCCEEDED),
+        ("child refund", ["refund"], TaskState.SUCCEEDED),
+        ("child nested", ["refund"], TaskState.SUCCEEDED),
+    ],
+)
+def test_failure_that_its_job_handles_holds_nothing(store, kind, stages, state):
+    shop = Shop(store)
+    job = shop.start(kind)
+    assert (shop.run(), job.state()) == (stages, state)
+    shop.process.enqueue("7", "later")
+    assert shop.run() == [*stages, "later"]
+
+
+@pytest.mark.parametrize("action", ["retry", "cancel"])
+@pytest.mark.parametrize("kind", ["plain", "late", "child both", "child second"])
+def test_job_behind_its_own_hold_fails_and_holds_until_it_is_retried_or_cancelled(store, kind, action):
+    shop = Shop(store)
+    job = shop.start(kind)
+    shop.finish()
+    shop.process.enqueue("7", "later")
+    assert (shop.finish(), job.state(), job.info().replays) == ([], TaskState.FAILED, 0)
+    assert "no address" in job.info().error
+    shop.is_fixed = True
+    getattr(job, action)()
+    if action == "retry":
+        assert (shop.finish(), job.state()) == (["bad", "next", "later"], TaskState.SUCCEEDED)
+    else:
+        assert shop.finish() == ["later"]
+
+
+def test_cancelling_a_waiting_job_ends_its_hold(store):
+    shop = Shop(store)
+    job = shop.app.start([shop.process.step("7", "bad"), shop.report.using(delay="1h").step([])])
+    shop.run()
+    shop.process.enqueue("7", "later")
+    assert (shop.run(), job.state()) == ([], TaskState.WAITING)
+    job.cancel()
+    assert shop.run() == ["later"]
 
 
 @pytest.mark.parametrize(

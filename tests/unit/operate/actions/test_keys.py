@@ -213,9 +213,11 @@ def test_replacement_ends_a_hold_only_if_the_transaction_commits(clinic, transac
     outage.is_over = True
     outage.book("send", "other", "next", ordered_by="patient-7")
     with transaction(commits=commits) as connection:
-        outage.book("send", "visit", "new", ordered_by="patient-7", connection=connection)
+        with pytest.raises(IdempotencyConflict, match="would run before its replacement"):
+            outage.book("send", "visit", "new", ordered_by="patient-7", connection=connection)
+        outage.book("send", "visit", "new", ordered_by="patient-8", connection=connection)
     react_to_all_pending(clinic.app.store)
-    assert clinic.work_off() == (["next", "new"] if commits else [])
+    assert sorted(clinic.work_off()) == (["new", "next"] if commits else [])
 
 
 def test_release_continues_without_a_failed_task_that_an_earlier_release_has_replaced(clinic):

@@ -8,6 +8,7 @@ import os
 import select
 import signal
 import subprocess
+import sys
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -75,6 +76,13 @@ class Wire:
 @app.task
 def where() -> int:
     return os.getpid()
+
+
+@app.task(timeout=os.environ.get("CREW_TIMEOUT"))
+def imports_of_checkpoint() -> list[str]:
+    modules = set(sys.modules)
+    current().checkpoint("first", abs, 1)
+    return [name for name in sys.modules if name not in modules and name.startswith("taskmq")]
 
 
 @app.task

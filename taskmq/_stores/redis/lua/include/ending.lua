@@ -190,7 +190,8 @@ end
 -- Return whether other tasks depend on an ending. Port of endings.has_links.
 local function has_links(task, state, outcome, ignores_parent)
   if state == 'C' and outcome then return false end -- it was moved to another store
-  if not ignores_parent and as_text.has_parent(task.text) then return true end
+  local is_failed_step = state == 'F' and is_step(task.id) and sub(task.id, -6) ~= '000000'
+  if not ignores_parent and (is_failed_step or as_text.has_parent(task.text)) then return true end
   return (state == 'C' or state == 'E') and (has_steps(task) or has_children(task))
 end
 
