@@ -9,19 +9,20 @@ import pytest
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from taskmq import App
+from taskmq import App, ConfigError
 from taskmq._utils.extras import how_to_install
 from tests.support.databases import Database
 
 
-@pytest.mark.parametrize("is_late", [False, True])
-def test_url_that_is_set_after_the_app_was_created_gets_a_warning(tmp_path, monkeypatch, caplog, is_late):
+def test_url_that_is_set_after_the_app_was_created_is_rejected(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("TASKMQ_URL", "" if is_late else "memory://")
-    with App() if is_late else App("sqlite:///taskmq.db") as app:
+    monkeypatch.setenv("TASKMQ_URL", "")
+    with App() as app:
         monkeypatch.setenv("TASKMQ_URL", "memory://")
-        app.ref("mail").enqueue()
-    assert ("TASKMQ_URL was set after the app was created" in caplog.text) == is_late
+        with pytest.raises(ConfigError, match="TASKMQ_URL was set after the app was created"):
+            app.ref("mail").enqueue()
+    with App("sqlite:///taskmq.db") as app:
+        assert app.ref("mail").enqueue().state() == "QUEUED"
 
 
 def test_hint_for_a_missing_extra_names_uv_in_its_environments(tmp_path, monkeypatch):

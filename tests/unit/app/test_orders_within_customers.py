@@ -26,7 +26,7 @@ def codes(message: Message) -> tuple[str | None, ...]:
         ({"partition": "shop", "ordered_by": "x"}, {"partition": None}, ("!x", None)),
         ({"partition": "shop", "ordered_by": "x"}, {"ordered_by": None}, ("shop", None)),
         ({"ordered_by": "x"}, {"ordered_by": None, "partition": "shop"}, ("shop", None)),
-        ({"ordered_by": "x"}, {"partition": None}, (None, None)),
+        ({"ordered_by": "x"}, {"partition": None}, ("!x", None)),
         ({"ordered_by": "x"}, {"partition": "!y"}, ("!y", None)),
         ({"partition": "shop"}, {"partition": "!y"}, ("!y", None)),
         ({"partition": "!x"}, {"ordered_by": "y"}, ("!y", None)),

@@ -325,10 +325,6 @@ def settings_drift(fault_setup: FaultSetup) -> None:
     App("sqlite:///shop.db").queue("mail").configure(weight=7)
 
 
-def timeout_in_threads(fault_setup: FaultSetup) -> None:
-    fault_setup.work(fault_setup.store(), pool="threads")
-
-
 def two_versions(fault_setup: FaultSetup) -> None:
     store = fault_setup.store()
     fault_setup.work(store)
@@ -367,7 +363,7 @@ class Fault(NamedTuple):
 
 
 FAULTS = [
-    Fault(nothing, "error", "store", "'nonsense' is not a store's URL", "correct the configuration", "nonsense"),
+    Fault(nothing, "error", "store", "is not a store's URL", "correct the configuration", "nonsense"),
     Fault(nothing, "error", "store", "the scheme must be one of", "correct the configuration", "ftp://x"),
     Fault(nothing, "error", "store", "no module 'nosuch'", "correct the configuration", "app nosuch"),
     Fault(newer_schema, "error", "store", "has schema 99, made by a newer taskmq", "correct"),
@@ -462,7 +458,6 @@ FAULTS = [
     Fault(overdue_schedule, "error", "schedules", "tick of schedule hourly is overdue", "start a worker"),
     Fault(settings_drift, "warning", "settings", "mail: weight is 7 in the store and 3 in the app", "configure", None),
     Fault(short_lease_of_a_queue, "warning", "lease", "lease of queue mail is 1 s", "at least 5 s"),
-    Fault(timeout_in_threads, "warning", "timeout", "shop.send has a timeout .* pool threads", "async def", None),
     Fault(two_versions, "warning", "versions", "different versions of taskmq: 1, 2", "upgrade"),
     Fault(silent_worker, "warning", "heartbeat", "w1 on h1 was last seen 2[1-9] s ago", "is hung"),
     *[

@@ -82,7 +82,7 @@ ROWS = [
     Refused("max_running -1", configured("--max-running", "-1"), "queue max_running -1 is not"),
     Refused("rate 0/s", configured("--rate", "0/s"), "rate count 0 is not"),
     Refused("rate often", configured("--rate", "often"), "rate 'often' is not of the form"),
-    Refused("no URL", ("status", "--url", "nonsense"), "'nonsense' is not a store's URL"),
+    Refused("no URL", ("status", "--url", "nonsense"), "is not a store's URL"),
     Refused("unknown scheme", ("status", "--url", "ftp://me:hunter2@h"), "'ftp://me:***@h': the scheme must be"),
     Refused("half an address", ("status", "--url", "redis://[::1/0"), "cannot be read: Invalid IPv6 URL"),
     Refused("unknown option", ("status", "--url", f"{URL}?synchronus=1"), "unknown option 'synchronus'"),

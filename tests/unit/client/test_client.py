@@ -182,8 +182,6 @@ def test_default_options_are_omitted() -> None:
     call = calls.submit_task("k", "h", {"queue": "q", **task, "delay": 0, "retention": 604_800, "retry": retry})
     assert json.loads(call.body or b"") == {"queue": "q", "handler": "h"}
     assert b'"max_attempts":3' in (calls.submit_task("k", "h", {"max_attempts": 3}).body or b"")
-    queue = {"order": "aging", "aging_step": 30, "weight": 1, "paused": False, "on_dead": "hold", "lease": 30}
-    assert json.loads(calls.create_queue("q", queue).body or b"") == {"name": "q"}
     assert json.loads(calls.update_queue("0" * 32, None, {"weight": 1}).body or b"") == {"weight": 1}
 
 

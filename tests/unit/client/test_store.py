@@ -295,14 +295,14 @@ def test_customers_do_not_share_keys(app: App) -> None:
 def test_customers_do_not_share_keys_over_http(app: App, tenant: Running) -> None:
     app.ref("h").enqueue()
     with Client(tenant.url, tenant.credentials()) as client:
-        submit = partial(client.submit, "default", "h", idempotency_key="k")
-        task_ids = [submit(1, partition=name, key_until="started").task_id for name in ("acme", "bolt", "acme")]
+        submit = partial(client.submit_task, "k", handler="h", queue="default")
+        task_ids = [submit(payload=1, partition=name, key_until="started").task_id for name in ("acme", "bolt", "acme")]
         assert task_ids[1] != task_ids[0] == task_ids[2]
         with pytest.raises(IdempotencyConflict, match="other content"):
-            submit(2, partition="acme", key_until="started")
-        submit(1, partition="acme")
+            submit(payload=2, partition="acme", key_until="started")
+        submit(payload=1, partition="acme")
         with pytest.raises(IdempotencyConflict, match="'k' belongs to a task of another customer"):
-            submit(1, partition="bolt")
+            submit(payload=1, partition="bolt")
 
 
 # ── what cannot work ──

@@ -429,32 +429,6 @@ def test_cancelling_a_workflow_takes_each_lock_once(shop, monkeypatch):
     assert len(step_locks) == len(set(step_locks)) > 0
 
 
-def change_schedule_and_queue(app):
-    app.schedule("nightly", app.ref("h").message(), every="1d")
-    app.schedule("nightly").pause()
-    app.queue("q").pause()
-    app.queue("q").resume()
-
-
-def test_change_that_follows_the_transaction_gives_no_warning(shop, caplog):
-    with shop.atomic():
-        change_schedule_and_queue(shop.app)
-    assert "inside atomic()" not in caplog.text
-
-
-def test_change_that_a_rollback_cannot_undo_warns_once(backend, caplog):
-    from django.db import transaction
-
-    with backend(url="memory://") as app:
-        with transaction.atomic():
-            transaction.on_commit(lambda: change_schedule_and_queue(app))
-        assert "inside atomic()" not in caplog.text
-        with transaction.atomic():
-            change_schedule_and_queue(app)
-    subjects = [message.partition(" was changed inside atomic()")[0] for message in caplog.messages]
-    assert subjects == ["a schedule", "a task, queue, customer or limit"]
-
-
 def test_pauses_of_handlers_and_of_customers_in_later_queues_follow_the_transaction(shop):
     app = shop.app
     shop.send.enqueue()

@@ -64,6 +64,7 @@ def test_enqueued_task_inherits_the_customer(parent_options: dict[str, Any]) -> 
     app = App("memory://")
     row = app.task(name="row")(lambda case: None)
     shared = app.task(name="shared", partition="handler")(lambda case: None)
+    in_order = app.task(name="in_order", ordered_by=lambda case: case)(lambda case: None)
 
     @app.task(partition=Partition("acme", weight=3, max_running=2), **parent_options)
     def parent() -> None:
@@ -75,6 +76,7 @@ def test_enqueued_task_inherits_the_customer(parent_options: dict[str, Any]) -> 
         row.using(partition=None).enqueue("removed")
         row.using(partition="call").enqueue("call")
         shared.enqueue("handler")
+        in_order.using(partition=None).enqueue("only ordered")
 
     with Sandbox(app) as sandbox:
         parent.enqueue()
@@ -85,7 +87,8 @@ def test_enqueued_task_inherits_the_customer(parent_options: dict[str, Any]) -> 
         task.args[0]: task.customer if str(task.partition).startswith("!") else task.partition for task in tasks
     }
     inherited = dict.fromkeys(("plain", "keyed", "ordered", "debounced", "step"), "acme")
-    assert customers == {**inherited, "removed": None, "call": "call", "handler": "handler"}
+    assert customers == {**inherited, "removed": None, "only ordered": None, "call": "call", "handler": "handler"}
+    assert [task.partition for task in tasks if task.handler == "in_order"] == ["!only ordered"]
 
 
 def test_settings_of_an_operator_or_of_another_queue_are_not_inherited() -> None:

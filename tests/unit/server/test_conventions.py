@@ -52,7 +52,7 @@ def test_first_failing_check_determines_status(tmp_path: Path) -> None:
             )
             assert error(elsewhere.patch(queue, json={"order": "strict"}, headers=stale))[0] == 403
             assert error(own_server.http.patch(queue, json={"order": "strict"}, headers=stale))[0] == 412
-            assert error(own_server.http.patch(queue, json={"order": "strict"}))[0] == 409
+            assert error(own_server.http.patch(queue, json={"order": "aging"}))[0] == 409
             assert error(own_server.http.delete(queue, headers={"If-Match": '"9"'}))[0] == 412
             assert error(elsewhere.post("/v1/tasks", json=TASK, headers=KEY))[0] == 403
             nowhere = {**TASK, "queue": "nowhere"}
@@ -125,7 +125,7 @@ def test_other_namespace_resources_return_404(server: Running) -> None:
 
 def test_write_is_retried_during_store_outage(tenant: Running) -> None:
     with Client(tenant.url, tenant.credentials()) as api, faulty(tenant) as store:
-        store.fail("publish")
+        store.fail("enqueue")
         healing = threading.Thread(target=lambda: (store.faults.wait(1), store.heal()))
         healing.start()
         task = api.submit_task("k", queue="initial", handler="h")

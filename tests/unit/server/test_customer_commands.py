@@ -21,13 +21,15 @@ def test_commands_cover_the_queues_that_a_workers_token_may_read(tmp_path):
         client.create_queue("another")
         for queue in ("initial", "another"):
             app.ref("mail", queue=queue, partition="acme").enqueue()
-        for command in (["list"], ["show", "acme"], ["pause", "acme"]):
+        for command in (["list"], ["show", "acme"], ["pause", "acme", "--queue", "initial"]):
             code, output, error = run(tmp_path, "customer", *command, "--url", url, TASKMQ_CREDENTIALS_FILE=limited)
             assert (code, "initial" in output, "another" in output + error) == (0, True, False), error
         assert [(info.queue, info.paused) for info in app.customer("acme").info()] == [
             ("another", False),
             ("initial", True),
         ]
+        code, _, error = run(tmp_path, "customer", "pause", "acme", "--url", url, TASKMQ_CREDENTIALS_FILE=limited)
+        assert (code != 0, "name a queue" in error) == (True, True), error
         arguments = ["customer", "show", "acme", "--queue", "another", "--url", url]
         code, _, error = run(tmp_path, *arguments, TASKMQ_CREDENTIALS_FILE=limited)
         assert (code != 0, "tasks:read" in error) == (True, True), error

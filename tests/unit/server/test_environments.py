@@ -38,6 +38,7 @@ def owner(server: Running, request: pytest.FixtureRequest) -> Iterator[Running]:
 def staging(owner: Running) -> Running:
     """Create an environment with a queue, and return a view with that environment's token."""
     response = owner.http.post("/v1/environments", json={"namespace": owner.environment, "environment": "staging"})
+    assert response.is_success, response.text
     environment_id = response.json()["data"]["environment_id"]
     token = make(owner, *({"scope": scope} for scope in BOOTSTRAP), environment_id=environment_id)["token"]
     seen = owner.seen_by(token, environment_id)

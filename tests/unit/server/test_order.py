@@ -61,6 +61,13 @@ def due_ago(tenant: Running, task: dict[str, Any], seconds: float, other: dict[s
         connection.execute(change, {"at": at, "id": task["task_id"]})
 
 
+@pytest.fixture
+def aging(tenant: Running) -> None:
+    (queue,) = tenant.http.get("/v1/queues").json()["data"]["items"]
+    assert tenant.http.patch(f"/v1/queues/{queue['queue_id']}", json={"order": "aging"}).is_success
+
+
+@pytest.mark.usefixtures("aging")
 @pytest.mark.parametrize(("ago", "first"), [(5, "B"), (269, "B"), (271, "A")])
 def test_waiting_is_worth_a_priority_level_each_thirty_seconds(tenant: Running, ago: int, first: str) -> None:
     a, b = tenant.submit("A"), tenant.submit("B", priority=9)
@@ -79,6 +86,7 @@ def test_future_task_is_ineligible_at_any_priority(tenant: Running) -> None:
         assert [task["task_id"] for task in worker.claim(5)] == [a["task_id"]]
 
 
+@pytest.mark.usefixtures("aging")
 def test_equal_priorities_go_by_due_time_then_by_acceptance(tenant: Running) -> None:
     submitted = [tenant.submit(f"k{i}") for i in range(3)]
     due_ago(tenant, submitted[2], 1, submitted[0])
@@ -88,6 +96,7 @@ def test_equal_priorities_go_by_due_time_then_by_acceptance(tenant: Running) -> 
         assert [task["task_id"] for task in worker.claim(3)] == [submitted[i]["task_id"] for i in (2, 0, 1)]
 
 
+@pytest.mark.usefixtures("aging")
 def test_retry_keeps_priority_and_recomputes_position(tenant: Running) -> None:
     created = tenant.submit("k", priority=4)
     with Socket(tenant) as worker:

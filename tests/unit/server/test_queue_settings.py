@@ -20,7 +20,7 @@ from tests.unit.server.kit import Running
 
 OTHERS: dict[str, tuple[str, Any]] = {
     "weight": ("weight", 2),
-    "order": ("order", "strict"),
+    "order": ("order", "aging"),
     "aging_step": ("aging_step_ms", 2000),
     "max_running": ("max_running", 3),
     "max_queued": ("max_queued", 4),

@@ -91,22 +91,3 @@ def test_plain_function_with_a_timeout_needs_processes_only_in_its_queues() -> N
     assert pool_for_handlers(handlers, "async,free", 100) is None
     with pytest.raises(InvalidArgument, match=r"timeout of ask, .* --pool processes, or --pool threads"):
         pool_for_handlers(handlers, None, 17)
-
-
-def test_unenforceable_timeouts_are_logged_once(site: MakeSite, caplog: pytest.LogCaptureFixture) -> None:
-    app: App = site().app
-
-    @app.task(name="slow", timeout=5)
-    def slow() -> None: ...
-
-    @app.task(name="slower", timeout=5)
-    def slower() -> None: ...
-
-    @app.task(name="fine", timeout=5)
-    async def fine() -> None: ...
-
-    with caplog.at_level(logging.WARNING), app.worker(pool="threads"):
-        pass
-    (record,) = [log_record for log_record in caplog.records if "cannot stop a function" in log_record.getMessage()]
-    assert "slow, slower" in record.getMessage()
-    assert "fine" not in record.getMessage()

@@ -128,7 +128,7 @@ def test_repeated_claim_is_marked_if_another_task_could_take_the_blame(site, clo
 def test_long_isolated_task_does_not_stop_other_tasks(site, clock):
     app = site(clock).app
     child = app.task(name="child")(lambda: "done")
-    parent = app.task(name="parent", retry=Retry(max_attempts=2))(lambda: child.enqueue().result())
+    parent = app.task(name="parent", retry=Retry(max_attempts=2))(lambda: child.enqueue().result(timeout=60))
     handle = parent.enqueue()
     crash(app, clock, 1)
     with app.worker(concurrency=2):

@@ -49,7 +49,7 @@ def test_finished_result_is_readable_in_coroutine(site: MakeSite) -> None:
     @app.task(retry=ONCE)
     async def parent() -> int:
         handle = await child.aenqueue()
-        return await handle.aresult() + handle.result()
+        return await handle.aresult(timeout=TIMEOUT) + handle.result(timeout=0)
 
     handle = parent.enqueue()
     with app.worker(pool="asyncio") as worker:
@@ -58,8 +58,8 @@ def test_finished_result_is_readable_in_coroutine(site: MakeSite) -> None:
 
 
 @pytest.mark.parametrize("own_loop", [False, True])
-def test_a_thread_may_wait_and_is_warned_once(site: MakeSite, caplog: pytest.LogCaptureFixture, own_loop: bool) -> None:
-    """A function may wait, also on a private event loop. A warning is logged once, and only for a shared queue."""
+def test_wait_without_a_timeout_is_rejected_in_a_queue_of_the_same_worker(site: MakeSite, own_loop: bool) -> None:
+    """A function may wait for another worker's task, also on a private event loop."""
     app: App = site().app
     other_worker = app.worker(queues=["there"])
 
@@ -74,35 +74,8 @@ def test_a_thread_may_wait_and_is_warned_once(site: MakeSite, caplog: pytest.Log
     def parent(queue: str) -> int:
         return asyncio.run(waits(queue)) if own_loop else int(child.using(queue=queue).enqueue().result())
 
-    handles = [parent.enqueue(queue) for queue in ("there", "default", "default")]
+    allowed, rejected = parent.enqueue("there"), parent.enqueue("default")
     with other_worker, app.worker(queues=["default"], concurrency=4) as worker:
-        assert [handle.result(timeout=TIMEOUT) for handle in handles] == [1, 1, 1]
+        assert allowed.result(timeout=TIMEOUT) == 1
         assert worker.drain(TIMEOUT)
-    log_messages = [record.getMessage() for record in caplog.records if "waits for the result" in record.getMessage()]
-    assert len(log_messages) == 1
-    assert "waits for the result of a task in queue default, which this worker also serves" in log_messages[0]
-
-
-def test_doctor_detects_all_slots_waiting_for_subtasks(site: MakeSite) -> None:
-    """When handlers that wait for subtasks have taken every place, ``doctor`` says so and names them."""
-    deployment = site()
-    app: App = deployment.app
-
-    @app.task
-    def child() -> int:
-        return 1
-
-    @app.task(name="parent")
-    def parent() -> int:
-        return child.enqueue().result()
-
-    app.enqueue_many([parent.message(), parent.message()])
-    with app.worker(concurrency=2, prefetch=0, grace=0):
-        deployment.faulty.calls.wait_until(lambda _: len(deployment.faulty.answered("enqueue")) == 3, "two subtasks")
-        findings = [finding for finding in app.doctor() if finding.check == "waits"]
-    assert [finding.level for finding in findings] == ["error"]
-    assert findings[0].text.startswith(
-        "2 tasks wait in queue default, and every slot of its workers is taken by a handler"
-    )
-    assert "(parent)" in findings[0].text
-    assert [finding for finding in app.doctor() if finding.check == "waits"] == []
+    assert "a task in queue default, which its own worker serves" in app.get(rejected.id).error

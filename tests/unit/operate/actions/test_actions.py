@@ -17,7 +17,7 @@ CALLERS = {
     "cancel_waiting": {"_jobs/endings/purges.py"},
     "replay": {"_jobs/endings/retries.py"},
     "revive": {"_jobs/endings/retries.py"},
-    "release_partition": {"_jobs/endings/retries.py"},
+    "release_partition": {"_jobs/endings/retries.py", "_worker/execution/eager.py"},  # eager mode wraps the operation
     "skip_head": {"_jobs/endings/retries.py"},
     "purge": {"_jobs/endings/deletions.py"},
     "delete_queue": {"_jobs/endings/deletions.py"},

@@ -43,7 +43,8 @@ def test_uploads_conclude_without_a_token(app):
         return {form: [handle.state() for handle in uploads] for form, uploads in handles.items()}
 
     expected = {form: [TaskState.SUCCEEDED, TaskState.FAILED, TaskState.QUEUED] for form in FORMS}
-    with app.worker(concurrency=2), suppress(AssertionError):  # the assertion below shows the difference
+    # A prefetched task that a slow worker releases would lose its turn to the third upload.
+    with app.worker(concurrency=2, prefetch=0), suppress(AssertionError):  # the assertion below shows the difference
         until(lambda: states() == expected, timeout=40)
     recover_workflows(app.store)
     assert states() == expected

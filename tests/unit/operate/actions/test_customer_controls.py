@@ -134,10 +134,7 @@ def test_debounced_task_keeps_its_customer(app):
     with Sandbox(app) as sandbox:
         for key in "aab":
             index.using(debounce=Debounce(key, wait=1)).enqueue()
-        assert {(task.partition, task.customer) for task in app.tasks()} == {
-            ("!debounce:index:a", "acme"),
-            ("!debounce:index:b", "acme"),
-        }
+        assert sorted((task.partition[-2:], task.customer) for task in app.tasks()) == [(":a", "acme"), (":b", "acme")]
         sandbox.advance(1)
         assert len(claim(app)) == 1
 

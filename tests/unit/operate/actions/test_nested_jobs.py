@@ -520,8 +520,12 @@ def test_erasure_removes_children_without_a_customer_and_keeps_their_parent_unti
 
 
 @on_memory
-def test_erasure_names_and_keeps_a_child_of_another_customer(shop, payroll):
-    payroll.enqueue(is_batched=False, partition="bolt")
+def test_erasure_names_and_keeps_a_child_of_another_customer(shop):
+    @shop.app.task(name="payroll", partition="acme")
+    def payroll():
+        current().spawn("book", shop.part.using(queue="books", partition="bolt").message("salary"))
+
+    payroll.enqueue()
     shop.run()
     erasure = shop.app.customer("acme").erase()
     (child,) = shop.app.tasks()

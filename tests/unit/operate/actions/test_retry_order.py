@@ -26,12 +26,13 @@ TASKS = 45
 
 def retry_group(app):
     action = BULK_ACTIONS["retry"]
-    return action.run(Selection(queue="default", until=LATEST), app.store, None, TASKS)
+    return action.run(Selection(queue="default", until=LATEST), app.store, None, TASKS)[0].done
 
 
 def retry_selection(app):
     operation = SELECTION_OPERATIONS["retry"]
-    return operation.run(app.store, _select(app.store, operation, [task.id for task in app.tasks(state="failed")]))
+    batch = _select(app.store, operation, [task.id for task in app.tasks(state="failed")])
+    return operation.run(app.store, batch).done
 
 
 ROUTES = {

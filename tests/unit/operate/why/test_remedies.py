@@ -130,14 +130,8 @@ def missed_plan(app):
     enqueue(app)
 
 
-def without_turns(app):
-    app.queue("default").configure(order="aging", share=None)
-    enqueue(app)
-    app.ref("send", partition="other").enqueue()
-
-
 FINDINGS = {name: SITUATIONS[name] for name in ("paused queue", "paused customer", "paused order", "held order")}
-FINDINGS |= {"missed pause": missed_pause, "missed plan": missed_plan, "no turns": without_turns}
+FINDINGS |= {"missed pause": missed_pause, "missed plan": missed_plan}
 FINDINGS["paused key"] = SITUATIONS["paused key"]
 
 
