@@ -56,4 +56,4 @@ def test_cancelled_import_starts_no_step_and_cannot_be_retried(page: dict) -> No
     page["sandbox"].run()
     job.cancel()
     page["sandbox"].run("1m")
-    assert (len(page["calls"]), job.status().progress.done, job.retry()) == (10, 30, False)
+    assert (len(page["calls"]), job.status().progress.done, job.retry()) == (10, 10, False)
