@@ -1,1 +1,1 @@
-"""The parts that ``App`` and its controls delegate to: the registry, enqueueing, schedules and async variants."""
+"""The parts that ``App`` delegates to: the registry, enqueueing, schedules, the context, the inbox and doctor."""

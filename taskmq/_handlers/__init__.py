@@ -1,4 +1,1 @@
-"""Support for declaring and calling handlers: signatures, argument conversion, context and hooks.
-
-The modules around ``journal.py`` implement long tasks. ``long_tasks.py`` is their entry point.
-"""
+"""Calling a user's function: signatures, conversion, encryption, hooks and resources."""

@@ -1,1 +1,1 @@
-"""Stores: one interface (``base``), a reference model (``memory``), and one package for each kind of store."""
+"""The class ``Store`` (base.py), and one package for each kind of store."""

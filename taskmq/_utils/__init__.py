@@ -1,1 +1,1 @@
-"""Small helpers that every layer may use."""
+"""Plumbing that knows nothing about tasks: clocks, text, annotations and the platform."""

@@ -1,1 +1,1 @@
-"""Diagnostics for operators: explain why a task is waiting, and find problems in a deployment."""
+"""Explain why a task waits or has ended, and search for tasks."""

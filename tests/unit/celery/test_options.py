@@ -83,10 +83,10 @@ def test_own_attributes_of_a_task_are_reported_and_not_applied(app):
     assert any("option key in the decorator of export" in finding.text for finding in load(app).doctor())
 
 
-def test_limit_that_replaces_a_rate_limit_is_logged(app, caplog):
+def test_limit_that_replaces_a_rate_limit_is_rejected(app):
     task = define(app, "limited", lambda: None, rate_limit="30/m")
-    task.apply_async(limit=Limit("user:7", 2))
-    assert "pass partition=customer" in caplog.text
+    with pytest.raises(InvalidArgument, match="pass partition=customer"):
+        task.apply_async(limit=Limit("user:7", 2))
 
 
 def test_caller_can_send_a_message_above_max_payload(app):

@@ -37,7 +37,9 @@ def owner(server: Running, request: pytest.FixtureRequest) -> Iterator[Running]:
 
 def staging(owner: Running) -> Running:
     """Create an environment with a queue, and return a view with that environment's token."""
-    response = owner.http.post("/v1/environments", json={"namespace": owner.environment, "environment": "staging"})
+    response = owner.http.post(
+        "/v1/environments", json={"namespace": f"of-{owner.environment}", "environment": "staging"}
+    )
     assert response.is_success, response.text
     environment_id = response.json()["data"]["environment_id"]
     token = make(owner, *({"scope": scope} for scope in BOOTSTRAP), environment_id=environment_id)["token"]
@@ -104,7 +106,7 @@ def test_deleting_environment_removes_its_data(owner: Running) -> None:
     until(lambda: staged.http.get("/v1/tokens/self").status_code == 401)
     assert [error(owner.http.request(method, path))[0] for method in ("GET", "DELETE")] == [404, 404]
     (line,) = (line for line in pages(owner, "/v1/audit") if line["action"] == "environment.delete")
-    assert line["detail"] == {"namespace": owner.environment, "environment": "staging"}
+    assert line["detail"] == {"namespace": f"of-{owner.environment}", "environment": "staging"}
     assert owner.application.node.stores.of(staged.environment).schedule_names() == []  # type: ignore[attr-defined]
     recreated = staging(owner)
     assert recreated.environment != staged.environment
