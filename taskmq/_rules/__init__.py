@@ -5,7 +5,6 @@
 * ``partition_settings``: Whether a task or an operator decides a partition's settings.
 * ``claim``: Which tasks one claim takes, across all queues.
 * ``lease``: What happens to a task when its lease expires.
-* ``retry``: What happens to a task when an attempt fails.
 * ``transitions``: Where a task goes when its delivery ends.
 * ``key_usage``: Whether a limit key has room for a task.
 * ``key_line``: Which waiting task gets that room. ``parked_lists`` has the values that stores keep for it.

@@ -1,6 +1,6 @@
 """The SQL stores. They share one schema and one claim rule, and differ only in the SQL of frequent statements.
 
-* ``transport``: runs each operation as one short transaction.
+* ``store``: runs each operation as one short transaction.
 * ``operations``: one module for each feature, with its logic and its portable SQL.
 * ``engine`` and ``session``: the interfaces that each database implements. ``base_session`` has defaults.
 * ``rows``: the records that pass between operations and engines.
