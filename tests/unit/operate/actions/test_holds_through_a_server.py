@@ -1,0 +1,33 @@
+"""A server ends the holds of a job as a direct store does."""
+
+from contextlib import closing
+
+import pytest
+
+from taskmq import TaskState
+from taskmq.testing.clock import FakeClock
+from tests.unit.operate.actions.test_holds import Shop
+from tests.unit.server.suite import SteeredStore, stop_server
+
+
+@pytest.fixture
+def shop(tmp_path_factory):
+    shop = Shop(SteeredStore(FakeClock(), tmp_path_factory.mktemp("holds")))
+    with closing(shop.app):
+        yield shop
+    stop_server()
+
+
+def test_failure_that_a_parent_handles_holds_nothing(shop):
+    job = shop.start("child refund")
+    assert (shop.run(), job.state()) == (["refund"], TaskState.SUCCEEDED)
+
+
+def test_parent_behind_its_own_hold_fails_and_holds_until_it_is_cancelled(shop):
+    job = shop.start("child both")
+    with shop.app.worker(concurrency=1) as worker:
+        assert worker.drain(30)
+    shop.process.enqueue("7", "later")
+    assert (shop.run(), job.state()) == ([], TaskState.FAILED)
+    job.cancel()
+    assert shop.run() == ["later"]
