@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.support.servers import missing
 
 HERE = Path(__file__).parent
-MONITORING = HERE.parents[1] / "monitoring"
+MONITORING = HERE.parents[2] / "monitoring"
 
 
 def promtool(*arguments: str, stdin: bytes = b"") -> str:

@@ -139,10 +139,11 @@ def test_carrier_headers_propagate_to_tasks() -> None:
     with app:
         plain = work.enqueue()
         own = work.using(headers={"user": "lee"}).enqueue()
-        full = work.using(headers={"x": "y" * 4090}).enqueue()
+        with pytest.raises(PayloadTooLarge, match=r"the headers of app\.carry \(user\) do not fit"):
+            work.using(headers={"x": "y" * 4090}).enqueue()
         app.start(work.step(work.step()))
         users = {task.id: task.headers.get("user") for task in app.tasks()}
-    assert [users.pop(task.id) for task in (plain, own, full)] == ["kim", "lee", None]
+    assert [users.pop(task.id) for task in (plain, own)] == ["kim", "lee"]
     assert list(users.values()) == ["kim"] * 3
 
 
