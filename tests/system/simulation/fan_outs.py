@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from taskmq import App, Dead, Retry, TaskState, current, optional
+from taskmq import App, Dead, Retry, TaskState, current
 from tests.system.simulation.application import FAN_OUT_QUEUE
 from tests.system.simulation.operators import persist
 
@@ -61,9 +61,9 @@ def add_handlers(app: App, run: Run, fan_out: FanOut) -> None:
             if (record, version) == (f"{LARGE}/0", fan_out.failing_version) and not task.replays:
                 raise Dead("the change is invalid")
 
-    @app.task(name="return", retention=0, **options)
+    @app.task(name="return", retention=0, failed_retention=0, **options)
     def return_steps(customer: str) -> Any:
-        return [optional(change.step(*arguments)) for arguments in changes_of(customer)]
+        return [change.step(*arguments) for arguments in changes_of(customer)]
 
     @app.task(name="children", **options)
     def spawn_children(customer: str) -> None:
@@ -97,7 +97,7 @@ def _send(run: Run, app: App, customer: str, route: str) -> None:
         for record, version in changes:
             is_dependent = route == "chain" and version == VERSION_COUNT - 1
             steps.append((change.using(after=steps[1]) if is_dependent else change).step(record, version))
-        app.start([*map(optional, steps)], partition=customer, key=customer)
+        app.start(steps, partition=customer, key=customer)
 
     if route == "enqueue":
         persist("fan-out", lambda: app.enqueue_many(messages))
