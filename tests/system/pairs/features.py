@@ -722,6 +722,9 @@ class Hold(Feature):
         return partition.release()
 
     def check(self):
+        if not self.seen and any(isinstance(feature, Child) for feature in self.scenario.active):
+            assert self.scenario.record(self.own_task).state is TaskState.FAILED  # its parent has handled the failure
+            return
         assert self.seen == [[]]
         assert self.scenario.runs_of(self.own_task)[-1].is_complete
 
