@@ -18,6 +18,7 @@ from tests.support.mariadb_server import mariadb_server
 from tests.support.redis_cluster import redis_cluster
 from tests.support.servers import redis_server
 from tests.support.sql_servers import postgres_server
+from tests.support.waiting import until
 from tests.unit.server.kit import Socket, running
 
 URLS = {
@@ -370,6 +371,21 @@ def test_cancel_covers_the_waiting_tasks_of_all_queues_or_of_one(app):
     assert (running_task.info().cancel_requested, other_task.state()) == (False, "QUEUED")
     for arguments, code in ((["acme", "--queue", "male"], 3), (["!a"], 2), ([""], 2)):
         assert CliRunner().invoke(cli, ["customer", "cancel", *arguments, "--yes"]).exit_code == code
+
+
+@without_server
+def test_cancel_counts_the_steps_and_children_in_other_queues(app):
+    leaf = app.task(name="leaf", queue="gpu")(lambda: None)
+    middle = app.task(name="middle")(lambda: [leaf.step(), leaf.step()])
+    job = app.task(name="job")(lambda: current().results([current().spawn("middle", middle.message())]))
+    job.using(partition="acme").enqueue()
+    with app.worker(queues=["default"]):
+        until(lambda: [task.state for task in app.tasks(handler="middle")] == ["WAITING"])
+        until(lambda: not list(app.tasks(state="RUNNING")))
+    result = customer("cancel", "acme", "--queue", "default", input="y\n")
+    text = "2 waiting tasks of customer acme in queue default, and also 2 steps or children in queue gpu"
+    assert (f"Cancel {text}?" in result.stderr, f"cancelled {text}\n" in result.stdout) == (True, True)
+    assert [task.state for task in app.tasks()] == ["CANCELLED"] * 4
 
 
 def test_list_ranks_by_backlog_on_request(app):

@@ -142,6 +142,18 @@ def test_idle_customer_is_found_and_has_the_basic_plan(app):
     assert app.customer("acme").info() == []
 
 
+def test_cancellation_names_the_steps_in_other_queues(app):
+    leaf = app.task(name="leaf", queue="gpu:1")(lambda: None)
+    app.task(name="job", partition="acme")(lambda: [leaf.step(), leaf.step()]).enqueue()
+    with app.worker(queues=["default"]) as real_worker:
+        assert real_worker.drain(60)
+    with opened(app) as visitor:
+        preview = visitor.get("/bulk/cancel?code=acme&queue=default")
+        result = visitor.follow(visitor.post("/do/bulk/cancel", **form_of(preview, "bulk/cancel")))
+    for page in (preview, result):
+        assert "Cancelled with them: 2 steps or children in queue gpu:1." in text(page)
+
+
 @on_each_store
 def test_customers_are_ranked_by_backlog(app):
     for number in range(12):

@@ -463,22 +463,39 @@ def test_why_names_the_cause_at_the_innermost_level(shop, links):
     assert "taskmq queue resume parts" in explanation
 
 
-@on_memory
+@on_each_kind
+@pytest.mark.parametrize("links", [[CHILD], [CHILD, STEP], [CHILD, CHILD], [CHILD, STEP, STEP], [CHILD, STEP, CHILD]])
 @pytest.mark.parametrize("is_cancelled", [True, False])
-def test_why_and_doctor_name_the_cancelled_child_for_which_a_parent_keeps_failing(shop, is_cancelled):
+def test_job_is_not_retried_after_the_cancellation_of_a_member(shop, links, is_cancelled):
+    shop.broken.add("leaf")
+    handle = shop.job.using(retry=Retry(max_attempts=3)).enqueue(links)
+    shop.run()
+    if is_cancelled:
+        shop.app.handle(leaf_of(shop).id).cancel()
+    for _ in range(4):
+        shop.poll(600)
+        shop.finish()
+    assert (handle.state(), handle.info().attempt) == (TaskState.FAILED, 1 if is_cancelled else 3)
+
+
+@on_memory
+@pytest.mark.parametrize("is_expired", [True, False])
+def test_why_and_doctor_name_the_expired_child_for_which_a_parent_keeps_failing(shop, is_expired):
     shop.broken.add("child")
-    handle = shop.ordered.enqueue("children")
+    message = shop.part.using(expires=5).message("child")
+    parent = shop.app.task(name="parent", ordered_by="offer")(lambda: current().result(current().spawn("a", message)))
+    shop.executor, handle = Executor(shop.app, shop.loop), parent.enqueue()
     shop.run()
     child_id, successor = leaf_of(shop).id, shop.follow()
-    shop.app.handle(child_id).cancel() if is_cancelled else shop.run("parts")
+    shop.poll(10) if is_expired else shop.run("parts")
     shop.poll()
     shop.run()
     for task_id in (handle.id, successor.id):
         explanation = str(shop.app.why(task_id))
-        assert (f"child {child_id} is CANCELLED" in explanation) == is_cancelled
-        assert ("taskmq task run" in explanation) != is_cancelled
+        assert (f"child {child_id} is EXPIRED" in explanation) == is_expired
+        assert ("taskmq task run" in explanation) != is_expired
     findings = [finding.fix for finding in shop.app.doctor(write=False) if child_id in finding.text]
-    assert findings == [f"that child cannot be retried: taskmq task cancel {handle.id}"] * is_cancelled
+    assert findings == [f"that child cannot be retried: taskmq task cancel {handle.id}"] * is_expired
 
 
 @on_memory
