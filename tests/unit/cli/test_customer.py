@@ -388,6 +388,14 @@ def test_cancel_counts_the_steps_and_children_in_other_queues(app):
     assert [task.state for task in app.tasks()] == ["CANCELLED"] * 4
 
 
+def test_show_lists_the_delayed_tasks_of_a_customer_without_others(app):
+    send = app.ref("send", partition="acme", queue="mail")
+    first, _ = (send.using(delay=delay).enqueue() for delay in ("1d", "2d"))
+    output = customer("show", "acme").stdout
+    assert ("0 running, 2 delayed" in output, f"taskmq why {first.id}" in output) == (True, True)
+    assert json.loads(customer("show", "acme", "--json").stdout)["delayed"] == 2
+
+
 def test_list_ranks_by_backlog_on_request(app):
     for name, count in (("small", 1), ("large", 9), ("medium", 4)):
         app.enqueue_many([app.ref("send", partition=name).message() for _ in range(count)])

@@ -52,3 +52,18 @@ def test_doctor_and_erase_cover_the_table(taskmq, shop, monkeypatch):
     assert (code, "1 rejected row" in output, "\x1b" in output) == (1, True, False)
     erasure = taskmq("customer", "erase", "acme", "--yes", "--app", "shop:app")
     assert (erasure.code, erasure.lines[0]) == (0, "deleted 1 task and 0 schedules")
+
+
+def test_customer_show_and_cancel_name_the_rows(taskmq, shop, monkeypatch):
+    monkeypatch.setenv("TASKMQ_INBOX", "shop_inbox")
+    monkeypatch.setenv("TASKMQ_INBOX_URL", "sqlite:///rows.db")
+    cancel = ("customer", "cancel", "acme", "--yes", "--app", "shop:app")
+    assert "the rows of the inbox are not included" in taskmq(*cancel).err
+    with closing(sqlite3.connect("rows.db", isolation_level=None)) as connection:
+        connection.executescript(taskmq("migrate", "sql", "--inbox", "shop_inbox").out)
+        connection.execute("INSERT INTO shop_inbox (handler, customer, error) VALUES ('h', 'acme', char(27) || 'bad')")
+        connection.execute("INSERT INTO shop_inbox (handler, customer) VALUES ('h', 'acme'), ('h', 'bolt')")
+    code, output, _ = astuple(taskmq("customer", "show", "acme", "--app", "shop:app"))
+    assert (code, "1 pending, 1 rejected" in output, "row 1 is rejected" in output) == (0, True, True)
+    assert "\x1b" not in output
+    assert "(not included: 2 in the inbox, whose rows stay" in taskmq(*cancel).out

@@ -142,6 +142,21 @@ def test_idle_customer_is_found_and_has_the_basic_plan(app):
     assert app.customer("acme").info() == []
 
 
+@pytest.mark.parametrize("name", ["rate", "max_running"])
+def test_cleared_field_of_a_plan_is_refused_and_the_notice_names_the_value(app, name):
+    app.queue("default").configure(partition_rate="3/d", partition_max_running=2)
+    enqueue(app, 1)
+    with opened(app) as visitor:
+        page = visitor.get(f"{ACME}&queue=default")
+        assert "Rate 3/d" in text(page)
+        fields = form_of(page, "configure_partition")
+        refusal = visitor.post("/do/configure_partition", **fields | {name: " "})
+        assert (refusal.status, "enter none for no limit" in text(refusal)) == (400, True)
+        assert not app.customer("acme").info()[0].is_configured
+        page = visitor.follow(visitor.post("/do/configure_partition", **fields | {name: "none"}))
+    assert f"Changed {name} of customer acme in queue default to no limit." in text(page)
+
+
 def test_cancellation_names_the_steps_in_other_queues(app):
     leaf = app.task(name="leaf", queue="gpu:1")(lambda: None)
     app.task(name="job", partition="acme")(lambda: [leaf.step(), leaf.step()]).enqueue()
@@ -195,7 +210,7 @@ def test_lost_worker_is_the_cause_of_a_wait(app):
     with opened(app) as visitor:
         for url in ("/", ACME, "/partitions", "/limits", "/partitions?code=cato"):
             page = text(visitor.get(url))
-            assert "No worker" in page
+            assert "Queue not served" in page
             assert not re.search("(?i)at its maximum|reached|held by worker", page), url
 
 

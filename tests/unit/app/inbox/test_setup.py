@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import select
 import socket
 import subprocess
@@ -113,6 +114,60 @@ def test_statement_in_the_error_grants_the_privileges(make_app, sender, privileg
     app = make_app(inbox_url=url)
     sender.execute(start_error(app).partition(": run ")[2].removesuffix(";"))
     assert_converts(app, sender)
+
+
+@on_databases
+@pytest.mark.parametrize(
+    ("column", "definition"),
+    [("id", "char(4) PRIMARY KEY"), ("error", "varchar(500) NOT NULL"), ("error", "varchar(500) DEFAULT ''")],
+)
+def test_statement_in_the_error_replaces_a_table_with_a_wrong_column(app, sender, column, definition):
+    sender.execute("DROP TABLE shop_inbox")
+    statement = create_statements(sender.engine.replace("mariadb", "mysql"), "shop_inbox")[0]
+    sender.execute(re.sub(rf"(?m)^  {column} [^,\n]*", f"{column} {definition}", statement).replace("%", "%%"))
+    error = start_error(app)
+    assert f"its column {column}" in error
+    for statement in error.partition(", and run ")[2].split(";")[:-1]:
+        sender.execute(statement.replace("%", "%%"))
+    assert_converts(app, sender)
+
+
+@pytest.mark.parametrize("layout", ["postgresql+redis"])
+@pytest.mark.parametrize(
+    "policies",
+    [
+        [],
+        ["FOR SELECT USING (true)", "FOR UPDATE USING (true)"],
+        ["USING (customer = 'bolt')"],
+        ["TO CURRENT_USER USING (true)"],
+        ["USING (true)", "AS RESTRICTIVE FOR DELETE USING (false)"],
+    ],
+)
+def test_statement_in_the_error_passes_row_level_security(make_app, sender, policies):
+    user = f"user{uuid.uuid4().hex[:12]}"
+    sender.execute(f"CREATE ROLE {user} LOGIN")
+    sender.execute(f"GRANT USAGE ON SCHEMA {sender.location} TO {user}")
+    sender.execute(f"GRANT SELECT, UPDATE, DELETE ON shop_inbox TO {user}")
+    sender.execute("ALTER TABLE shop_inbox ENABLE ROW LEVEL SECURITY")
+    for number, policy in enumerate(policies):
+        sender.execute(f"CREATE POLICY policy{number} ON shop_inbox {policy}")
+    app = make_app(inbox_url=postgres_server().url(sender.location, user=user))
+    sender.execute(start_error(app).partition(": run ")[2].replace("<the senders' role>", "CURRENT_USER"))
+    assert_converts(app, sender)
+
+
+@pytest.mark.parametrize("layout", ["postgresql", "postgresql+redis"])
+def test_row_that_cannot_be_deleted_becomes_no_task(app, sender, caplog):
+    app.task(name="save")(lambda: None)
+    sender.execute("CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
+    sender.execute("CREATE TRIGGER keep BEFORE DELETE ON shop_inbox FOR EACH ROW EXECUTE FUNCTION keep()")
+    sender.insert("save")
+    with app.worker() as worker:
+        until(lambda: "from being deleted" in caplog.text)
+        assert list(app.tasks()) == []
+        sender.execute("DROP TRIGGER keep ON shop_inbox")
+        assert worker.drain(60)
+    assert (len(list(app.tasks())), sender.errors()) == (1, [])
 
 
 @on_databases
