@@ -27,6 +27,8 @@ Pair = tuple[Delivery, Delivery]
 class Program:
     """One random program."""
 
+    delay: Moment | None = Moment(2 * SECOND, relative=True)
+
     def __init__(self, seed: int, model: Store, store: Store, clock: FakeClock) -> None:
         self.random = random = Random(seed)
         self.both = (model, store)
@@ -92,7 +94,7 @@ class Program:
                     failed_retention=random.choice(self.retentions),
                     max_attempts=random.choice([3, 3, 3, 7]),
                     tags=random.choice([(), (), ("t",)]),
-                    run_after=Moment(2 * SECOND, relative=True) if random.random() < 0.02 else None,
+                    run_after=self.delay if random.random() < 0.02 else None,
                 )
             )
         for store in self.both:
@@ -215,7 +217,7 @@ class CustomerProgram(Program):
                     retention=random.choice(self.retentions) or None,
                     max_attempts=random.choice([3, 3, 3, 7]),
                     tags=random.choice([(), (), ("t",)]),
-                    run_after=Moment(2 * SECOND, relative=True) if random.random() < 0.01 else None,
+                    run_after=self.delay if random.random() < 0.01 else None,
                 )
             )
         for store in self.both:

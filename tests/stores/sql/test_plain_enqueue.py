@@ -15,7 +15,7 @@ from taskmq._model.message import Message
 from taskmq._model.queue import Limit, Partition
 from taskmq._stores.base import Enqueue, Store
 from taskmq._stores.registry import open_store
-from taskmq._stores.sql import store as transport
+from taskmq._stores.sql import store as store_module
 from taskmq._stores.sql.operations.fast_path import FastPath
 from taskmq.errors import IdempotencyConflict
 from taskmq.testing.clock import FakeClock
@@ -76,7 +76,7 @@ def test_statement_stores_same_rows_as_locking_path(
                 enqueue_all(store, *batch)
         return [server.execute(query, schema) for query in TABLES]
 
-    unlocked = stored(transport, "enqueue", lambda *_: pytest.fail("the batch used the locking path"))
+    unlocked = stored(store_module, "enqueue", lambda *_: pytest.fail("the batch used the locking path"))
     assert len(unlocked[0]) == len(first) + sum(map(len, batches))
     assert unlocked == stored(FastPath, "enqueue", lambda *_: False)
 

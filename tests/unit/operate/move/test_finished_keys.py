@@ -14,7 +14,7 @@ from taskmq._worker.execution.loop import LoopThread
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
 from tests.unit.operate.actions.shop import Shop
-from tests.unit.operate.move.test_move import RING, Killed
+from tests.unit.operate.move.moves import RING, Killed
 
 DUE = datetime(2020, 1, 1, tzinfo=UTC)
 on_memory = pytest.mark.parametrize("shops", [("memory", "memory")], indirect=True)

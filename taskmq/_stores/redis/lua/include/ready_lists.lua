@@ -8,7 +8,8 @@
 --
 -- counts:<q>    HASH r<priority> → ready or parked tasks, h<spec> → unfinished tasks
 --
--- @export drop enter in_place leave make_ready park promote release_missed_slots return_parked wait_for_slot wait_until
+-- @export drop enter enter_late
+-- @export in_place leave make_ready park promote release_missed_slots return_parked wait_for_slot wait_until
 -- @export enter_due free_due promote_in_turns promote_task
 
 local MAX_CHECKED = 100 -- how many ready tasks of a stopped partition are checked for limits
@@ -124,6 +125,13 @@ local function enter(queue, task, settings)
   update_eligibility(queue, partition)
 end
 
+-- Make a task ready after its delay. It declares only the settings that its customer lacks.
+local function enter_late(queue, task, partition)
+  local declares = task.state == 'D' and (task.numbers.weight or task.numbers.max_running or task.texts.partition_rate)
+  local customer = declares and (task.texts.customer and get_partition(queue, task.texts.customer) or partition)
+  enter(queue, task, customer and partition_settings.late_declaration(customer, task) or nil)
+end
+
 -- Remove a waiting task from whichever set holds it.
 local function leave(queue, task, partition)
   if task.numbers.expires_at then zrem(queue_set(queue, 'expiring'), due_member(task)) end
@@ -213,9 +221,7 @@ local function enter_due(queue, task, member, aside)
   local partition = get_partition(queue, partition_code(task))
   if task.numbers.expires_at then zrem(queue_set(queue, 'expiring'), member) end
   if aside then count_aside(queue, partition, -1) else due_lines.change(queue, task, zrem) end
-  local declares = not aside and (task.numbers.weight or task.numbers.max_running or task.texts.partition_rate)
-  local customer = declares and (task.texts.customer and get_partition(queue, task.texts.customer) or partition)
-  enter(queue, task, customer and partition_settings.late_declaration(customer, task) or nil)
+  enter_late(queue, task, partition)
   effort = effort + ((not partition.plain or task.texts.limit) and 2 or 1)
 end
 

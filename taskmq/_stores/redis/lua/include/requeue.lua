@@ -43,7 +43,7 @@ function requeue.delayed(task)
     update_eligibility(queue, partition)
   else
     set(task, 'available_at', now)
-    enter(queue, task)
+    enter_late(queue, task, partition)
   end
   finish_operation(queue)
   return true

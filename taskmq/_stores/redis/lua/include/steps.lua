@@ -106,7 +106,7 @@ function steps.open(id, runnable_at)
   if task.numbers.available_at > now then
     wait_until(queue, task, 'D', task.numbers.available_at)
   else
-    enter(queue, task)
+    enter_late(queue, task, partition)
   end
   finish_operation(queue)
 end
