@@ -48,7 +48,7 @@
 --     new_head                a message is more urgent than the first task of its order
 --     later_head              a message is more urgent than an earlier one that begins its order
 --     customer_for_order      a message gives a customer to an order whose tasks have none
---   reserve
+--   claim
 --     more_than_1000_tasks
 --     more_than_500_queues
 --     no_task                 a claim of 0 tasks
