@@ -1,1 +1,1 @@
-"""The values that all parts of the package exchange, and their validation."""
+"""The values that all layers exchange, such as messages, queue settings and retry policies, and their validation."""

@@ -1,1 +1,1 @@
-"""The changes to partitions, limits and delays that the API, commands, dashboard, server and workers share."""
+"""The actions that the API, commands, dashboard, server and workers share: on tasks, keys, customers and limits."""

@@ -1,1 +1,1 @@
-"""A worker's background duties: its record, maintenance, schedules and probes."""
+"""A worker's background duties: its record, maintenance, endings, schedules, the inbox and probes."""

@@ -1,1 +1,1 @@
-"""The Redis client layer: connections, scripts and errors."""
+"""The Redis client layer: connections, Sentinel, replicas, scripts and errors."""
