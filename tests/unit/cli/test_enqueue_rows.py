@@ -297,7 +297,7 @@ def test_interrupted_import_reports_progress_and_resumes(
         patched.setattr(App, "enqueue_many", interrupted)
         ran = taskmq(*arguments)
     assert (ran.code, ran.out) == (130, "")
-    assert "interrupted; at least 1,000 rows before were published; running it again continues from there" in ran.err
+    assert "interrupted; at least 1,000 rows before were enqueued; running it again continues from there" in ran.err
     assert taskmq(*arguments).out == "published 1,500, duplicates 1,000\n"
 
 
@@ -413,7 +413,7 @@ def test_invalid_stream_reports_progress_and_resumes(taskmq: Taskmq, shop: Path)
     ran = taskmq(*arguments, stdin=good + "{oops\n")
     assert (ran.code, ran.out) == (1, "")
     assert "line 1,501: not JSON" in ran.err
-    assert "1,000 rows before were published" in ran.err
+    assert "1,000 rows before were enqueued" in ran.err
     assert taskmq(*arguments, stdin=good).out == "published 500, duplicates 1,000\n"
 
 

@@ -29,7 +29,7 @@ WORKER = textwrap.dedent("""
 
         def __getattr__(self, name):
             method = getattr(self._inner, name)
-            return method if name not in ("reserve", "settle", "settle_and_reserve", "extend") else self.watched(method)
+            return method if name not in ("claim", "settle", "settle_and_claim", "extend") else self.watched(method)
 
         def watched(self, method):
             def called(*params):
@@ -41,8 +41,8 @@ WORKER = textwrap.dedent("""
                 answer = method(*params)
                 if (settles and point == "after settle") or (marks and point == "after mark"):
                     die()
-                reserved = answer[1] if isinstance(answer, tuple) else answer
-                if point == "after claim" and getattr(reserved, "deliveries", ()):
+                claimed = answer[1] if isinstance(answer, tuple) else answer
+                if point == "after claim" and getattr(claimed, "deliveries", ()):
                     die()
                 return answer
             return called

@@ -575,7 +575,7 @@ def test_children_are_stored_in_batches_and_each_spawn_gets_its_own_error(max_qu
             return 100
 
         handle = parent.enqueue()
-        monkeypatch.setattr(app.store, "publish", lambda params: sizes.append(len(params.messages)) or enqueue(params))
+        monkeypatch.setattr(app.store, "enqueue", lambda params: sizes.append(len(params.messages)) or enqueue(params))
         with app.worker(queues="default"):
             assert handle.result(60) == (max_queued or 100) == app.store.stats(["parts"])[0].ready
         assert sizes[:2] == [1, 99]

@@ -211,7 +211,7 @@ def test_interrupted_cluster_start_is_completed_on_retry(tmp_path: Path, monkeyp
 
     for stored in (1, 2):  # the root; the root and what waits
         enqueued.clear()
-        monkeypatch.setattr(store, "publish", dies_later)
+        monkeypatch.setattr(store, "enqueue", dies_later)
         with pytest.raises(KeyboardInterrupt):
             start()
         monkeypatch.undo()
