@@ -36,9 +36,12 @@ def an_ordered_partition_runs_one_task(history: History) -> Iterator[str]:
 
 
 def a_failure_holds_its_partition(history: History) -> Iterator[str]:
-    """With default settings, nothing starts between a failure and the operator's action."""
+    """With default settings, nothing starts between a failure and the operator's action.
+
+    The generated parents handle the failures of their children, which ends the hold.
+    """
     for task_id, (task, *_) in history.final_records.items():
-        if task.queue == "holding" and task.partition and task.state is TaskState.FAILED:
+        if task.queue == "holding" and task.partition and task.state is TaskState.FAILED and not task.parent:
             actions = [item.time for item in history.observed("retry", task_id)]
             for attempt in history.attempts:
                 is_held = seconds_of(task.finished_at) < attempt.started_at < min(actions, default=history.now)

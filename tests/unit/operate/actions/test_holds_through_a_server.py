@@ -6,7 +6,7 @@ import pytest
 
 from taskmq import TaskState
 from taskmq.testing.clock import FakeClock
-from tests.unit.operate.actions.test_holds import Shop
+from tests.unit.operate.actions.parcel_shop import Shop
 from tests.unit.server.suite import SteeredStore, stop_server
 
 
