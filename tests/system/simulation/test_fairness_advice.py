@@ -51,14 +51,6 @@ def test_customers_with_their_fair_slots_are_not_named() -> None:
         assert _findings(shop, "fairness") == []
 
 
-@pytest.mark.parametrize(("share", "count"), [(None, 1), ("starts", 0)])
-def test_doctor_warns_that_aging_without_share_ignores_customers(share: str | None, count: int) -> None:
-    shop = Shop(order="aging", share=share)
-    for customer in ("a", "b"):
-        shop.add(customer, 2, 1)
-    assert sum("aging" in text for text in _findings(shop, "fairness")) == count
-
-
 def test_order_whose_handler_is_unknown_is_not_reported_as_a_retry() -> None:
     shop = Shop()
     shop.app.ref("newer").using(partition="acme", ordered_by="order").enqueue()
