@@ -17,7 +17,7 @@ PAGES = {"README.md": ROOT / "README.md", **pages.PAGES}
 MARKDOWN = {name: path.read_text() for name, path in PAGES.items()}
 LIMITS = dict(re.findall(r"^### (.+?)\n(.*?)(?=^##|\Z)", MARKDOWN["guarantees.md"], re.MULTILINE | re.DOTALL))
 OLD_VERSION = re.compile(
-    r"(?<![\w.\"/-])(?:0\.1|1\.[0-2])(?:\.0)?(?![\w\"%)]|\.\d| (?:s|ms|×) | link credit)"
+    r"(?<![\w.\"/-])(?:0\.1|1\.[0-6])(?:\.0)?(?![\w\"%)]|\.\d| (?:s|ms|×) | link credit)"
     r"|\b(?:older|earlier|previous) (?:taskmq )?(?:releases?|versions|workers?|producers?|servers?|process(?:es)?)\b"
 )
 MEASUREMENT = re.compile(
@@ -41,7 +41,7 @@ def test_known_limit_has_a_reason_and_a_guide_links_to_it(title: str) -> None:
 
 def test_old_versions_appear_only_on_the_upgrade_page() -> None:
     assert OLD_VERSION.findall("Version 1.0 and 0.1.0, unlike older workers.") == ["1.0", "0.1.0", "older workers"]
-    assert find_in_pages(OLD_VERSION, "upgrade.md") == []
+    assert find_in_pages(OLD_VERSION, "upgrade.md", "benchmarks.md") == []  # the latter names other libraries' versions
 
 
 def test_measurements_appear_only_on_the_benchmarks_page() -> None:

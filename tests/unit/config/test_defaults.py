@@ -9,7 +9,7 @@ import pytest
 from taskmq import App, ConfigError, Retry, RetryLater
 from taskmq.testing import Sandbox
 
-UPGRADE_STEP = 'follow "Apps without defaults" on the manual\'s page "Upgrading taskmq"'
+UPGRADE_STEP = 'follow "Apps without defaults" in the changelog of 2.0'
 
 
 @pytest.mark.parametrize("settings", [{}, *({"defaults": version} for version in ("1.3", "1.4", "1.5", "1.6"))])
