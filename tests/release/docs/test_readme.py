@@ -58,3 +58,5 @@ def test_figures_are_the_published_ones() -> None:
     rate, wait = values["taskmq, PostgreSQL", "throughput"], values["existing backlog: longest wait", "PostgreSQL"]
     assert f"about {round(rate, -2):,.0f} tasks a second" in README
     assert f"at most {math.ceil(wait * 100) * 10} ms" in README
+    (handler_time,) = re.findall(r"## A realistic workload\s+Handlers wait (\d+ ms)", results)
+    assert f"its handlers wait {handler_time}" in README
