@@ -3,9 +3,10 @@
 One worker process with 64 slots first drains a backlog, which gives its throughput and CPU time per task. A producer
 then enqueues 200 tasks a second, which gives the latency from enqueueing to the start of the first attempt.
 
-The variants of PostgreSQL add a round-trip time through a proxy, or give taskmq exactly the work that pgqueuer does.
+The run fails if the slots or the proxy were the limit. In the variants with a suffix, taskmq does exactly the work of
+the other libraries, with their kind of producer. Those with milliseconds also add a round-trip time through a proxy.
 
-python -m bench.comparison.realistic [redis] [sqlite] [postgresql] [postgresql-same]
+python -m bench.comparison.realistic [redis] [redis-same] [sqlite] [postgresql] [postgresql-same]
     [postgresql-1ms] [postgresql-5ms] [TASKS]
 """
 
@@ -22,12 +23,14 @@ from typing import IO, NamedTuple
 
 from bench.comparison.others import fresh_url
 from bench.peers import CELERY, DRAMATIQ, HERE, OURS, PGQUEUER, TIMEOUT, Peer, environment_with, stop
+from bench.support.bottlenecks import check_proxy, check_slots
 from bench.support.common import Median, duration, report
-from bench.support.stores import NAMES, read_words, settle_down
+from bench.support.stores import NAMES, read_words, server_pid, settle_down
 from bench.support.worker_processes import tree_cpu_time
 from tests.support.counting_proxy import CountingProxy
 
 ROUNDS, CONCURRENCY = 3, 64
+HANDLER_TIME = 0.001
 STEADY_TASKS, STEADY_RATE = 600, 200
 
 _SLOTS = str(CONCURRENCY)
@@ -47,27 +50,29 @@ LIBRARIES = {
 
 
 class Variant(NamedTuple):
-    """A store under certain conditions. ``same_work`` means coroutines and no partitions for taskmq too."""
+    """A store under certain conditions. ``same_work`` names the library whose work taskmq does."""
 
     store: str
     title: str
     round_trip: float = 0.0
-    same_work: bool = False
+    same_work: str = ""
 
 
 VARIANTS = {
     **{store: Variant(store, NAMES[store]) for store in LIBRARIES},
-    "postgresql-same": Variant("postgresql", "PostgreSQL with the same work", same_work=True),
-    "postgresql-1ms": Variant("postgresql", "PostgreSQL at 1 ms", 0.001),
-    "postgresql-5ms": Variant("postgresql", "PostgreSQL at 5 ms", 0.005),
+    "redis-same": Variant("redis", "Redis with the same work", same_work="celery"),
+    "postgresql-same": Variant("postgresql", "PostgreSQL with the same work", same_work="pgqueuer"),
+    "postgresql-1ms": Variant("postgresql", "PostgreSQL at 1 ms", 0.001, "pgqueuer"),
+    "postgresql-5ms": Variant("postgresql", "PostgreSQL at 5 ms", 0.005, "pgqueuer"),
 }
 
 
 class Result(NamedTuple):
-    """Tasks per second, the worker's CPU seconds per task, and the start latencies in seconds."""
+    """Tasks per second, a task's CPU seconds in the worker, those with the store's, and the start latencies."""
 
     throughput: float
     cpu_time: float
+    total_cpu_time: float
     latencies: list[float]
 
 
@@ -101,9 +106,13 @@ def run(variant: Variant, tasks: int, peer: Peer) -> Result:
     store = variant.store
     url = fresh_url(store, "flushed", peer)
     sizes = {"TASKS": tasks, "STEADY_TASKS": STEADY_TASKS, "STEADY_RATE": STEADY_RATE, "CONCURRENCY": CONCURRENCY}
-    sizes["SAME_WORK"] = int(variant.same_work)
+    variables = {name: str(n) for name, n in sizes.items()} | {
+        "SAME_WORK": variant.same_work,
+        "WAIT": str(HANDLER_TIME),
+    }
+    store_pids = list(filter(None, [server_pid(store)]))
     with tempfile.NamedTemporaryFile("r") as marks, ExitStack() as stack:
-        environment = environment_with(URL=url, MARKS=marks.name, **{name: str(n) for name, n in sizes.items()})
+        environment = environment_with(URL=url, MARKS=marks.name, **variables)
 
         def produce(mode: str) -> None:
             program = f"from realistic_{peer.name} import publish; publish()"
@@ -122,16 +131,20 @@ def run(variant: Variant, tasks: int, peer: Peer) -> Result:
                 samples = []
                 for tenths in (1, 9):
                     attempts.wait_for(succeeded=tasks * tenths // 10)
-                    samples.append((attempts.succeeded, time.monotonic(), tree_cpu_time(worker.pid)))
+                    cpu_times = tree_cpu_time(worker.pid), sum(map(tree_cpu_time, store_pids)), time.process_time()
+                    samples.append((attempts.succeeded, time.monotonic(), *cpu_times))
                 attempts.wait_for(started=tasks)
                 produce("steady")
                 attempts.wait_for(started=tasks + STEADY_TASKS)
             finally:
                 stop(worker)
-    done, seconds, cpu_time = (last - first for first, last in zip(*samples, strict=True))
+    done, seconds, cpu_time, store_time, proxy_time = (last - first for first, last in zip(*samples, strict=True))
+    check_slots(done / seconds, HANDLER_TIME, CONCURRENCY)
+    if variant.round_trip:
+        check_proxy(proxy_time / seconds)
     # The first tenth of the steady tasks includes the producer's connection setup.
     steady = [latency for number, latency in attempts.latencies.items() if number >= tasks + STEADY_TASKS // 10]
-    return Result(done / seconds, cpu_time / done, steady)
+    return Result(done / seconds, cpu_time / done, (cpu_time + store_time) / done, steady)
 
 
 def measure(variant: Variant, tasks: int) -> None:
@@ -141,6 +154,7 @@ def measure(variant: Variant, tasks: int) -> None:
     for peer, results in zip(peers, zip(*rounds, strict=True), strict=True):
         row = f"{'taskmq' if peer is _TASKMQ else f'{peer.name} {peer.version()}'}, {variant.title}"
         report(row, "throughput", Median([result.throughput for result in results]))
+        report(row, "worker and store CPU per task", Median([result.total_cpu_time for result in results]), duration)
         report(row, "worker CPU per task", Median([result.cpu_time for result in results]), duration)
         for column, percentile in (("median start latency", 50), ("99th percentile of start latency", 99)):
             latencies = [statistics.quantiles(result.latencies, n=100)[percentile - 1] for result in results]
@@ -148,6 +162,6 @@ def measure(variant: Variant, tasks: int) -> None:
 
 
 if __name__ == "__main__":
-    stores, size = read_words(sys.argv[1:], 6000, VARIANTS)
+    stores, size = read_words(sys.argv[1:], 12000, VARIANTS)
     for name in stores:
         measure(VARIANTS[name], size)

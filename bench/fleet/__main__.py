@@ -1,17 +1,18 @@
 """Measure a fleet that serves a thousand customers with orders and limits, and check both.
 
-python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rounds N]
+python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rounds N] [--durable]
 
 The parts are customers, highest, backlog, overload, idle and peers. These run only if they are named: plain,
-highest-customers and share. MILLISECONDS is the measured time of each run. With ``--against``, that git revision runs
-too. The ratio in a row that names a revision or a library is the working tree's figure divided by that row's.
+highest-customers, share and coroutines. MILLISECONDS is the measured time of each run. With ``--against``, that git
+revision runs too. The ratio in a row that names a revision or a library is the working tree's figure divided by that
+row's. Beside each rate is the CPU time of a task in the producers, the workers and the store. With ``--durable``, the
+servers write to the disk of the temporary directory, and Redis has ``appendonly yes``.
 A figure is marked as an overload if the workers fell behind the offered rate in at least half of its rounds.
 """
 
 from __future__ import annotations
 
 import argparse
-import math
 import signal
 import subprocess
 import sys
@@ -19,18 +20,20 @@ import uuid
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+from bench.fleet.highest import AMPLE_FLEET, find_highest
 from bench.fleet.runs import Figures, Fleet, Program, run_fleet
 from bench.instructions.plain import checkout_of
 from bench.peers import HOME, PEERS
 from bench.support.common import Format, Median, duration, rate, report
-from bench.support.stores import STORES, new_url, read_words, redis_of, server_of
+from bench.support.stores import STORES, make_durable, new_url, read_words, redis_of, server_of, server_pid
 
 FOLDER = Path(__file__).resolve().parent
 NODE_PACKAGES = ("graphile-worker@0.17", "groupmq", "ioredis@5")
 PARTS = ("customers", "highest", "backlog", "overload", "idle", "peers")
-EXTRA_PARTS = ("plain", "highest-customers", "share")
+EXTRA_PARTS = ("plain", "highest-customers", "share", "coroutines")
 """The parts that run only if they are named."""
 ROUNDS = 3
 MEASURES: dict[str, tuple[str, Format]] = {
@@ -39,10 +42,9 @@ MEASURES: dict[str, tuple[str, Format]] = {
     "round_trips_per_task": ("round trips per task", "{:.1f}".format),
 }
 """The label and the format of each reported field of ``Figures``."""
-RATE_STEP, MAX_RATE_STEPS = 1.5, 7
-"""The search for the highest throughput changes the offered rate by this factor, until an overload begins or ends."""
-AMPLE_FLEET = Fleet(workers=4, slots=192, producers=8, rate=600, warm_up_time=2.0)
-"""The fleet with which that search begins. Its slots suffice for about 2,800 tasks a second."""
+FIRST_RATES = {"sqlite": 600, "redis": 3000, "postgresql": 900, "mariadb": 600}
+"""The rate with which the search for the highest one begins."""
+COROUTINE_COUNTS, UNREACHED_RATE = (24, 100), 50_000
 OVERLOAD_TIME = 10.0
 
 Runs = Sequence[Figures]
@@ -98,8 +100,10 @@ class Benchmark:
 
     def run(self, program: Program, fleet: Fleet) -> Figures:
         """Run one fleet on an empty store."""
+        if self.store == "redis":
+            redis_of().empty()
         url = new_url(self.store) if program.command == self.programs[0].command else peer_url(self.store)
-        return run_fleet(program, url, fleet, self.seconds)
+        return run_fleet(program, url, fleet, self.seconds, server_pid(self.store))
 
     def alternate(self, sides: Sequence[tuple[Program, Fleet]]) -> list[Runs]:
         """Run the sides in turn, and return the runs of each."""
@@ -111,7 +115,9 @@ class Benchmark:
         figure, *sides = (Median([getattr(run, field) for run in series]) for series in (runs, *(ratio_of or ())))
         if any(figure.rounds) or field == "throughput":  # SQLite has no round trips
             ratio = sides[0].over(sides[1]) if sides and all(sides[1].rounds) else None
-            report(row.format(label), STORES[self.store], figure, format_figure, ratio, overload_remark(runs))
+            cpu_text = f"{duration(Median([run.cpu_time for run in runs]))} CPU" if field == "throughput" else ""
+            remark = ", ".join(filter(None, [cpu_text, overload_remark(runs)]))
+            report(row.format(label), STORES[self.store], figure, format_figure, ratio, remark)
 
     def compare(self, title: str, fleet: Fleet, programs: Sequence[Program], fields: Sequence[str]) -> None:
         """Report each program's figures. A ratio is the working tree's figure divided by that program's."""
@@ -148,21 +154,13 @@ class Benchmark:
             fleet = Fleet(workers=workers, slots=4, producers=0, backlog=backlog, round_trip=0.005)
             self.compare(f"{workers} workers on a backlog at 5 ms", fleet, self.programs, ["throughput"])
 
-    def find_maximum(self, program: Program, shape: str) -> Figures:
-        """Return the run with the highest throughput. The last offered rate lies between the two before it."""
-        fleet, runs, step = AMPLE_FLEET._replace(shape=shape), list[Figures](), RATE_STEP
-        for _ in range(MAX_RATE_STEPS):
-            runs.append(self.run(program, fleet))
-            if step < RATE_STEP:
-                break
-            if runs[-1].is_overload != runs[0].is_overload:
-                step = math.sqrt(RATE_STEP)
-            fleet = fleet._replace(rate=round(fleet.rate / step if runs[-1].is_overload else fleet.rate * step))
-        return max(runs, key=lambda run: run.throughput)._replace(is_overload=False)  # a maximum needs no remark
+    def find_maximum(self, program: Program, fleet: Fleet) -> Figures:
+        """Return the run with the highest throughput."""
+        return find_highest(partial(self.run, program), fleet._replace(rate=FIRST_RATES[self.store]))
 
-    def compare_maxima(self, title: str, shape: str, programs: Sequence[Program]) -> None:
+    def compare_maxima(self, title: str, fleet: Fleet, programs: Sequence[Program]) -> None:
         """Report each program's highest throughput. A ratio is the working tree's divided by that program's."""
-        rounds = [[self.find_maximum(program, shape) for program in programs] for _ in range(self.rounds)]
+        rounds = [[self.find_maximum(program, fleet) for program in programs] for _ in range(self.rounds)]
         own_runs, *other_runs = zip(*rounds, strict=True)
         self.report(f"{title}: highest {{}}", "throughput", own_runs)
         for program, runs in zip(programs[1:], other_runs, strict=True):
@@ -170,16 +168,16 @@ class Benchmark:
 
     def measure_highest(self) -> None:
         """Measure the highest throughput of plain tasks and of the tasks of customers."""
-        self.compare_maxima("plain tasks", "plain", self.programs)
+        self.compare_maxima("plain tasks", AMPLE_FLEET._replace(shape="plain"), self.programs)
         self.measure_highest_customers()
 
     def measure_highest_customers(self) -> None:
         """Measure the highest throughput of the tasks of customers."""
-        self.compare_maxima("customers", "customers", self.programs)
+        self.compare_maxima("customers", AMPLE_FLEET, self.programs)
 
     def measure_overload(self) -> None:
         """Measure the throughput while twice the maximum is offered, and directly afterwards."""
-        best_run = self.find_maximum(self.programs[0], "customers")
+        best_run = self.find_maximum(self.programs[0], AMPLE_FLEET)
         maximum = round(best_run.throughput)
         overload = AMPLE_FLEET._replace(rate=2 * maximum, warm_up_time=OVERLOAD_TIME)
         recovery = overload._replace(warm_up_rate=overload.rate, rate=maximum // 2)
@@ -199,11 +197,23 @@ class Benchmark:
             report(f"claims per enqueue among 16 idle workers{suffix}", STORES[self.store], claims, "{:.1f}".format)
 
     def measure_peers(self) -> None:
-        """Compare ordered groups with those of the other libraries."""
-        if peers := peer_programs(self.store):
-            programs = [self.programs[0], *peers]
-            self.compare_maxima("ordered groups", "groups", programs)
-            self.compare("ordered groups", Fleet(shape="groups"), programs, ["enqueue_time"])
+        """Compare ordered groups with those of the other libraries, with the same kind of producers."""
+        if not (peers := peer_programs(self.store)):
+            return
+        programs, fleet = [self.programs[0], *peers], AMPLE_FLEET._replace(shape="groups")
+        self.compare_maxima("ordered groups", fleet._replace(is_async=True, producers=100), programs)
+        self.compare("ordered groups", Fleet(shape="groups", is_async=True), programs, ["enqueue_time"])
+        if python_peers := [peer for peer in peers if peer.command[0] != "node"]:
+            self.compare_maxima("ordered groups, blocking producers", fleet, [self.programs[0], *python_peers])
+
+    def measure_coroutines(self) -> None:
+        """Compare ordered groups with a fixed number of coroutines that enqueue without a pause, at 1 ms."""
+        programs = [*self.programs, *peer_programs(self.store)]
+        fleet = AMPLE_FLEET._replace(shape="groups", is_async=True, rate=UNREACHED_RATE, round_trip=0.001)
+        for count in COROUTINE_COUNTS:
+            self.compare(
+                f"ordered groups, {count} coroutines", fleet._replace(producers=count), programs, ["throughput"]
+            )
 
 
 def main() -> None:
@@ -212,10 +222,13 @@ def main() -> None:
     parser.add_argument("words", nargs="*", metavar="WORD")
     parser.add_argument("--against", metavar="REV", help="a commit to compare this tree with")
     parser.add_argument("--rounds", type=int, default=ROUNDS)
+    parser.add_argument("--durable", action="store_true", help="use a real disk, and persistence on Redis")
     arguments = parser.parse_args()
     parts = [word for word in arguments.words if word in PARTS + EXTRA_PARTS] or PARTS
     stores, milliseconds = read_words([word for word in arguments.words if word not in parts], 5000, STORES)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the running fleet is stopped too
+    if arguments.durable:
+        make_durable(stores)
     with ExitStack() as stack:
         programs = [taskmq_program("taskmq", FOLDER.parent.parent)]
         if arguments.against:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.fleet.network import Network
+from bench.support.worker_processes import tree_cpu_time
 
 START_TIMEOUT = 120.0
 KEPT_UP_SHARE = 0.9
@@ -26,6 +27,8 @@ class Fleet(NamedTuple):
     """A workload. ``rate`` is the tasks that all producers offer each second, and ``limit`` is that of a customer.
 
     The first ``warm_up_time`` seconds are not measured. ``warm_up_rate`` replaces ``rate`` during that time.
+    A handler sleeps for a tenth of ``max_handler_time`` up to all of it. Without a ``round_trip``, there is no proxy.
+    ``is_async`` makes the producers and the handlers coroutines.
     """
 
     shape: str = "customers"
@@ -38,6 +41,13 @@ class Fleet(NamedTuple):
     limit: int = 2
     warm_up_time: float = 5.0
     warm_up_rate: int | None = None
+    max_handler_time: float = 0.5
+    is_async: bool = False
+
+    @property
+    def mean_handler_time(self) -> float:
+        """The mean seconds that a handler sleeps."""
+        return 0.55 * self.max_handler_time
 
 
 class Program(NamedTuple):
@@ -49,7 +59,10 @@ class Program(NamedTuple):
 
 
 class Figures(NamedTuple):
-    """The results of a run. ``claim_rate`` counts the claims that settle nothing."""
+    """The results of a run. ``claim_rate`` counts the claims that settle nothing.
+
+    ``cpu_time`` is that of one task in the producers, the workers and the store. ``proxy_share`` is a share of a core.
+    """
 
     throughput: float
     enqueue_time: float
@@ -57,14 +70,21 @@ class Figures(NamedTuple):
     claim_rate: float
     round_trips_per_task: float
     is_overload: bool
+    cpu_time: float = 0.0
+    proxy_share: float = 0.0
+
+    @property
+    def lacks_tasks(self) -> bool:
+        """Whether the producers fell behind the offered rate, while the workers kept up with them."""
+        return self.is_overload and self.throughput >= KEPT_UP_SHARE * self.enqueue_rate
 
 
-def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float) -> Figures:
+def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float, server_pid: int | None) -> Figures:
     """Run a fleet on an empty store. Raise RuntimeError if it fails, or violates an order or a limit."""
     with ExitStack() as stack:
         log = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskmq-fleet-"))) / "events"
         log.touch()
-        has_proxy = not url.startswith("sqlite")
+        has_proxy = fleet.round_trip > 0 and not url.startswith("sqlite")
         network = stack.enter_context(closing(Network(url))) if has_proxy else None
         settings = json.dumps({**fleet._asdict(), "url": network.url if network else url, "log": str(log)})
         environment = {**os.environ, **program.environment}
@@ -77,9 +97,10 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float) -> Figur
                     network.delay = fleet.round_trip
                 log.with_suffix(".start").touch()
                 time.sleep(fleet.warm_up_time)
-                began, earlier_round_trips = time.time(), network.round_trips if network else 0
+                pids = [process.pid, *filter(None, [server_pid])]
+                began, *earlier_costs = _read_meters(pids, network)
                 time.sleep(seconds)
-                round_trips = network.round_trips - earlier_round_trips if network else 0
+                ended, *costs = _read_meters(pids, network)
                 if process.poll() is not None:
                     raise RuntimeError(f"a process of {program.name} has failed; see its output above")
             finally:
@@ -87,8 +108,16 @@ def run_fleet(program: Program, url: str, fleet: Fleet, seconds: float) -> Figur
         events = [line.split() for line in log.read_text().splitlines()]
     if violations := count_violations(events, fleet):
         raise RuntimeError(f"{program.name} has run tasks wrongly: {dict(violations)}")
-    measured_events = [event for event in events if 0 <= float(event[1]) - began < seconds]
-    return _figures(measured_events, fleet, seconds, round_trips)
+    seconds = ended - began
+    round_trips, cpu_time, proxy_time = (cost - earlier for cost, earlier in zip(costs, earlier_costs, strict=True))
+    measured_events = [event for event in events if began <= float(event[1]) < ended]
+    figures = _figures(measured_events, fleet, seconds, round_trips)
+    return figures._replace(cpu_time=cpu_time / max(1, figures.throughput * seconds), proxy_share=proxy_time / seconds)
+
+
+def _read_meters(pids: Sequence[int], network: Network | None) -> tuple[float, float, float, float]:
+    """Return the time, the round trips, the CPU time of these process trees, and that of the proxy's process."""
+    return time.time(), network.round_trips if network else 0, sum(map(tree_cpu_time, pids)), time.process_time()
 
 
 def _wait_for_events(process: subprocess.Popen[bytes], log: Path, event: str, count: int) -> None:
@@ -99,7 +128,7 @@ def _wait_for_events(process: subprocess.Popen[bytes], log: Path, event: str, co
         time.sleep(0.1)
 
 
-def _figures(events: Sequence[Sequence[str]], fleet: Fleet, seconds: float, round_trips: int) -> Figures:
+def _figures(events: Sequence[Sequence[str]], fleet: Fleet, seconds: float, round_trips: float) -> Figures:
     counts = Counter(event[0] for event in events)
     return Figures(
         throughput=counts["start"] / seconds,

@@ -1,5 +1,6 @@
 // The shape "groups" of workload.py on graphile-worker and GroupMQ: node with_node.js LIBRARY fill|run SETTINGS
-// All workers and producers share one process, and each has its own connections.
+// All workers and producers share one process, and each worker has its own connections.
+// The producers share their client, as the coroutines of a Python process do.
 const fs = require("fs");
 const { setTimeout: sleep } = require("timers/promises");
 
@@ -14,7 +15,7 @@ function record(event, ...values) {
 
 async function ship({ order, step }) {
   record("start", order, step);
-  await sleep(50 + 450 * Math.random());
+  await sleep((100 + 900 * Math.random()) * settings.max_handler_time);
   record("end", order, step);
 }
 
@@ -23,7 +24,8 @@ const graphileOptions = () => ({ connectionString: settings.url, logger: new lib
 
 function openGroupQueue() {
   const Redis = require("ioredis");
-  return new library.Queue({ redis: new Redis(settings.url, { maxRetriesPerRequest: null }), namespace: "shop" });
+  const address = settings.url.replace("unix://", "");
+  return new library.Queue({ redis: new Redis(address, { maxRetriesPerRequest: null }), namespace: "shop" });
 }
 
 const { startWorker, connectProducer } = {
@@ -49,8 +51,7 @@ const { startWorker, connectProducer } = {
   },
 }[libraryName];
 
-async function produce(number) {
-  const enqueue = await connectProducer();
+async function produce(number, enqueue) {
   record("ready");
   while (!fs.existsSync(`${settings.log}.start`)) await sleep(100);
   for (let step = 0, enqueueAt = performance.now(); ; step++) {
@@ -77,5 +78,7 @@ if (mode === "fill") {
   fill();
 } else {
   for (let number = 0; number < settings.workers; number++) startWorker().then(() => record("ready"));
-  for (let number = 0; number < settings.producers; number++) produce(number);
+  connectProducer().then(enqueue => {
+    for (let number = 0; number < settings.producers; number++) produce(number, enqueue);
+  });
 }

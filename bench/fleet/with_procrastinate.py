@@ -6,7 +6,7 @@ import logging
 import sys
 
 import procrastinate
-from workload import SETTINGS, backlog, produce, record, run_processes, task_duration
+from workload import SETTINGS, aproduce, backlog, produce, record, run_processes, task_duration
 
 logging.disable(logging.WARNING)
 app = procrastinate.App(connector=procrastinate.PsycopgConnector(conninfo=SETTINGS["url"], min_size=1, max_size=4))
@@ -24,9 +24,17 @@ def run_worker(_number):
     app.run_worker(concurrency=SETTINGS["slots"], fetch_job_polling_interval=0.1)
 
 
+async def run_coroutines(number):
+    async with app.open_async():
+        await aproduce(number, lambda order, step: ship.configure(lock=order).defer_async(order=order, step=step))
+
+
 def run_producer(number):
-    with app.open():
-        produce(number, lambda order, step: ship.configure(lock=order).defer(order=order, step=step))
+    if SETTINGS["is_async"]:
+        asyncio.run(run_coroutines(number))
+    else:
+        with app.open():
+            produce(number, lambda order, step: ship.configure(lock=order).defer(order=order, step=step))
 
 
 if sys.argv[1] == "fill":

@@ -1,12 +1,13 @@
 """The fleet on taskmq. It also runs on earlier revisions, from 1.3 on."""
 
 # mypy: ignore-errors
+import asyncio
 import logging
 import signal
 import sys
 import time
 
-from workload import SETTINGS, backlog, produce, record, run_processes, task_duration
+from workload import SETTINGS, aproduce, backlog, produce, record, run_processes, task_duration
 
 from taskmq import App, Limit
 
@@ -14,11 +15,19 @@ app = App(SETTINGS["url"])
 logging.getLogger("taskmq.worker").addFilter(lambda entry: not entry.getMessage().startswith("no handler has a queue"))
 
 
-@app.task(name="ship")
-def ship(order: str, step: int) -> None:
+def in_thread(order: str, step: int) -> None:
     record("start", order, step)
     time.sleep(task_duration())
     record("end", order, step)
+
+
+async def in_coroutine(order: str, step: int) -> None:
+    record("start", order, step)
+    await asyncio.sleep(task_duration())
+    record("end", order, step)
+
+
+ship = app.task(name="ship")(in_coroutine if SETTINGS["is_async"] else in_thread)
 
 
 def task_for(order):
@@ -45,7 +54,10 @@ def run_worker(number):
 
 
 def run_producer(number):
-    produce(number, lambda order, step: task_for(order).enqueue(order, step))
+    if SETTINGS["is_async"]:
+        asyncio.run(aproduce(number, lambda order, step: task_for(order).aenqueue(order, step)))
+    else:
+        produce(number, lambda order, step: task_for(order).enqueue(order, step))
 
 
 if sys.argv[1] == "fill":

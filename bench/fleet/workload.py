@@ -6,6 +6,7 @@ Each customer has orders of three steps. In the shape "groups", each customer ha
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import gc
 import itertools
@@ -16,10 +17,11 @@ import signal
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 CUSTOMERS, STEPS_PER_ORDER = 1000, 3
 PR_SET_PDEATHSIG = 1
+COROUTINES_PER_PROCESS = 100
 MAX_LAG = 0.5
 """The seconds by which a producer may fall behind before it omits enqueues."""
 SETTINGS = json.loads(sys.argv[2])
@@ -33,7 +35,7 @@ def record(event: str, *values: object) -> None:
 
 def task_duration() -> float:
     """Return the seconds that a handler waits."""
-    return random.uniform(0.05, 0.5)
+    return random.uniform(0.1, 1) * float(SETTINGS["max_handler_time"])
 
 
 def _steps(source: str, customers: range) -> Iterator[tuple[str, int]]:
@@ -50,23 +52,56 @@ def backlog() -> list[tuple[str, int]]:
     return list(itertools.islice(_steps("backlog", range(CUSTOMERS)), SETTINGS["backlog"]))
 
 
-def produce(number: int, enqueue: Callable[[str, int], object]) -> None:
-    """Enqueue one task at a time at random moments, as a web process does."""
-    steps = _steps(str(number), range(number, CUSTOMERS, SETTINGS["producers"]))
-    enqueue(*next(steps))
-    record("ready")
-    while not os.path.exists(f"{SETTINGS['log']}.start"):
-        time.sleep(0.1)
+def _steps_of(producer: int) -> Iterator[tuple[str, int]]:
+    return _steps(str(producer), range(producer, CUSTOMERS, SETTINGS["producers"]))
+
+
+def _has_started() -> bool:
+    return os.path.exists(f"{SETTINGS['log']}.start")
+
+
+def _pauses() -> Iterator[float]:
+    """Yield the seconds until each next enqueue of a producer."""
     enqueue_at = time.monotonic()
     warm_up_end = enqueue_at + SETTINGS["warm_up_time"]
-    for order, step in steps:
-        rate = (time.monotonic() < warm_up_end and SETTINGS["warm_up_rate"]) or SETTINGS["rate"]
-        enqueue_at += random.expovariate(rate / SETTINGS["producers"])
-        time.sleep(max(0, enqueue_at - time.monotonic()))
+    while True:
+        now = time.monotonic()
+        rate = (now < warm_up_end and SETTINGS["warm_up_rate"]) or SETTINGS["rate"]
+        enqueue_at = max(enqueue_at, now - MAX_LAG) + random.expovariate(rate / SETTINGS["producers"])
+        yield max(0, enqueue_at - now)
+
+
+def produce(number: int, enqueue: Callable[[str, int], object]) -> None:
+    """Enqueue one task at a time at random moments, as a web process does."""
+    steps = _steps_of(number)
+    enqueue(*next(steps))
+    record("ready")
+    while not _has_started():
+        time.sleep(0.1)
+    for pause in _pauses():
+        time.sleep(pause)
         began = time.monotonic()
-        enqueue(order, step)
+        enqueue(*next(steps))
         record("enqueue", time.monotonic() - began)
-        enqueue_at = max(enqueue_at, began - MAX_LAG)
+
+
+async def aproduce(first_number: int, enqueue: Callable[[str, int], Awaitable[object]]) -> None:
+    """Run the producers of one process as coroutines."""
+
+    async def run_producer(number: int) -> None:
+        steps = _steps_of(number)
+        await enqueue(*next(steps))
+        record("ready")
+        while not _has_started():  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        for pause in _pauses():
+            if pause:
+                await asyncio.sleep(pause)
+            began = time.monotonic()
+            await enqueue(*next(steps))
+            record("enqueue", time.monotonic() - began)
+
+    await asyncio.gather(*map(run_producer, range(first_number, SETTINGS["producers"])[:COROUTINES_PER_PROCESS]))
 
 
 def _begin_session() -> None:
@@ -82,8 +117,9 @@ def _begin_session() -> None:
 def run_processes(run_worker: Callable[[int], None], run_producer: Callable[[int], None]) -> None:
     """Fork the workers and the producers, and return when one of them has failed."""
     gc.freeze()
-    for run, count in ((run_worker, SETTINGS["workers"]), (run_producer, SETTINGS["producers"])):
-        for number in range(count):
+    producers = range(0, SETTINGS["producers"], COROUTINES_PER_PROCESS if SETTINGS["is_async"] else 1)
+    for run, numbers in ((run_worker, range(SETTINGS["workers"])), (run_producer, producers)):
+        for number in numbers:
             if not os.fork():
                 try:
                     _begin_session()

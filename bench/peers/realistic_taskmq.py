@@ -24,11 +24,25 @@ async def in_coroutine(number: int, enqueued: float, payload: str) -> None:
 
 
 retry = Retry(max_attempts=2, backoff="fixed", base=workload.RETRY_DELAY, jitter=False)
-job = app.task(name="job", retry=retry)(in_coroutine if workload.SAME_WORK else in_thread)
+IS_ASYNC = workload.SAME_WORK == "pgqueuer"
+job = app.task(name="job", retry=retry)(in_coroutine if IS_ASYNC else in_thread)
+
+
+def task_for(number):
+    if not workload.is_large(number) or workload.SAME_WORK == "celery":
+        return job
+    partition = {} if workload.SAME_WORK else {"ordered_by": number // 2 % 1000}
+    return job.using(key=f"job-{number}", **partition)
+
+
+async def enqueue():
+    for number in workload.numbers():
+        await task_for(number).aenqueue(*workload.arguments(number))
 
 
 def publish():
-    for number in workload.numbers():
-        partition = {} if workload.SAME_WORK else {"ordered_by": number // 2 % 1000}
-        task = job.using(key=f"job-{number}", **partition) if workload.is_large(number) else job
-        task.enqueue(*workload.arguments(number))
+    if IS_ASYNC:
+        asyncio.run(enqueue())
+    else:
+        for number in workload.numbers():
+            task_for(number).enqueue(*workload.arguments(number))

@@ -1,6 +1,6 @@
 """The workload of ``bench.comparison.realistic``, shared by each library's program.
 
-A handler waits 10 ms. Every twentieth task fails on its first attempt and is retried after 100 ms. Every second task
+A handler waits 1 ms. Every twentieth task fails on its first attempt and is retried after 100 ms. Every second task
 has 2 KB of arguments and, where the library supports them, an idempotency key and one of 1,000 ordered partitions.
 
 The environment provides URL, TASKS and MARKS. Each attempt appends one line to the file MARKS. With the argument
@@ -18,9 +18,9 @@ URL = os.environ["URL"]
 TASKS = int(os.environ["TASKS"])
 STEADY_TASKS, STEADY_RATE = int(os.environ["STEADY_TASKS"]), int(os.environ["STEADY_RATE"])
 CONCURRENCY = int(os.environ["CONCURRENCY"])
-SAME_WORK = os.environ["SAME_WORK"] == "1"
-"""Whether taskmq does only what pgqueuer does: its handler is a coroutine, and its tasks have no partitions."""
-WAIT, RETRY_DELAY = 0.010, 0.100
+SAME_WORK = os.environ["SAME_WORK"]
+"""The library whose work taskmq does, without partitions: ``pgqueuer`` has coroutines, and ``celery`` no keys."""
+WAIT, RETRY_DELAY = float(os.environ["WAIT"]), 0.100
 _marks = os.open(os.environ["MARKS"], os.O_WRONLY | os.O_APPEND)
 
 

@@ -20,22 +20,22 @@ TEXT = """\
 
 This page answers four common questions. Compare figures only within one table.
 
-In each measurement, the producers, the workers and the store shared two cores. The files of PostgreSQL and
-MariaDB were in memory, and Redis had no persistence. Single calls are slower with a real disk or across a network.
+In each measurement, the producers, the workers and the store shared two cores. Unless a section says otherwise,
+the files of PostgreSQL and MariaDB were in memory, and Redis had no persistence.
+Single calls are slower with a real disk or across a network.
 
 [All results](../../bench/results.md) has the other tables, the ranges, the machine and the method.
 
 ## Highest rates
 
-*How many tasks can one queue run?* Eight producers enqueue single tasks at rising rates. In the second
-row, each task belongs to one of 1,000 customers, and has an order and a limit
+*How many tasks can one queue run?* {highest_method}
+In the second row, each task belongs to one of 1,000 customers, and has an order and a limit
 (`python -m bench.fleet`).
 
 {highest}
 
-Redis is the fastest store, and its figures are lower bounds, because the benchmark's slots allow only about 2,800
-tasks a second. Customers, orders and a limit cost up to a quarter here, where the producers use much of the CPU
-time. A worker on a backlog loses [half to two thirds](../../bench/results.md#ordered-partitions) of its rate to
+Redis is the fastest store. The producers use much of the CPU time here, which hides a part of the cost of customers.
+A worker on a backlog loses [half to two thirds](../../bench/results.md#ordered-partitions) of its rate to
 orders, and [a saturated queue](../../bench/results.md#the-ceiling-of-one-queue) can lose more.
 For higher rates, enqueue in batches and [use several queues](../operation/capacity.md#many-customers-on-one-queue).
 
@@ -52,7 +52,7 @@ for less than a second.
 
 ## Other libraries
 
-*Is taskmq as fast as the alternatives?* One worker with 64 slots runs handlers that wait for 10 ms.
+*Is taskmq as fast as the alternatives?* One worker with 64 slots runs handlers that wait for {handler_time}.
 The start latency is the median time from `enqueue()` to the handler, at 200 tasks a second
 (`python -m bench.comparison.realistic`).
 
@@ -80,9 +80,20 @@ The benchmark's slots cap both figures for Redis, so GroupMQ's lead is larger th
 """The conclusions are written by hand. Tests compare them with the figures."""
 
 
+def _without_ratio(text: str) -> str:
+    """Return the figure of a cell, and the CPU time beside it."""
+    figure, *remarks = re.split(r", | \(", text)
+    return ", ".join([figure, *(remark for remark in remarks if remark.endswith(" CPU"))])
+
+
+def _introduction(results: str, title: str) -> str:
+    """Return the paragraph that was written together with a section's figures."""
+    return results.partition(f"## {title}\n\n")[2].partition("\n")[0]
+
+
 def _select(results: str, title: str, rows: Mapping[str, str], columns: Mapping[str, str]) -> str:
     """Return a table with new labels for some rows and columns of a section, and without ratios or ranges."""
-    figures = {(cell.row, cell.column): re.split(r", | \(", cell.text)[0] for cell in read_cells(results, title)}
+    figures = {(cell.row, cell.column): _without_ratio(cell.text) for cell in read_cells(results, title)}
     lines = [[label, *(figures.get((row, column), "") for column in columns)] for row, label in rows.items()]
     if empty_rows := [label for label, *line in lines if not any(line)]:
         raise ValueError(f"the section {title!r} has no figures for {empty_rows}; measure it again")
@@ -91,7 +102,9 @@ def _select(results: str, title: str, rows: Mapping[str, str], columns: Mapping[
 
 def page_text(results: str) -> str:
     """Return the manual's page, given the text of ``bench/results.md``."""
-    stores, servers = ({name: name for name in names} for names in (STORES, STORES[1:]))
+    stores = {name: name for name in STORES}
+    measured_stores = {cell.column for cell in read_cells(results, "Highest rates")}
+    servers = {name: name for name in STORES if name in measured_stores}
     highest = {"plain tasks: highest throughput": "plain tasks", "customers: highest throughput": "customers' tasks"}
     floods = {
         "existing backlog: longest wait": "The tasks are waiting",
@@ -107,6 +120,8 @@ def page_text(results: str) -> str:
         for name in ("graphile-worker", "Procrastinate", "GroupMQ")
     }
     return TEXT.format(
+        highest_method=_introduction(results, "Highest rates"),
+        handler_time=re.findall(r"Handlers wait (\d+ ms)", _introduction(results, "A realistic workload"))[0],
         highest=_select(results, "Highest rates", highest, servers),
         floods=_select(results, "Floods", floods, stores),
         realistic=_select(results, "A realistic workload", libraries, measures),

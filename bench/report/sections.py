@@ -37,36 +37,41 @@ COMPARISON = Section(
 )
 REALISTIC = Section(
     "A realistic workload",
-    "Handlers wait 10 ms, and 5% of the tasks fail once. Half of the tasks have 2 KB of arguments, an idempotency key "
+    "Handlers wait 1 ms, and 5% of the tasks fail once. Half of the tasks have 2 KB of arguments, an idempotency key "
     "and one of 1,000 ordered partitions. Celery and Dramatiq have neither keys nor partitions, and pgqueuer has no "
-    "partitions, so they do less work. Each library has one worker process with 64 slots, which caps the throughput at "
-    "about 6,000 tasks a second, and its default logging. Start latency is measured separately, at 200 tasks a second. "
-    "In the rows with the same work, taskmq also runs coroutines and has no partitions. In the rows at 1 and 5 ms, a "
-    "proxy adds that round-trip time.",
+    "partitions, so they do less work. Each library has one worker process with 64 slots and its default logging, and "
+    "runs a backlog. Start latency is measured separately, at 200 tasks a second. In the rows with the same work, "
+    "taskmq omits what the others lack, and uses coroutines where pgqueuer does. In the rows at 1 and 5 ms, the work "
+    "is also the same, and a proxy adds that round-trip time.",
     [
-        "comparison.realistic redis 6000",
-        "comparison.realistic postgresql postgresql-same 4000",
+        "comparison.realistic redis redis-same 12000",
+        "comparison.realistic postgresql postgresql-same 8000",
         "comparison.realistic postgresql-1ms postgresql-5ms 3000",
         "comparison.realistic sqlite 4000",
     ],
 )
 HIGHEST = Section(
     "Highest rates",
-    "Eight producers enqueue singly into one queue at rising rates, and four workers have 192 slots each. Each of "
-    "1,000 customers has orders and a limit. All processes and the store share two cores.",
-    ["fleet postgresql mariadb redis highest 5000"],
+    "At least 24 producers enqueue single tasks into one queue at rising rates, and four workers run handlers of 2 to "
+    "20 ms. The stores write to a real disk: PostgreSQL flushes each commit, and Redis has `appendonly yes`, which "
+    "flushes once a second. Beside each rate is the CPU time of one task in all processes. Each figure is one search, "
+    "which fails if the slots or the producers were the limit.",
+    ["fleet --durable --rounds=1 postgresql redis highest 3000"],
 )
 FLEET = Section(
     "Many customers",
     "Sixteen producers enqueue 250 tasks a second singly, and sixteen workers with eight slots each run them. A round "
     "trip takes 1 ms, and a handler waits 50 to 500 ms. Each of 1,000 customers has orders of three tasks and a "
     "limit. The workers on a backlog have four slots each. With ordered groups, each customer has one endless order "
-    "and no limit. The ratio in a row that names a library is taskmq's figure divided by that library's. In an "
+    "and no limit, and producers and handlers are coroutines unless the row says otherwise. A library for Node.js runs "
+    "in one process. Highest rates and overloads have the fleet of the previous table, with the stores in memory. "
+    "The ratio in a row that names a library is taskmq's figure divided by that library's. In an "
     "*overload*, the workers start less than 90% of the offered tasks. The rate then falls further, because [each "
     "arrival takes the queue's lock](../docs/operation/capacity.md#overload), and the producers take CPU time from the "
     "workers.",
     [
         "fleet postgresql mariadb redis customers 5000",
+        "fleet mariadb highest 5000",
         "fleet postgresql backlog overload idle 5000",
         "fleet postgresql redis peers 5000",
     ],
@@ -162,9 +167,9 @@ SECTIONS = (
 METHOD = """\
 `make bench` measures these tables in {minutes:.0f} minutes. Unless a table names another machine, the producers, \
 workers and stores shared {machine}. It ran {versions}. Tasks have 100 bytes of arguments unless a \
-section says otherwise. SQLite flushes each commit to disk. PostgreSQL and MariaDB have their durable settings, but \
-their data directories are in \
-memory. Redis has no persistence. Expect lower rates for single calls across a network and on slower disks.
+section says otherwise. SQLite flushes each commit to disk. Except for the highest rates, PostgreSQL and MariaDB have \
+their durable settings with their data directories in memory, and Redis has no persistence. \
+Expect lower rates for single calls across a network and on slower disks.
 
 A figure is the median of several rounds, with the lowest and the highest round in brackets. For latencies of single \
 calls, the brackets hold the 1st and the 99th percentile. A figure such as *0.97 ×* is a ratio, and the brackets then \

@@ -2,12 +2,14 @@
 
 Database servers keep their durable settings, with their data in a memory file system if the machine has one. Redis has
 no persistence. SQLite's files are created in TASKMQ_BENCH_DIR, or else in the temporary directory.
+``make_durable`` gives the servers a real disk instead.
 """
 
 from __future__ import annotations
 
 import itertools
 import os
+import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Sequence
@@ -23,7 +25,7 @@ from tests.support.mariadb_server import mariadb_server
 from tests.support.rabbitmq_server import rabbitmq_server
 from tests.support.servers import RedisServer, free_port
 from tests.support.sql_fill import Server
-from tests.support.sql_servers import postgres_server
+from tests.support.sql_servers import SqlServer, postgres_server
 
 STORES = {"sqlite": "SQLite", "redis": "Redis", "postgresql": "PostgreSQL", "mariadb": "MariaDB"}
 """The stores that are measured by default, with their display names."""
@@ -61,6 +63,23 @@ def redis_of() -> Redis:
 def server_of(store: str) -> Server:
     """Return the database server of this store."""
     return mariadb_server() if store == "mariadb" else postgres_server()
+
+
+def server_pid(store: str) -> int | None:
+    """Return the process id of a store's server, or None for SQLite."""
+    if store == "sqlite":
+        return None
+    return redis_of().server.pid if store == "redis" else server_of(store).pid
+
+
+def make_durable(stores: Collection[str]) -> None:
+    """Keep the servers' data in the temporary directory, as durably as the manual recommends. Call this first."""
+    folder = tempfile.gettempdir()
+    if subprocess.check_output(["stat", "-f", "-c", "%T", folder], text=True).strip() in ("tmpfs", "ramfs"):
+        sys.exit(f"{folder} is in memory; set TMPDIR to a folder on a disk")
+    SqlServer.parent_folder = folder
+    if "redis" in stores:
+        redis_of().raw.command("CONFIG", "SET", "appendonly", "yes")  # with the default, appendfsync everysec
 
 
 @cache

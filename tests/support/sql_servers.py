@@ -59,11 +59,13 @@ BY_HAND = "tests"
 class SqlServer(ABC):
     """A database server in a private folder, with reusable test locations (schemas or databases)."""
 
+    parent_folder = "/dev/shm" if os.path.isdir("/dev/shm") else None
+    """Where new servers keep their data. None is the temporary directory."""
     _process: GuardedProcess
 
     def __init__(self, folder_prefix: str) -> None:
         self._owner = os.getpid()
-        self.folder = tempfile.mkdtemp(prefix=folder_prefix, dir="/dev/shm" if os.path.isdir("/dev/shm") else None)
+        self.folder = tempfile.mkdtemp(prefix=folder_prefix, dir=self.parent_folder)
         self._locations: OrderedDict[str, str] = OrderedDict()
 
     @property

@@ -12,13 +12,15 @@ import pytest
 
 from bench.comparison.realistic import VARIANTS
 from bench.fleet.__main__ import PARTS, overload_remark
-from bench.fleet.runs import Fleet, _figures
+from bench.fleet.highest import AMPLE_FLEET, find_highest
+from bench.fleet.runs import Figures, Fleet, _figures
 from bench.floods.__main__ import CANCELLATIONS
 from bench.report import manual, sections
 from bench.report.page import chart_text, parse, run, section_text, with_section
 from bench.report.sections import QUEUES, SECTIONS, Section
 from bench.report.tables import Cell, read_cells
 from bench.server.__main__ import PARTS as SERVER_PARTS
+from bench.support.bottlenecks import BottleneckError
 from bench.support.stores import NAMES
 from tests.release.docs.pages import PAGES
 
@@ -33,7 +35,7 @@ COMPARISON = [
 
 @pytest.mark.parametrize("command", [command for section in SECTIONS for command in section.commands])
 def test_command_names_existing_script_and_stores(command: str) -> None:
-    script, *stores, size = command.split()
+    script, *stores, size = (word for word in command.split() if not word.startswith("--"))
     assert find_spec(f"bench.{script}")
     assert set(stores) <= {*NAMES, *VARIANTS, *PARTS, *SERVER_PARTS, *CANCELLATIONS}
     assert int(size)
@@ -135,6 +137,39 @@ def test_estimate_for_many_queues_follows_from_the_published_times() -> None:
 def test_figure_is_an_overload_if_most_rounds_fell_behind(start_counts: list[int], producers: int, remark: str) -> None:
     fleet = Fleet(rate=100, producers=producers)
     assert overload_remark([_figures([["start"]] * count, fleet, 1.0, 0) for count in start_counts]) == remark
+
+
+def search(capacity: float, producer_rate: float, proxy_share: float = 0.0, **settings: float) -> float:
+    """Return the highest rate of a model, in which each producer can enqueue ``producer_rate`` tasks a second."""
+
+    def run_model(fleet: Fleet) -> Figures:
+        enqueue_rate = min(fleet.rate, fleet.producers * producer_rate, capacity)
+        throughput = min(enqueue_rate, fleet.workers * fleet.slots / fleet.mean_handler_time)
+        return Figures(throughput, 0, enqueue_rate, 0, 0, throughput < 0.9 * fleet.rate, proxy_share=proxy_share)
+
+    return find_highest(run_model, AMPLE_FLEET._replace(rate=3000, **settings)).throughput  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(("capacity", "producer_rate"), [(500, 1000), (6000, 1000), (6000, 100)])
+def test_highest_rate_is_that_of_the_library(capacity: int, producer_rate: int) -> None:
+    assert search(capacity, producer_rate) == capacity
+
+
+def test_highest_rate_fails_if_the_benchmark_was_the_limit() -> None:
+    with pytest.raises(BottleneckError, match="768 slots"):
+        search(6000, 1000, max_handler_time=0.5)
+    with pytest.raises(BottleneckError, match="192 producers"):
+        search(6000, 20)
+    with pytest.raises(BottleneckError, match="the proxy"):
+        search(6000, 1000, proxy_share=0.95)
+
+
+def test_manual_has_the_method_and_the_cpu_time_of_new_highest_rates() -> None:
+    rows = ("plain tasks: highest throughput", "customers: highest throughput")
+    cells = [Cell(row, "Redis", "6,000/s, 231 µs CPU (4,000 to 7,000/s)") for row in rows]
+    page = manual.page_text(with_section(manual.RESULTS.read_text(), sections.HIGHEST, cells))
+    assert sections.HIGHEST.introduction in page
+    assert "| plain tasks | 6,000/s, 231 µs CPU |\n" in page
 
 
 def test_chart_bars_are_proportional_to_rates() -> None:
