@@ -266,7 +266,7 @@ def judge(events: Iterable[Event], lease: float, faults: int = 1) -> Verdict:
 
 def _idle(history: History, faults: int) -> str | None:
     if not any(task.acknowledged for task in history.tasks.values()):
-        return "nothing was published"
+        return "nothing was enqueued"
     if len(history.faults) < faults:
         return f"{len(history.faults)} of {faults} faults happened"
     return next((reason for fault in history.faults if (reason := history.effect(fault))), None)

@@ -106,7 +106,7 @@ class Scene:
                 self.unfinished.discard(self._refs[event["task"]])
             elif event_type == "enqueue":
                 self.enqueueing.add(pid)
-            elif event_type == "published":
+            elif event_type == "enqueued":
                 self.enqueueing.discard(pid)
                 self.done[pid] += len(event["refs"])
                 self.waiting += len(event["refs"])

@@ -144,7 +144,7 @@ class Producer:
                 time.sleep(PAUSE)
             else:
                 break
-        self._journal.tell("published", refs=list(needs), workflow=root.id)
+        self._journal.tell("enqueued", refs=list(needs), workflow=root.id)
 
     def _credits(self) -> None:
         """Enqueue three credits."""
@@ -170,7 +170,7 @@ class Producer:
                 time.sleep(PAUSE)
             else:
                 break
-        self._journal.tell("published", refs=[ref for ref, *_ in tasks])
+        self._journal.tell("enqueued", refs=[ref for ref, *_ in tasks])
 
 
 def main(url: str, folder: str, clock: str, version: str) -> None:

@@ -31,7 +31,7 @@ class Story:
         """Enqueued by P in one batch."""
         self.tell(P, "enqueue", refs=[(ref, partition, position, delay) for position, ref in enumerate(refs)])
         if answered:
-            self.tell(P, "published", refs=refs)
+            self.tell(P, "enqueued", refs=refs)
 
     def start(self, pid: int, ref: str, epoch: int = 1) -> None:
         self.tell(pid, "start", ref=ref, task=ref, attempt=epoch, epoch=epoch)
@@ -137,7 +137,7 @@ def test_a_late_start_of_a_frozen_worker_is_a_repeat(story: Story) -> None:
     assert [text.split()[0] for text in story.verdict().repeated] == ["b"]
 
 
-def test_unpublished_task_is_a_repeat(story: Story) -> None:
+def test_task_that_was_never_enqueued_is_a_repeat(story: Story) -> None:
     """A handler runs with a name that no producer ever wrote down."""
     story.run(B, "ghost")
     assert len(story.verdict().repeated) == 1
@@ -199,7 +199,7 @@ def test_a_start_before_its_time_is_out_of_order(story: Story) -> None:
 
 
 def test_an_empty_history_is_not_a_pass() -> None:
-    assert judge([], LEASE).idle == "nothing was published"
+    assert judge([], LEASE).idle == "nothing was enqueued"
 
 
 @pytest.mark.parametrize(
@@ -221,7 +221,7 @@ def test_a_missing_fault_is_not_a_pass(story: Story) -> None:
 @pytest.mark.parametrize(("order", "early"), [("ab", 0), ("ba", 1)])
 def test_step_that_starts_before_its_dependency_is_out_of_order(story: Story, order: str, early: int) -> None:
     story.tell(P, "enqueue", refs=[(ref, None, 0, 0.0) for ref in "ab"], needs={"a": [], "b": ["a"]})
-    story.tell(P, "published", refs=["a", "b"], workflow="root")
+    story.tell(P, "enqueued", refs=["a", "b"], workflow="root")
     for ref in order:
         story.run(B, ref)
     assert len(story.verdict().disordered) == early

@@ -39,7 +39,7 @@ def hold_open(rig: Rig) -> None:
                 if number % 2:
                     raise _Rollback  # the checker reports a task that runs without a record of its enqueue
                 rig.journal.tell("enqueue", thread=number, refs=[(ref, None, 0, 0.0) for ref in refs])
-            rig.journal.tell("published", thread=number, refs=refs)
+            rig.journal.tell("enqueued", thread=number, refs=refs)
 
     with rig.app() as app, ThreadPoolExecutor(TRANSACTIONS) as pool:
         app.queue("orders").configure(max_queued=MAX_QUEUED)

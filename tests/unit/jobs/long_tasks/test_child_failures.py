@@ -16,7 +16,7 @@ def fail_child(app, reason):
     return app.handle(delivery.id)
 
 
-def test_parent_sees_the_second_failure_of_a_retried_child():
+def test_parent_sees_the_second_failure_of_a_retried_child(monkeypatch):
     with App("memory://") as app:
 
         @app.task(retry=Retry(max_attempts=1))
@@ -31,7 +31,9 @@ def test_parent_sees_the_second_failure_of_a_retried_child():
                 handle.result(10)
             handle.retry()
             worker.drain()
+            monkeypatch.setattr(app.store, "pending_links", lambda *_, **__: [])  # the parent reads the record itself
             fail_child(app, "expired card")
+            handle.run_now()
             with pytest.raises(TaskFailed, match="expired card"):
                 handle.result(10)
 
