@@ -184,7 +184,7 @@ def redis_with_sentinels(folder: Path, faults: Sequence[str]) -> Iterator[Place]
     """Use a primary with two replicas and three sentinels, and clients that wait for a replica."""
     watched = Watched(2, 3)
     try:
-        yield Place(watched.url(min_replicas=1), promote=watched.fail_over)
+        yield Place(watched.url(), promote=watched.fail_over)
     finally:
         watched.stop()
 

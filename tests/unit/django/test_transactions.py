@@ -549,3 +549,19 @@ def test_schedule_in_another_store_runs_only_after_the_commit_of_its_definition(
             schedule.pause()
             schedule.run()
         assert sorted(task.args[0] for task in app.tasks()) == ["changed", "changed", "new"]
+
+
+def test_conflict_after_the_commit_keeps_the_later_calls_of_the_block(backend):
+    from django.db import transaction
+
+    def sell(send):
+        with transaction.atomic():
+            send.using(key="invoice-7").enqueue("12 EUR")
+            send.using(partition="bolt").enqueue("receipt")
+
+    with backend(url="memory://", namespace="conflicts") as app:
+        send = app.ref("h")
+        send.using(key="invoice-7").enqueue("10 EUR")
+        with pytest.raises(IdempotencyConflict, match="The transaction has committed"):
+            sell(send)
+        assert sorted(task.args[0] for task in app.tasks()) == ["10 EUR", "receipt"]
