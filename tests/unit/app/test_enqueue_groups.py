@@ -152,3 +152,15 @@ def test_no_concurrent_call_waits_twice_for_an_unreachable_server(is_async, tmp_
         patch.setattr(app.store._engine, "restart", 10)
         patch.setattr(app.store._engine, "write", fail)
         assert 9 < max(gather(*map(seconds_until_error, range(20 if is_async else 4)))) <= 10
+
+
+def test_callers_of_a_group_form_the_next_group(app, monkeypatch):
+    sizes, enqueue = [], app._enqueue_group
+    monkeypatch.setattr(app, "_enqueue_group", lambda messages: (sizes.append(len(messages)), enqueue(messages))[1])
+
+    async def produce():
+        for number in range(20):
+            await app.handlers["send"].aenqueue(number)
+
+    assert gather(*(produce() for _ in range(24))) == [None] * 24
+    assert sizes == [24] * 20
