@@ -178,7 +178,7 @@ def test_eager_is_read_from_the_environment_and_a_sandbox_overrides_it(monkeypat
         ("release", ["pack", "pack", "ship"]),
     ],
 )
-def test_a_failed_task_holds_its_order_until_a_remedy(remedy: str | None, expected_runs: list[str]) -> None:
+def test_a_failed_task_holds_its_order_until_a_remedy(remedy, expected_runs, caplog):
     queues = {"default": QueueConfig(on_dead="continue")} if remedy == "continue" else {}
     app = App("memory://", eager=True, queues=queues)
     runs: list[str] = []
@@ -191,6 +191,7 @@ def test_a_failed_task_holds_its_order_until_a_remedy(remedy: str | None, expect
 
     process.enqueue("pack")
     process.enqueue("ship")
+    assert caplog.text.count("holds its order") == (remedy != "continue")
     if remedy in ("skip_head", "release"):
         getattr(app.partition("default", "!parcel"), remedy)()
     assert runs == expected_runs
