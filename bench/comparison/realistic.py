@@ -17,6 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from typing import IO, NamedTuple
@@ -25,13 +26,13 @@ from bench.comparison.others import fresh_url
 from bench.peers import CELERY, DRAMATIQ, HERE, OURS, PGQUEUER, TIMEOUT, Peer, environment_with, stop
 from bench.support.bottlenecks import check_proxy, check_slots
 from bench.support.common import Median, duration, report
+from bench.support.cpu import tree_cpu_time
 from bench.support.stores import NAMES, read_words, server_pid, settle_down
-from bench.support.worker_processes import tree_cpu_time
 from tests.support.counting_proxy import CountingProxy
 
 ROUNDS, CONCURRENCY = 3, 64
 HANDLER_TIME = 0.001
-STEADY_TASKS, STEADY_RATE = 600, 200
+STEADY_TASKS, STEADY_RATE = 400, 200
 
 _SLOTS = str(CONCURRENCY)
 _TASKMQ = replace(
@@ -147,11 +148,17 @@ def run(variant: Variant, tasks: int, peer: Peer) -> Result:
     return Result(done / seconds, cpu_time / done, (cpu_time + store_time) / done, steady)
 
 
-def measure(variant: Variant, tasks: int) -> None:
-    """Report each library's figures. The libraries take turns."""
-    peers = LIBRARIES[variant.store]
-    rounds = [[run(variant, tasks // peer.pace, peer) for peer in peers] for _ in range(ROUNDS)]
-    for peer, results in zip(peers, zip(*rounds, strict=True), strict=True):
+def measure(variants: Sequence[Variant], tasks: int) -> None:
+    """Report each library's figures. The libraries take turns, and each of the others runs once for the same work."""
+
+    def side(variant: Variant, peer: Peer) -> tuple[Variant, Peer]:
+        return variant if peer is _TASKMQ or variant.round_trip else VARIANTS[variant.store], peer
+
+    sides = [(variant, peer) for variant in variants for peer in LIBRARIES[variant.store]]
+    distinct_sides = dict.fromkeys(side(*pair) for pair in sides)
+    rounds = [{key: run(key[0], tasks // key[1].pace, key[1]) for key in distinct_sides} for _ in range(ROUNDS)]
+    for variant, peer in sides:
+        results = [results_by_side[side(variant, peer)] for results_by_side in rounds]
         row = f"{'taskmq' if peer is _TASKMQ else f'{peer.name} {peer.version()}'}, {variant.title}"
         report(row, "throughput", Median([result.throughput for result in results]))
         report(row, "worker and store CPU per task", Median([result.total_cpu_time for result in results]), duration)
@@ -163,5 +170,4 @@ def measure(variant: Variant, tasks: int) -> None:
 
 if __name__ == "__main__":
     stores, size = read_words(sys.argv[1:], 12000, VARIANTS)
-    for name in stores:
-        measure(VARIANTS[name], size)
+    measure([VARIANTS[name] for name in stores], size)

@@ -1,1 +1,1 @@
-"""What does a feature cost, relative to plain tasks?"""
+"""What does each feature cost, through each interface?"""

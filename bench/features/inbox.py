@@ -21,14 +21,15 @@ from unittest.mock import patch
 
 from bench.fleet.__main__ import node_program, peer_url
 from bench.support.common import Median, alternate, duration, percent, rate, report, seconds
+from bench.support.cpu import Load
 from bench.support.stores import NAMES, new_url, read_words
 from bench.support.worker_processes import Workers
 from taskmq import App
 from taskmq._app.inbox.connections import Connection, connection_to
 from taskmq._app.inbox.schema import create_statements
 
-ROUNDS, SINGLE_ROWS, SENDER_ROWS, RECIPE_BATCH = 3, 80, 5000, 500
-IDLE_TIME = 10.0
+ROUNDS, SINGLE_ROWS, SENDER_ROWS, RECIPE_BATCH = 3, 50, 5000, 500
+IDLE_TIME = 5.0
 MAX_LATENCY, MIN_SPEEDUP, MAX_SENDER_RATIO, MAX_IDLE_CPU = 0.05, 10, 0.1, 0.03
 _MIGRATE_GRAPHILE = "require('graphile-worker').runMigrations({connectionString: process.argv[1]})"
 
@@ -79,22 +80,22 @@ def new_inbox(store: str) -> Iterator[Inbox]:
 def measure_idle_worker(store: str) -> tuple[Median, Median]:
     """Return the start latency and the share of a core."""
     with new_inbox(store) as inbox, inbox.worker() as worker:
-        latencies, shares = [], []
+        latencies = []
         for _ in range(SINGLE_ROWS):
             time.sleep(random.uniform(0.05, 0.15))
             latencies.append(inbox.time_start(worker))
-        for _ in range(ROUNDS):
-            cpu_time = worker.processor()
-            time.sleep(IDLE_TIME)
-            shares.append((worker.processor() - cpu_time) / IDLE_TIME)
-    return Median(latencies), Median(shares)
+        cpu_time = worker.processor()
+        time.sleep(IDLE_TIME)
+        return Median(latencies), Median([(worker.processor() - cpu_time) / IDLE_TIME])
 
 
 def conversion_rate(store: str, count: int) -> float:
     """Return the rows per second of one customer, whose tasks no worker runs."""
     with new_inbox(store) as inbox, inbox.worker():
         inbox.insert("unserved", "[1]", "large", count)
-        return count / seconds(inbox.wait_until_empty)
+        load = Load()
+        inbox.wait_until_empty()
+        return load.rate_of(count)
 
 
 def recipe_rate(store: str) -> float:
@@ -154,7 +155,7 @@ def measure(store: str, count: int) -> bool:
     latency, idle_cpu = measure_idle_worker(store)
     report("from the insertion to the start", name, latency, duration)
     report("CPU of an idle worker", name, idle_cpu, percent)
-    rates, recipe = alternate([lambda: conversion_rate(store, count // 5), lambda: recipe_rate(store)], ROUNDS)
+    rates, recipe = Median([conversion_rate(store, count // 2)]), Median([recipe_rate(store)])
     report("conversion, relative to a periodic task", name, rates, rate, rates.over(recipe))
     report(f"start of another customer's row behind {count:,} rows", name, waits_behind_flood(store, count), duration)
     if store != "postgresql":
@@ -166,6 +167,6 @@ def measure(store: str, count: int) -> bool:
 
 
 if __name__ == "__main__":
-    stores, size = read_words(sys.argv[1:], 100_000)
+    stores, size = read_words(sys.argv[1:], 40_000)
     results = [measure(store, size) for store in stores]
     sys.exit(None if all(results) else "a figure of PostgreSQL misses its budget")

@@ -13,12 +13,12 @@ from functools import partial
 from typing import Any
 
 from bench.support.common import Median, duration, report, seconds
+from bench.support.cpu import tree_cpu_time
 from bench.support.stores import NAMES, SQL, each_store, new_url, redis_of, server_of
-from bench.support.worker_processes import tree_cpu_time
 from taskmq import App, current
 from tests.support.counting_proxy import CountingProxy
 
-ROUNDS, PAGE_ROUNDS = 3, 5
+PAGE_ROUNDS = 3
 EARLY_PAGE, LATE_PAGE, WINDOW = 40, 300, 20
 EMPLOYEES, TASKS_PER_EMPLOYEE = 20, 4
 
@@ -32,7 +32,7 @@ def measure(store: str, tasks: int) -> None:
         report(title, name, late_cost, duration, late_cost.over(early_cost))
     departments = max(1, tasks // (EMPLOYEES * TASKS_PER_EMPLOYEE))
     count = 1 + departments * (1 + EMPLOYEES * TASKS_PER_EMPLOYEE)
-    wall, client, server = map(Median, zip(*(payroll_costs(store, departments) for _ in range(ROUNDS)), strict=True))
+    wall, client, server = (Median([cost]) for cost in payroll_costs(store, departments))
     report(f"a job of {count:,} tasks at four levels", name, wall, duration)
     report("CPU time of that job in the worker", name, client, duration)
     if store in (*SQL, "redis"):

@@ -27,6 +27,7 @@ from bench.fleet.highest import AMPLE_FLEET, find_highest
 from bench.fleet.runs import Figures, Fleet, Program, run_fleet
 from bench.instructions.plain import checkout_of
 from bench.peers import HOME, PEERS
+from bench.support.bottlenecks import check_proxy
 from bench.support.common import Format, Median, duration, rate, report
 from bench.support.stores import STORES, make_durable, new_url, read_words, redis_of, server_of, server_pid
 
@@ -42,7 +43,7 @@ MEASURES: dict[str, tuple[str, Format]] = {
     "round_trips_per_task": ("round trips per task", "{:.1f}".format),
 }
 """The label and the format of each reported field of ``Figures``."""
-FIRST_RATES = {"sqlite": 600, "redis": 3000, "postgresql": 900, "mariadb": 600}
+FIRST_RATES = {"sqlite": 600, "redis": 4500, "postgresql": 900, "mariadb": 600}
 """The rate with which the search for the highest one begins."""
 COROUTINE_COUNTS, UNREACHED_RATE = (24, 100), 50_000
 OVERLOAD_TIME = 10.0
@@ -103,7 +104,9 @@ class Benchmark:
         if self.store == "redis":
             redis_of().empty()
         url = new_url(self.store) if program.command == self.programs[0].command else peer_url(self.store)
-        return run_fleet(program, url, fleet, self.seconds, server_pid(self.store))
+        figures = run_fleet(program, url, fleet, self.seconds, server_pid(self.store))
+        check_proxy(figures.proxy_share)
+        return figures
 
     def alternate(self, sides: Sequence[tuple[Program, Fleet]]) -> list[Runs]:
         """Run the sides in turn, and return the runs of each."""

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.fleet.network import Network
-from bench.support.worker_processes import tree_cpu_time
+from bench.support.cpu import tree_cpu_time
 
 START_TIMEOUT = 120.0
 KEPT_UP_SHARE = 0.9
@@ -39,7 +39,7 @@ class Fleet(NamedTuple):
     backlog: int = 150
     round_trip: float = 0.001
     limit: int = 2
-    warm_up_time: float = 5.0
+    warm_up_time: float = 3.0
     warm_up_rate: int | None = None
     max_handler_time: float = 0.5
     is_async: bool = False

@@ -1,1 +1,1 @@
-"""How many instructions does a task cost? Other load on the machine does not affect these counts."""
+"""How many instructions and round trips does a task cost? Other load on the machine does not affect these counts."""

@@ -19,6 +19,8 @@ from functools import cache
 from pathlib import Path
 from typing import ClassVar
 
+from bench.support.cpu import Load, Rate
+
 HERE = Path(__file__).resolve().parent
 HOME = Path(os.environ.get("TASKMQ_BENCH_PEERS", HERE.parent.parent / ".peers"))
 TIMEOUT = 180.0
@@ -57,11 +59,20 @@ class Peer:
         code = f"from importlib.metadata import version; print(version({self.name!r}))"
         return self._run([self.python(), "-c", code]).strip()
 
-    def publishing(self, mode: str, url: str, tasks: int) -> float:
+    def publishing(self, mode: str, url: str, tasks: int) -> Rate:
         """Return the tasks per second of enqueueing in one of the modes of ``peer.py``."""
-        return float(self._run(self._publish(mode), URL=url, TASKS=str(tasks)).split()[-1])
+        environment = environment_with(URL=url, TASKS=str(tasks))
+        with subprocess.Popen(
+            self._publish(mode), cwd=HERE, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        ) as producer:
+            assert producer.stdout is not None
+            producer.stdout.readline()
+            load = Load()
+            if not (line := producer.stdout.readline()):
+                raise RuntimeError(f"the producer of {self.name} has failed")
+            return Rate(float(line), load.cores)
 
-    def working(self, url: str, tasks: int, settle_down: Callable[[], None]) -> float:
+    def working(self, url: str, tasks: int, settle_down: Callable[[], None]) -> Rate:
         """Return the worker's tasks per second, excluding the first tenth of the tasks."""
         with tempfile.NamedTemporaryFile() as marks:
             environment = environment_with(URL=url, TASKS=str(tasks), MARKS=marks.name)
@@ -71,10 +82,12 @@ class Peer:
                 self.command(url), cwd=HERE, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
             ) as worker:
                 try:
-                    first, last = _wait_for(marks.name, worker, self.name)
+                    _wait_for(1, marks.name, worker, self.name)
+                    load = Load()
+                    first, last = _wait_for(2, marks.name, worker, self.name)
+                    return Rate(0.9 * tasks / (last - first), load.cores)
                 finally:
                     stop(worker)
-        return 0.9 * tasks / (last - first)
 
     def fill(self, environment: dict[str, str]) -> None:
         """Enqueue the tasks with which the worker is measured."""
@@ -89,9 +102,9 @@ class Peer:
         # Import the module, because some libraries name a handler by its module, which must not be __main__.
         return [self.python(), "-c", f"from with_{self.name.replace('-', '_')} import publish; publish()", mode]
 
-    def _run(self, arguments: Sequence[str], **variables: str) -> str:
+    def _run(self, arguments: Sequence[str]) -> str:
         return subprocess.run(
-            arguments, cwd=HERE, env=environment_with(**variables), check=True, stdout=subprocess.PIPE, text=True
+            arguments, cwd=HERE, env=environment_with(), check=True, stdout=subprocess.PIPE, text=True
         ).stdout
 
 
@@ -151,6 +164,8 @@ _CELERY_WORKER = (
 CELERY = Peer("celery", ("celery[redis]",), (*_CELERY_WORKER, "-P", "threads", "-c", "8"))
 DRAMATIQ = Peer("dramatiq", ("dramatiq[redis]",), ("dramatiq", "with_dramatiq", "-p", "1", "-t", "8"))
 PGQUEUER = Peer("pgqueuer", ("pgqueuer[asyncpg]", "uvloop"), ("python", "with_pgqueuer.py"), 1)
+DBOS = Peer("dbos", ("dbos",))
+DJANGO_TASKS_DB = Peer("django-tasks-db", ("django<6", "django-tasks-db[compat]", "psycopg[binary]"))
 PEERS = {
     "redis": (
         CELERY,
@@ -185,14 +200,13 @@ def environment_with(**variables: str) -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": str(HERE), "NODE_PATH": str(HOME / "bullmq/node_modules"), **variables}
 
 
-def _wait_for(marks: str, worker: subprocess.Popen[bytes], name: str) -> tuple[float, float]:
+def _wait_for(count: int, marks: str, worker: subprocess.Popen[bytes], name: str) -> list[float]:
     end = time.monotonic() + TIMEOUT
-    while len(lines := Path(marks).read_text().splitlines()) < 2:
+    while len(lines := Path(marks).read_text().splitlines()) < count:
         if worker.poll() is not None or time.monotonic() > end:
             raise RuntimeError(f"the worker of {name} stopped or timed out")
         time.sleep(0.01)
-    first, last = sorted(map(float, lines))
-    return first, last
+    return sorted(map(float, lines))
 
 
 def stop(worker: subprocess.Popen[bytes]) -> None:

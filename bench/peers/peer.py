@@ -1,6 +1,7 @@
 """Shared code of the peers' programs. Each runs in its own environment, with TASKS, URL and MARKS set.
 
-Each program's ``publish()`` enqueues in the mode that the command line names, and prints the tasks per second:
+Each program's ``publish()`` enqueues in the mode that the command line names, and prints the tasks per second.
+It prints an empty line when the measured time begins, and exits when its input has ended. The modes are:
 
 single   one task at a time
 flushed  like single, on SQLite with synchronous=FULL
@@ -15,6 +16,7 @@ import asyncio
 import os
 import sys
 import time
+from contextlib import contextmanager
 
 URL = os.environ["URL"]
 TASKS = int(os.environ["TASKS"])
@@ -28,6 +30,16 @@ def mark(number):
     if number in (TASKS // 10, TASKS - 1):
         with open(os.environ["MARKS"], "a") as file:
             file.write(f"{time.monotonic()}\n")
+
+
+@contextmanager
+def timed():
+    """Print the rate of the block's tasks."""
+    print(flush=True)
+    begun = time.perf_counter()
+    yield
+    print(TASKS / (time.perf_counter() - begun), flush=True)
+    sys.stdin.read()
 
 
 def threads(send, hundred=None):
@@ -47,9 +59,8 @@ def threads(send, hundred=None):
         return parts(range(TASKS))
     enqueue_all = parts if sys.argv[1] == "hundred" else one_by_one
     enqueue_all([ARGUMENT] * WARM)
-    begun = time.perf_counter()
-    enqueue_all([ARGUMENT] * TASKS)
-    return print(TASKS / (time.perf_counter() - begun))
+    with timed():
+        return enqueue_all([ARGUMENT] * TASKS)
 
 
 def coroutines(send, start, hundred=None):
@@ -74,8 +85,7 @@ def coroutines(send, start, hundred=None):
             return await parts(range(TASKS))
         enqueue_all = one_by_one if sys.argv[1] == "single" else parts
         await enqueue_all([ARGUMENT] * WARM)
-        begun = time.perf_counter()
-        await enqueue_all([ARGUMENT] * TASKS)
-        return print(TASKS / (time.perf_counter() - begun))
+        with timed():
+            return await enqueue_all([ARGUMENT] * TASKS)
 
     asyncio.run(main())

@@ -1,18 +1,22 @@
 """Run the benchmarks of ``bench/report/sections.py``, and write ``bench/results.md`` and the manual's summary.
 
 A script prints each table cell as a line between ``|``, and each omission as a line that starts with ``!``.
-Omissions and failed commands are listed below the table. A run takes about 90 minutes on two cores.
+Omissions and failed commands are listed below the table. A run takes about 45 minutes on two cores.
 
-    python -m bench.report.page [--try] [--section TITLE]
+    python -m bench.report.page [--try] [--section TITLE]…
 
-``--try`` uses very few tasks, to check that every script works, and prints the page instead of writing it.
-``--section`` measures only one section, and replaces it on the page.
+``--try`` uses very few tasks, to check that every script works, and prints the sections instead of writing them.
+``--section`` measures only the named sections, and replaces them on the page or adds them to it.
+
+Each finished section is saved in ``build/bench`` until the page is written, so an interrupted run continues when it is
+started again. Remove that folder to start from the beginning.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import pickle
 import platform
 import re
 import shutil
@@ -41,10 +45,11 @@ from tests.support.sql_servers import programs
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "bench/results.svg"
-COMMAND_TIMEOUT = 2400
+SAVED_SECTIONS = ROOT / "build/bench"
+COMMAND_TIMEOUT = 900
 TRIAL_SIZE = 1000
 NARROW_SPREAD = 1.2
-NEXT_HEADING = "\n## "
+NEXT_HEADING, LIMITS_HEADING = "\n## ", "## What limits the speed"
 
 
 Output = Sequence[Cell | str]
@@ -89,6 +94,20 @@ def run(command: str) -> Iterator[Cell | str]:
             print(error, flush=True)
             reason = f"timed out after {COMMAND_TIMEOUT} s" if process.returncode == 124 else error.rpartition("\n")[2]
             yield f"`python -m bench.{command}` failed: {reason}"
+
+
+def measure(section: Section, folder: Path, *, is_repeated: bool = False) -> tuple[Output, float]:
+    """Return a section's output and its minutes. Both are saved in a folder, and reused unless it is repeated."""
+    path = folder / f"{section.title}.pickle"
+    if path.exists() and not is_repeated:
+        print(f"== {section.title}: measured on {time.ctime(path.stat().st_mtime)}", flush=True)
+    else:
+        began = time.monotonic()
+        output = [item for command in section.commands for item in run(command)]
+        folder.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(pickle.dumps((output, (time.monotonic() - began) / 60)))
+    output, minutes = pickle.loads(path.read_bytes())
+    return output, minutes
 
 
 def machine() -> str:
@@ -138,7 +157,7 @@ def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
         "## Method",
         METHOD.format(minutes=minutes, machine=machine(), versions=versions()),
         *(section_text(section, outputs[section.title]) for section in SECTIONS),
-        "## What limits the speed",
+        LIMITS_HEADING,
         LIMITS,
         "## Separate measurements",
         SEPARATE_MEASUREMENTS,
@@ -147,12 +166,12 @@ def page_text(outputs: Mapping[str, Output], minutes: float) -> str:
 
 
 def with_section(page: str, section: Section, output: Output) -> str:
-    """Return the page with a new table for one of its sections."""
+    """Return the page with a new table for a section. A new section follows the other tables."""
+    text = section_text(section, [*output, f"Machine: {machine()}."])
     before, heading, rest = page.partition(f"## {section.title}\n")
     if not heading:
-        raise ValueError(f"the page has no section {section.title!r}; measure the whole page")
-    note = f"Machine: {machine()}."
-    return f"{before}{section_text(section, [*output, note])}\n{rest[rest.index(NEXT_HEADING) :]}"
+        return page.replace(LIMITS_HEADING, f"{text}\n\n{LIMITS_HEADING}")
+    return f"{before}{text}\n{rest[rest.index(NEXT_HEADING) :]}"
 
 
 def chart_text(comparison: Output) -> str:
@@ -169,30 +188,36 @@ def _with_trial_size(command: str) -> str:
 
 
 def main() -> None:
-    """Run every section, then write or print the page."""
+    """Run the sections, then write or print the page."""
+    sections = {section.title: section for section in SECTIONS}
     parser = argparse.ArgumentParser(prog="make bench", description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--try", dest="trial", action="store_true", help="use very few tasks, and only print the page")
-    separate_sections = {section.title: section for section in SECTIONS if section is not COMPARISON}
-    parser.add_argument("--section", choices=separate_sections, metavar="TITLE", help="measure only this section")
-    arguments, began = parser.parse_args(), time.monotonic()
-    trial, only_section = arguments.trial, separate_sections.get(arguments.section)
-    outputs = {
-        section.title: [
-            item for command in section.commands for item in run(_with_trial_size(command) if trial else command)
-        ]
-        for section in ([only_section] if only_section else SECTIONS)
-    }
-    if only_section:
-        text = with_section(manual.RESULTS.read_text(), only_section, outputs[only_section.title])
+    parser.add_argument("--try", dest="trial", action="store_true", help="use very few tasks, and write no files")
+    parser.add_argument("--section", action="append", choices=sections, metavar="TITLE", help="measure only this")
+    arguments = parser.parse_args()
+    if arguments.trial:
+        for title in arguments.section or sections:
+            output = [item for command in sections[title].commands for item in run(_with_trial_size(command))]
+            print(section_text(sections[title], output), flush=True)
+    elif arguments.section:
+        is_run_unfinished = SAVED_SECTIONS.exists()
+        for title in arguments.section:
+            output_of_section, _ = measure(sections[title], SAVED_SECTIONS, is_repeated=True)
+            text = with_section(manual.RESULTS.read_text(), sections[title], output_of_section)
+            _write(text, {title: output_of_section}, keeps_saved_sections=is_run_unfinished)
     else:
-        text = page_text(outputs, (time.monotonic() - began) / 60)
-    if trial:
-        print(text)
-    else:
-        manual.RESULTS.write_text(text)
-        manual.PAGE.write_text(manual.page_text(text))
-    if not trial and not only_section:
+        results = {title: measure(section, SAVED_SECTIONS) for title, section in sections.items()}
+        outputs = {title: output for title, (output, _) in results.items()}
+        _write(page_text(outputs, sum(minutes for _, minutes in results.values())), outputs)
+
+
+def _write(text: str, outputs: Mapping[str, Output], *, keeps_saved_sections: bool = False) -> None:
+    """Write the page, and then what is derived from it, which fails if a figure is missing."""
+    manual.RESULTS.write_text(text)
+    if COMPARISON.title in outputs:
         CHART.write_text(chart_text(outputs[COMPARISON.title]))
+    if not keeps_saved_sections:
+        shutil.rmtree(SAVED_SECTIONS)
+    manual.PAGE.write_text(manual.page_text(text))
 
 
 if __name__ == "__main__":

@@ -7,6 +7,9 @@ from typing import NamedTuple
 
 from bench.support.stores import STORES
 
+MAIN_FLOODS = "bulk large-arguments transaction fan-out cancel"
+SERVERS = ("postgresql", "mariadb", "redis")
+
 
 class Section(NamedTuple):
     """A heading, its introduction, and the commands whose output forms its table."""
@@ -31,8 +34,8 @@ COMPARISON = Section(
     [
         "comparison.others redis 10000",
         "comparison.others sqlite 5000",
-        "comparison.others postgresql 20000",
-        "comparison.others rabbitmq 20000",
+        "comparison.others postgresql 10000",
+        "comparison.others rabbitmq 10000",
     ],
 )
 REALISTIC = Section(
@@ -44,19 +47,19 @@ REALISTIC = Section(
     "taskmq omits what the others lack, and uses coroutines where pgqueuer does. In the rows at 1 and 5 ms, the work "
     "is also the same, and a proxy adds that round-trip time.",
     [
-        "comparison.realistic redis redis-same 12000",
-        "comparison.realistic postgresql postgresql-same 8000",
-        "comparison.realistic postgresql-1ms postgresql-5ms 3000",
+        "comparison.realistic redis redis-same 8000",
+        "comparison.realistic postgresql postgresql-same 6000",
+        "comparison.realistic postgresql-1ms postgresql-5ms 2000",
         "comparison.realistic sqlite 4000",
     ],
 )
 HIGHEST = Section(
     "Highest rates",
     "At least 24 producers enqueue single tasks into one queue at rising rates, and four workers run handlers of 2 to "
-    "20 ms. The stores write to a real disk: PostgreSQL flushes each commit, and Redis has `appendonly yes`, which "
-    "flushes once a second. Beside each rate is the CPU time of one task in all processes. Each figure is one search, "
-    "which fails if the slots or the producers were the limit.",
-    ["fleet --durable --rounds=1 postgresql redis highest 3000"],
+    "20 ms. The stores write to a real disk: PostgreSQL and MariaDB flush each commit, and Redis has `appendonly yes`, "
+    "which flushes once a second. Beside each rate is the CPU time of one task in all processes. Each figure is one "
+    "search, which fails if the slots or the producers were the limit.",
+    [f"fleet --durable --rounds=1 {store} highest 3000" for store in SERVERS],
 )
 FLEET = Section(
     "Many customers",
@@ -68,12 +71,11 @@ FLEET = Section(
     "The ratio in a row that names a library is taskmq's figure divided by that library's. In an "
     "*overload*, the workers start less than 90% of the offered tasks. The rate then falls further, because [each "
     "arrival takes the queue's lock](../docs/operation/capacity.md#overload), and the producers take CPU time from the "
-    "workers.",
+    "workers. Each figure is one run or one search.",
     [
-        "fleet postgresql mariadb redis customers 5000",
-        "fleet mariadb highest 5000",
-        "fleet postgresql backlog overload idle 5000",
-        "fleet postgresql redis peers 5000",
+        "fleet --rounds=1 postgresql mariadb redis customers 4000",
+        "fleet --rounds=1 postgresql backlog overload idle 3000",
+        *(f"fleet --rounds=1 {store} peers 3000" for store in ("postgresql", "redis")),
     ],
 )
 QUEUES = Section(
@@ -86,6 +88,47 @@ QUEUES = Section(
     "masters. A lock is also held during round trips and the flush of a commit, which these figures exclude.",
     ["throughput.capacity redis postgresql 6000"],
 )
+FEATURES = (
+    Section(
+        "Cost of each feature",
+        "A figure is the cost of one task, from a single enqueue to its end. Its argument has 300 bytes unless the row "
+        "says otherwise. The tasks are enqueued into a paused queue, which a worker then empties. In this table and "
+        "the next four, round trips are those of the caller plus those of the worker, and each figure is one run.",
+        _each_store("features tasks", 300, 300),
+    ),
+    Section(
+        "Cost of jobs",
+        "A figure is the cost of one step, child, checkpoint, event or message, on a worker with eight slots. DBOS "
+        "runs in one process and polls its queues every 20 ms, and its counterpart of a step or a child is a workflow "
+        "in a queue. The ratio in its rows is taskmq's CPU time divided by that of DBOS.",
+        _each_store("features jobs", 500, 500),
+    ),
+    Section(
+        "Waiting for results",
+        "The median time from the handler's return to that of `result()` or `aresult()`, and the cost of the task with "
+        "its waiter. The durations of the tasks vary by half.",
+        _each_store("features results", 200, 200),
+    ),
+    Section(
+        "Django, Celery and the server",
+        "The cost of one task, when tasks arrive singly every 4 ms at a running worker. The ratio in a row that names "
+        "a library is taskmq's CPU time divided by that library's. The worker of django-tasks-db polls every 20 ms, "
+        "and the Celery app has two processes. The server's round trips are those to its database.",
+        ["features django celery server 200"],
+    ),
+    Section(
+        "Pages, listings and schedules",
+        "The cost of one call, without a cached page. Each customer has six tasks with two orders and a limit. The "
+        "small store has three queues and a workflow of five steps, and the large one 20 queues and a workflow of "
+        "1,000 steps.",
+        _each_store("features operating", 12_000, 12_000),
+    ),
+    Section(
+        "Starting a program",
+        "The lowest CPU time of three starts, with compiled modules and without the store's time.",
+        ["features redis postgresql starting 3"],
+    ),
+)
 SECTIONS = (
     HIGHEST,
     FLEET,
@@ -96,48 +139,49 @@ SECTIONS = (
         "arrive or leave. Two workers have eight slots each, and a task takes about 0.1 s. A ratio is relative to the "
         "wait with an existing backlog. The large arguments are 80 MB in one atomic call. That call and a transaction "
         "hold SQLite's only write lock until they commit. Each figure is one run.",
-        _each_store("floods", 20000, 20000),
+        [f"floods {store} {'' if store == 'postgresql' else MAIN_FLOODS} 20000" for store in STORES],
     ),
     Section(
         "Cancelling a large job",
         "The duration of `cancel()`, while no worker runs. Each figure is one run.",
-        [*_each_store("floods steps", 20000, 20000), *_each_store("floods documents", 2000, 2000)],
+        ["floods steps 10000", "floods documents 1000"],
     ),
     Section(
         "Nested jobs",
         "In the first rows, each page creates the next, and the CPU time includes the store's. The periodic checks "
         "of waiting parents are turned off there. The job of four levels "
-        "alternates between steps and children, and one worker with eight slots runs it.",
-        _each_store("features.nested_jobs", 2000, 2000),
+        "alternates between steps and children, and one worker with eight slots runs it once.",
+        _each_store("features.nested_jobs", 1000, 1000),
     ),
+    *FEATURES,
     COMPARISON,
     REALISTIC,
     Section(
         "Production conditions",
         "A proxy adds the round-trip time. `commit_delay` imitates a disk that needs 20 ms for a flush. The open "
         "transaction is read-only, like a backup, and tasks are claimed eight at a time meanwhile. taskmq adapts to "
-        "it after 30 seconds.",
+        "it after 30 seconds. Each rate is one run.",
         ["throughput.production 20000"],
     ),
     Section(
         "The ceiling of one queue",
         "Six claimers settle and claim tasks of one queue on PostgreSQL without a pause, so that its lock is always "
         "held. A proxy adds the round-trip time. A slower disk lowers these rates, because the lock is held until the "
-        "commit is flushed.",
+        "commit is flushed. A figure is a *lower bound* if the process of the claimers and the proxy was the limit.",
         ["throughput.queue_lock 20000"],
     ),
     Section(
         "Start latency",
         "The time from calling `enqueue()` to the handler's first line in another process. The flood keeps eight "
         "threads busy with short tasks.",
-        [*_each_store("throughput.start", 100, 100), "throughput.start rabbitmq 100"],
+        [*_each_store("throughput.start", 60, 60), "throughput.start rabbitmq 60"],
     ),
     Section(
         "Enqueueing from SQL",
         "One worker converts the rows of an [inbox](../docs/guides/inbox.md). Redis has its inbox in PostgreSQL. The "
         "periodic task is the usual recipe for an outbox, which takes 500 rows of a customer each second. The sender "
-        "inserts 5,000 rows singly, in one transaction and without round trips.",
-        _each_store("features.inbox", 100_000, 100_000),
+        "inserts 5,000 rows singly, in one transaction and without round trips. The conversion is one run.",
+        _each_store("features.inbox", 40_000, 40_000),
     ),
     Section(
         "Ordered partitions",
@@ -147,20 +191,20 @@ SECTIONS = (
     ),
     Section(
         "Large backlogs",
-        "A cycle enqueues, claims and settles ten tasks. The full store has a million tasks (MariaDB: 100,000), which "
+        "A cycle enqueues, claims and settles ten tasks. The full store has 300,000 tasks (MariaDB: 100,000), which "
         "are ready, in separate partitions or delayed. The nearly empty store has a thousand.",
-        _each_store("scaling.large_queue", 1_000_000, 100_000),
+        _each_store("scaling.large_queue", 300_000, 100_000),
     ),
     Section(
         "Cost per task",
         "[Capacity planning](../docs/operation/capacity.md) uses these figures. SQLite runs in the calling process, "
         "whose CPU time includes it.",
-        _each_store("throughput.costs", 30_000, 10_000),
+        _each_store("throughput.costs", 20_000, 10_000),
     ),
     Section(
         "The server",
         "Tasks go over HTTP and WebSocket. The bare app is a Starlette app that runs one INSERT per request.",
-        [f"server {store} submits batches worker 2" for store in ("sqlite", "postgresql")],
+        [f"server {store} submits batches worker 1" for store in ("sqlite", "postgresql")],
     ),
 )
 
@@ -174,6 +218,7 @@ Expect lower rates for single calls across a network and on slower disks.
 A figure is the median of several rounds, with the lowest and the highest round in brackets. For latencies of single \
 calls, the brackets hold the 1st and the 99th percentile. A figure such as *0.97 ×* is a ratio, and the brackets then \
 hold its range. A range within 20% is omitted, unless it lies on both sides of 1 ×. \
+A time with *CPU* is the CPU time of one task in all processes, without a proxy's. \
 The two sides of a ratio take turns, so ratios are more reliable than rates. A ratio is the median of \
 the rounds' ratios, and can differ from the quotient of the two rates. The command in the first cell of a table \
 measures that table again; it also accepts store names and a size. The folder `bench/` has further \

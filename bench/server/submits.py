@@ -14,7 +14,8 @@ from functools import partial
 from urllib.parse import urlsplit
 
 from bench.server.served import SERVER, Served
-from bench.support.common import ARGUMENT, BODY, alternate, report, seconds
+from bench.support.common import ARGUMENT, BODY, alternate, report
+from bench.support.cpu import Load, Rate
 from taskmq._model.ids import new_id
 from taskmq._model.message import Message
 from taskmq._stores.base import Enqueue
@@ -42,11 +43,7 @@ def batch_rates(at: Served, batches: int) -> None:
     """Compare batch submits with the library's enqueueing. Each client sends ``batches`` batches per round."""
     tasks = CLIENTS * batches * BATCH
     ours, library = alternate(
-        [
-            lambda submit=submit: tasks / _together(CLIENTS, partial(submit, at, batches))  # type: ignore[misc]
-            for submit in (_batches, _library)
-        ],
-        ROUNDS,
+        [partial(_together, tasks, partial(submit, at, batches)) for submit in (_batches, _library)], ROUNDS
     )
     row = f"tasks submitted in batches of {BATCH} by {CLIENTS} clients, relative to the library"
     report(row, at.name, ours, ratio=ours.over(library))
@@ -75,24 +72,21 @@ def _single_rate(at: Served, connections: int, duration: float) -> float:
         return count
 
     async def measure() -> float:
-        start = time.perf_counter()
+        load, start = Load(), time.perf_counter()
         counts = await asyncio.gather(*(submit_until(start + duration) for _ in range(connections)))
-        return sum(counts) / (time.perf_counter() - start)
+        return load.rate_of(sum(counts))
 
     return asyncio.run(measure())
 
 
-def _together(clients: int, work: Callable[[], None]) -> float:
-    """Return the seconds until all clients have finished."""
-    threads = [threading.Thread(target=work) for _ in range(clients)]
-
-    def all_of_them() -> None:
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-
-    return seconds(all_of_them)
+def _together(tasks: int, work: Callable[[], None]) -> Rate:
+    """Return the rate of all clients, which together submit this many tasks."""
+    threads, load = [threading.Thread(target=work) for _ in range(CLIENTS)], Load()
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    return load.rate_of(tasks)
 
 
 def _post(line: http.client.HTTPConnection, path: str, body: object, headers: dict[str, str]) -> None:

@@ -7,6 +7,7 @@ import time
 
 from bench.server.served import Served
 from bench.support.common import BODY, Median, fill, report
+from bench.support.cpu import Load, Rate
 from taskmq._model.ids import new_id
 from taskmq._model.message import Message
 from taskmq.client import Execution, Worker
@@ -32,9 +33,12 @@ def rate(at: Served, tasks: int) -> None:
 
             worker = Worker(api, ["initial"], CAPACITY, handlers={"idle": idle})
             worker.start()
+            load = Load()
             assert is_finished.wait(120)
+            cpu_time = load.rate_of(tasks).cpu_time
             worker.drain(10)
             worker.stop()
-            return (tasks - 1) / (times[-1] - times[0])
+            task_rate = (tasks - 1) / (times[-1] - times[0])
+            return Rate(task_rate, cpu_time * task_rate)
 
         report("tasks completed by one worker process with 100 slots", at.name, Median([once() for _ in range(ROUNDS)]))

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from bench.support.cpu import Rate
 from taskmq._model.durations import Moment
 from taskmq._model.envelope import Envelope, encode
 from taskmq._model.ids import new_id
@@ -159,8 +160,11 @@ def report(
     """Print a cell of a table in ``bench/results.md``: its row, its column, the figure and its spread.
 
     ``ratio`` is relative to the other side of a comparison. If it is given, the spread is that of the ratio.
+    If the rounds are ``Rate`` objects, the CPU time of a task follows.
     """
-    text = ", ".join(filter(None, [format_figure(figure), "" if ratio is None else times(ratio), remark]))
+    cpu_times = [value.cpu_time for value in figure.rounds if isinstance(value, Rate)]
+    cpu_text = f"{duration(statistics.median(cpu_times))} CPU" if cpu_times else ""
+    text = ", ".join(filter(None, [format_figure(figure), "" if ratio is None else times(ratio), cpu_text, remark]))
     measured, unit = (figure, format_figure) if ratio is None else (ratio, times)
     low, high = map(unit, measured.spread())
     spread = f"{low.removesuffix(high.lstrip('0123456789.,'))} to {high}" if len(measured.rounds) > 1 else ""

@@ -11,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import NamedTuple
 
+from bench.support.cpu import Load, Rate, processor
 from bench.support.stores import new_url
 from taskmq import App
 
@@ -28,23 +29,6 @@ def own_memory(pid: int) -> int:
     """Return a process's private bytes, in memory or swapped out. The kernel pages shared libraries in and out."""
     status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
     return 1024 * sum(int(status[name].split()[0]) for name in ("RssAnon", "VmSwap"))
-
-
-def processor(pid: int) -> float:
-    """Return the CPU seconds that a process has used, without its children."""
-    return time.clock_gettime((~pid << 3) | 2)  # on Linux, the CPU clock of another process
-
-
-def tree_cpu_time(pid: int) -> float:
-    """Return the CPU seconds of a process and all its descendants, including those that have exited."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-        own = processor(pid)
-    except OSError:  # the process has just exited
-        return 0.0
-    exited = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
-    return own + exited + sum(tree_cpu_time(int(child)) for child in children)
 
 
 class Workers:
@@ -96,7 +80,7 @@ class Workers:
 class Worked(NamedTuple):
     """Total tasks per second, CPU seconds per task, and bytes of memory after each tenth of the tasks."""
 
-    rate: float
+    rate: Rate
     processor: float
     memory: Sequence[int]
 
@@ -119,11 +103,14 @@ def work(
         with Workers(app, *options, count=count, every=tasks // 10) as workers:
             before = workers.processor()
             queue.resume()
-            notes = [(workers.note().started, workers.memory()) for _ in range(10)]
+            notes = [(workers.note().started, workers.memory()) for _ in range(2)]
+            load = Load()
+            notes += [(workers.note().started, workers.memory()) for _ in range(8)]
+            cores = load.cores
             spent = workers.processor() - before
     started = sorted(at for at, _ in notes)
     return Worked(
-        rate=0.8 * tasks / (started[9] - started[1]),
+        rate=Rate(0.8 * tasks / (started[9] - started[1]), cores),
         processor=spent / (0.9 * tasks),
         memory=[memory for _, memory in notes],
     )

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, text
 from bench.server.served import QUEUE, Served
 from bench.server.sockets import Worker, workers
 from bench.support.common import BODY, Median, alternate, duration, fill, rate, report
-from bench.support.worker_processes import processor
+from bench.support.cpu import processor
 from bench.tenants.flood import Flood
 from taskmq._model.ids import new_id
 from taskmq._model.message import Message

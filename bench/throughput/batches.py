@@ -13,6 +13,7 @@ import threading
 import time
 
 from bench.support.common import alternate, report
+from bench.support.cpu import Load, Rate
 from bench.support.stores import NAMES, STORES, new_url, read_words
 from taskmq import App
 
@@ -25,13 +26,16 @@ FEWER = 10
 def rate(store: str, tasks: int, *, batched: bool) -> float:
     """Return the tasks a second of one worker on one ordered partition."""
     times: dict[int, float] = {}
-    first, last, done = tasks // 10, tasks - SIZE, threading.Event()
+    loads: list[Load] = []
+    first, last, done = tasks // 10, max(tasks - SIZE, tasks // 2), threading.Event()
 
     def note(number: int) -> None:
         if number in (first, last):
             times[number] = time.perf_counter()
             if number == last:
                 done.set()
+            else:
+                loads.append(Load())
 
     def note_all(numbers: list[int]) -> None:
         for number in numbers:
@@ -42,7 +46,7 @@ def rate(store: str, tasks: int, *, batched: bool) -> float:
         app.enqueue_many([task.message(number) for number in range(tasks)])
         with app.worker():
             done.wait()
-    return (last - first) / (times[last] - times[first])
+            return Rate((last - first) / (times[last] - times[first]), loads[0].cores)
 
 
 def measure(store: str, tasks: int) -> None:

@@ -15,8 +15,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from bench.support.common import ARGUMENT, Median, duration, fill, memory, message, report, work_off
+from bench.support.cpu import tree_cpu_time
 from bench.support.stores import NAMES, each_store, new_url, redis_of, server_of, settle_down
-from bench.support.worker_processes import Workers, tree_cpu_time
+from bench.support.worker_processes import Workers
 from taskmq import App
 from taskmq._stores.registry import open_store
 

@@ -19,7 +19,9 @@ from multiprocessing.synchronize import Barrier, Event
 
 import psycopg
 
+from bench.support.bottlenecks import check_proxy
 from bench.support.common import Median, alternate, duration, fill, message, report, seconds
+from bench.support.cpu import Load, Rate
 from bench.support.stores import new_url, settle_down
 from taskmq import App, Limit
 from taskmq._model.message import Delivery, Message
@@ -61,15 +63,16 @@ def _running(target: Callable[[str, Barrier, Event], None], url: str, round_trip
                 child.join()
 
 
-def _rate(store: Store, count: int) -> float:
-    """Return by how many tasks a second the backlog changes, until it has changed by ``count`` or for three seconds."""
+def _rate(store: Store, count: int) -> Rate:
+    """Return by how many tasks a second the backlog changes, until it has changed by ``count`` or for two seconds."""
     time.sleep(0.3)
-    first, began = store.stats(["q"])[0].ready, time.monotonic()
+    first, load = store.stats(["q"])[0].ready, Load()
     change = elapsed = 0.0
-    while change < count and elapsed < 3:
+    while change < count and elapsed < 2:
         time.sleep(0.05)
-        change, elapsed = abs(store.stats(["q"])[0].ready - first), time.monotonic() - began
-    return change / elapsed
+        change, elapsed = abs(store.stats(["q"])[0].ready - first), load.seconds
+    check_proxy(load.own_cores)
+    return Rate(change / elapsed, load.cores - load.own_cores)
 
 
 def _work(url: str, ready: Barrier, stop: Event) -> None:
@@ -102,7 +105,7 @@ def customers(tasks: int) -> None:
 
     for round_trip in ROUND_TRIPS:
         row = f"four workers and {CUSTOMERS} customers at {round_trip * 1000:g} ms"
-        report(row, COLUMN, Median([run(round_trip) for _ in range(ROUNDS)]))
+        report(row, COLUMN, Median([run(round_trip)]))
 
 
 def producers(tasks: int) -> None:
@@ -114,7 +117,7 @@ def producers(tasks: int) -> None:
 
     for round_trip in ROUND_TRIPS:
         row = f"four producers of ordered tasks at {round_trip * 1000:g} ms, while no worker runs"
-        report(row, COLUMN, Median([run(round_trip) for _ in range(ROUNDS)]))
+        report(row, COLUMN, Median([run(round_trip)]))
 
 
 def commits(tasks: int) -> None:

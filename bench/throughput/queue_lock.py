@@ -12,7 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from itertools import product
 
+from bench.support.bottlenecks import MAX_PROXY_SHARE
 from bench.support.common import Median, fill, report
+from bench.support.cpu import Load, Rate
 from bench.support.stores import new_url
 from bench.throughput.production import ROUND_TRIPS, ROUNDS, SHAPES, settle_and_claim
 from taskmq._model.message import Message
@@ -21,17 +23,19 @@ from taskmq._stores.registry import open_store
 from tests.support.counting_proxy import CountingProxy
 
 CLAIMERS, CLAIM_SIZES = 6, (1, 8, 32)
+ROUND_TIME = 0.6
 
 
-def claim_for_a_second(store: Store, size: int) -> float:
-    """Return the tasks per second that one claimer gets."""
+def run_claimer(store: Store, size: int) -> tuple[float, float]:
+    """Return the tasks per second that one claimer gets, and the share of a core that it uses."""
     deliveries, count, began = settle_and_claim(store, [], size), 0, time.monotonic()
-    while deliveries and time.monotonic() - began < 1:
+    cpu_time = time.thread_time()
+    while deliveries and time.monotonic() - began < ROUND_TIME:
         deliveries = settle_and_claim(store, deliveries, size)
         count += len(deliveries)
-    rate = count / (time.monotonic() - began)
+    seconds, cpu_time = time.monotonic() - began, time.thread_time() - cpu_time
     settle_and_claim(store, deliveries, 1)
-    return rate
+    return count / seconds, cpu_time / seconds
 
 
 def measure(row: str, make: Callable[[int], Message], round_trip: float, backlog: int) -> None:
@@ -42,11 +46,15 @@ def measure(row: str, make: Callable[[int], Message], round_trip: float, backlog
         stores = [stack.enter_context(closing(open_store(proxy.url))) for _ in range(CLAIMERS)]
         threads = stack.enter_context(ThreadPoolExecutor(CLAIMERS))
         for size in CLAIM_SIZES:
-            rates = []
+            rates, own_shares = [], []
             for _ in range(ROUNDS):
                 fill(producer, backlog - sum(queue.ready for queue in producer.stats(["q"])), make)
-                rates.append(sum(threads.map(claim_for_a_second, stores, [size] * CLAIMERS)))
-            report(row, f"{size} in a claim", Median(rates))
+                load = Load()
+                rate, cores = map(sum, zip(*threads.map(run_claimer, stores, [size] * CLAIMERS), strict=True))
+                rates.append(Rate(rate, cores + load.cores - load.own_cores))
+                own_shares.append(load.own_cores)
+            remark = "lower bound" if Median(own_shares) >= MAX_PROXY_SHARE else ""
+            report(row, f"{size} in a claim", Median(rates), remark=remark)
 
 
 if __name__ == "__main__":

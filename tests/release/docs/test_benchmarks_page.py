@@ -6,21 +6,27 @@ import math
 import re
 from collections import defaultdict
 from importlib.util import find_spec
+from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 
 from bench.comparison.realistic import VARIANTS
+from bench.features.__main__ import PARTS as FEATURE_PARTS
+from bench.features.__main__ import report_rows
 from bench.fleet.__main__ import PARTS, overload_remark
 from bench.fleet.highest import AMPLE_FLEET, find_highest
 from bench.fleet.runs import Figures, Fleet, _figures
 from bench.floods.__main__ import CANCELLATIONS
+from bench.floods.routes import ROUTES
 from bench.report import manual, sections
-from bench.report.page import chart_text, parse, run, section_text, with_section
+from bench.report.page import chart_text, measure, parse, run, section_text, with_section
 from bench.report.sections import QUEUES, SECTIONS, Section
 from bench.report.tables import Cell, read_cells
 from bench.server.__main__ import PARTS as SERVER_PARTS
 from bench.support.bottlenecks import BottleneckError
+from bench.support.common import Median, report
+from bench.support.cpu import Rate
 from bench.support.stores import NAMES
 from tests.release.docs.pages import PAGES
 
@@ -37,7 +43,7 @@ COMPARISON = [
 def test_command_names_existing_script_and_stores(command: str) -> None:
     script, *stores, size = (word for word in command.split() if not word.startswith("--"))
     assert find_spec(f"bench.{script}")
-    assert set(stores) <= {*NAMES, *VARIANTS, *PARTS, *SERVER_PARTS, *CANCELLATIONS}
+    assert set(stores) <= {*NAMES, *VARIANTS, *PARTS, *FEATURE_PARTS, *SERVER_PARTS, *ROUTES, *CANCELLATIONS}
     assert int(size)
 
 
@@ -61,6 +67,34 @@ def test_separately_measured_section_replaces_only_its_own_text() -> None:
     page = "## First\n\nold\n\n## Second\n\nkept\n"
     text = with_section(page, Section("First", "new", ["fleet 1"]), [Cell("row", "column", "5/s")])
     assert re.fullmatch(r"(?s)## First\n\nnew\n.*\| row \| 5/s \|\n\n\* Machine: [^\n]*\n\n## Second\n\nkept\n", text)
+
+
+def test_new_section_follows_the_other_tables() -> None:
+    page = "## First\n\nkept\n\n## What limits the speed\n"
+    text = with_section(page, Section("Second", "new", ["fleet 1"]), [Cell("row", "column", "5/s")])
+    assert re.findall("## (.*)", text) == ["First", "Second", "What limits the speed"]
+
+
+def test_finished_section_is_measured_again_only_on_request(tmp_path: Path) -> None:
+    first, second = (Section("Missing", "", [f"{script} 1"]) for script in ("nowhere", "elsewhere"))
+    result = measure(first, tmp_path)
+    assert measure(second, tmp_path) == result
+    assert "elsewhere" in measure(second, tmp_path, is_repeated=True)[0][0]
+
+
+def test_rate_has_the_cpu_time_of_a_task(capsys: pytest.CaptureFixture[str]) -> None:
+    report("row", "column", Median([Rate(4000, cores=1.0)]))
+    assert list(parse(capsys.readouterr().out)) == [Cell("row", "column", "4,000/s, 250 µs CPU")]
+
+
+def test_feature_is_compared_with_the_other_side(capsys: pytest.CaptureFixture[str]) -> None:
+    own_rows = {"step": {"cpu": 0.001, "caller-trips": 1, "worker-trips": 4}, "event": {"cpu": 0.002}}
+    report_rows("redis", "cpu", {"taskmq": [own_rows], "peer": [{"step": {"cpu": 0.004}}]})
+    assert [cell for line in capsys.readouterr().out.splitlines() for cell in parse(line)] == [
+        Cell("step", "Redis", "1 ms CPU, 1.0 + 4.0 round trips"),
+        Cell("step, peer", "Redis", "4 ms CPU, 0.25 ×"),
+        Cell("event", "Redis", "2 ms CPU"),
+    ]
 
 
 def published_cells(section: Section) -> list[Cell]:
