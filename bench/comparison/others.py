@@ -18,7 +18,7 @@ from bench.support.common import Median, report
 from bench.support.stores import NAMES, empty_rabbitmq, new_url, read_words, redis_of, server_of, settle_down
 from taskmq._stores.registry import open_schema
 
-ROUNDS = 3
+ROUNDS = 2
 WAYS = {"single": "single enqueue", "hundred": "batches of 100", "work": "one worker"}
 WAYS_OF_SQLITE = WAYS | {"flushed": "single enqueue, flushed to disk"}
 

@@ -116,6 +116,10 @@ def _answer_requests(child: subprocess.Popen[bytes], store_pid: int | None, prox
     return rows
 
 
+def _format_count(count: float) -> str:
+    return f"{count:.2f}" if count < 1 else f"{count:,.1f}" if count < 10 else f"{count:,.0f}"
+
+
 def report_rows(store: str, figure: str, results: Mapping[str, Sequence[Rows]]) -> None:
     """Report the rounds of each side. The first side is the working tree."""
     own_name, own_rounds = next(iter(results.items()))
@@ -127,7 +131,7 @@ def report_rows(store: str, figure: str, results: Mapping[str, Sequence[Rows]]) 
             remarks = [] if figure == "cpu" else [FORMATS["cpu"](figures["cpu"])]
             trips = [figures[key] for key in ("caller-trips", "worker-trips") if figures.get(key)]
             if trips and not figure.endswith("trips"):
-                remarks.append(f"{' + '.join(f'{count:,.1f}' for count in trips)} round trips")
+                remarks.append(f"{' + '.join(map(_format_count, trips))} round trips")
             has_ratio = name != own_name and all(figures[figure].rounds)
             ratio = Median([rows[row][figure] for rows in own_rounds]).over(figures[figure]) if has_ratio else None
             label = row if name == own_name else f"{row}, {name}"

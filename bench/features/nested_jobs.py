@@ -18,7 +18,6 @@ from bench.support.stores import NAMES, SQL, each_store, new_url, redis_of, serv
 from taskmq import App, current
 from tests.support.counting_proxy import CountingProxy
 
-PAGE_ROUNDS = 3
 EARLY_PAGE, LATE_PAGE, WINDOW = 40, 300, 20
 EMPLOYEES, TASKS_PER_EMPLOYEE = 20, 4
 
@@ -27,7 +26,7 @@ def measure(store: str, tasks: int) -> None:
     """Print the rows of one store."""
     name = NAMES[store]
     for link in ("returned steps", "awaited children"):
-        early_cost, late_cost = map(Median, zip(*(page_costs(store, link) for _ in range(PAGE_ROUNDS)), strict=True))
+        early_cost, late_cost = (Median([cost]) for cost in page_costs(store, link))
         title = f"CPU time of page {LATE_PAGE} with {link}, relative to page {EARLY_PAGE}"
         report(title, name, late_cost, duration, late_cost.over(early_cost))
     departments = max(1, tasks // (EMPLOYEES * TASKS_PER_EMPLOYEE))

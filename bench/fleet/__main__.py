@@ -43,10 +43,13 @@ MEASURES: dict[str, tuple[str, Format]] = {
     "round_trips_per_task": ("round trips per task", "{:.1f}".format),
 }
 """The label and the format of each reported field of ``Figures``."""
-FIRST_RATES = {"sqlite": 600, "redis": 4500, "postgresql": 900, "mariadb": 600}
-"""The rate with which the search for the highest one begins."""
+FIRST_RATES = {"sqlite": 600, "redis": 4500, "postgresql": 1300, "mariadb": 600}
+FIRST_PEER_RATES = {"graphile-worker": 400, "procrastinate": 400, "groupmq": 9000}
+"""The rates with which the search for the highest one begins."""
 COROUTINE_COUNTS, UNREACHED_RATE = (24, 100), 50_000
 OVERLOAD_TIME = 10.0
+GROUPMQ_WARM_UP_TIME = 4.0
+"""A worker of GroupMQ fills its slots one by one before it starts a task, which takes seconds under load."""
 
 Runs = Sequence[Figures]
 
@@ -98,6 +101,12 @@ class Benchmark:
     programs: Sequence[Program]
     seconds: float
     rounds: int
+
+    @property
+    def groups_fleet(self) -> Fleet:
+        """The fleet with which ordered groups are compared."""
+        fleet = AMPLE_FLEET._replace(shape="groups")
+        return fleet._replace(warm_up_time=GROUPMQ_WARM_UP_TIME) if self.store == "redis" else fleet
 
     def run(self, program: Program, fleet: Fleet) -> Figures:
         """Run one fleet on an empty store."""
@@ -159,7 +168,8 @@ class Benchmark:
 
     def find_maximum(self, program: Program, fleet: Fleet) -> Figures:
         """Return the run with the highest throughput."""
-        return find_highest(partial(self.run, program), fleet._replace(rate=FIRST_RATES[self.store]))
+        first_rate = FIRST_PEER_RATES.get(program.name, FIRST_RATES[self.store])
+        return find_highest(partial(self.run, program), fleet._replace(rate=first_rate))
 
     def compare_maxima(self, title: str, fleet: Fleet, programs: Sequence[Program]) -> None:
         """Report each program's highest throughput. A ratio is the working tree's divided by that program's."""
@@ -203,7 +213,7 @@ class Benchmark:
         """Compare ordered groups with those of the other libraries, with the same kind of producers."""
         if not (peers := peer_programs(self.store)):
             return
-        programs, fleet = [self.programs[0], *peers], AMPLE_FLEET._replace(shape="groups")
+        programs, fleet = [self.programs[0], *peers], self.groups_fleet
         self.compare_maxima("ordered groups", fleet._replace(is_async=True, producers=100), programs)
         self.compare("ordered groups", Fleet(shape="groups", is_async=True), programs, ["enqueue_time"])
         if python_peers := [peer for peer in peers if peer.command[0] != "node"]:
@@ -212,7 +222,7 @@ class Benchmark:
     def measure_coroutines(self) -> None:
         """Compare ordered groups with a fixed number of coroutines that enqueue without a pause, at 1 ms."""
         programs = [*self.programs, *peer_programs(self.store)]
-        fleet = AMPLE_FLEET._replace(shape="groups", is_async=True, rate=UNREACHED_RATE, round_trip=0.001)
+        fleet = self.groups_fleet._replace(is_async=True, rate=UNREACHED_RATE, round_trip=0.001)
         for count in COROUTINE_COUNTS:
             self.compare(
                 f"ordered groups, {count} coroutines", fleet._replace(producers=count), programs, ["throughput"]

@@ -44,12 +44,12 @@ REALISTIC = Section(
     "and one of 1,000 ordered partitions. Celery and Dramatiq have neither keys nor partitions, and pgqueuer has no "
     "partitions, so they do less work. Each library has one worker process with 64 slots and its default logging, and "
     "runs a backlog. Start latency is measured separately, at 200 tasks a second. In the rows with the same work, "
-    "taskmq omits what the others lack, and uses coroutines where pgqueuer does. In the rows at 1 and 5 ms, the work "
+    "taskmq omits what the others lack, and uses coroutines where pgqueuer does. In the rows at 5 ms, the work "
     "is also the same, and a proxy adds that round-trip time.",
     [
         "comparison.realistic redis redis-same 8000",
         "comparison.realistic postgresql postgresql-same 6000",
-        "comparison.realistic postgresql-1ms postgresql-5ms 2000",
+        "comparison.realistic postgresql-5ms 2000",
         "comparison.realistic sqlite 4000",
     ],
 )
@@ -101,7 +101,7 @@ FEATURES = (
         "A figure is the cost of one step, child, checkpoint, event or message, on a worker with eight slots. DBOS "
         "runs in one process and polls its queues every 20 ms, and its counterpart of a step or a child is a workflow "
         "in a queue. The ratio in its rows is taskmq's CPU time divided by that of DBOS.",
-        _each_store("features jobs", 500, 500),
+        _each_store("features jobs", 200, 200),
     ),
     Section(
         "Waiting for results",
@@ -150,7 +150,7 @@ SECTIONS = (
         "Nested jobs",
         "In the first rows, each page creates the next, and the CPU time includes the store's. The periodic checks "
         "of waiting parents are turned off there. The job of four levels "
-        "alternates between steps and children, and one worker with eight slots runs it once.",
+        "alternates between steps and children, and one worker with eight slots runs it. Each figure is one run.",
         _each_store("features.nested_jobs", 1000, 1000),
     ),
     *FEATURES,
