@@ -76,6 +76,46 @@ def test_start_check_makes_as_many_store_calls_at_any_depth(shop, monkeypatch, l
     assert counts[40] - counts[39] == counts[5] - counts[4]
 
 
+def add_pages(shop, link, on_page):
+    """Start a job of 41 pages, each of which is a step or an awaited child of the previous one."""
+
+    @shop.app.task(name="page")
+    def page(number):
+        on_page(number)
+        if number == 40:
+            return None
+        if link == "step":
+            return page.step(number + 1)
+        return current().result(current().spawn("next", page.message(number + 1)))
+
+    return page.enqueue(0)
+
+
+@pytest.mark.parametrize("shop", ["redis", "redis-cluster"], indirect=True)
+@pytest.mark.parametrize("link", ["step", "awaited child"])
+def test_start_check_sends_as_many_redis_commands_at_any_depth(shop, monkeypatch, link):
+    commands, counts, send = [], {}, shop.store._commands
+    monkeypatch.setattr(shop.store, "_commands", lambda batch: commands.extend(batch) or send(batch))
+    add_pages(shop, link, lambda number: counts.setdefault(number, len(commands)))
+    shop.run()
+    assert 0 < counts[40] - counts[39] == counts[6] - counts[5]
+
+
+@pytest.mark.parametrize("link", ["step", "awaited child"])
+@pytest.mark.parametrize("is_due", [False, True])
+def test_start_check_notices_the_cancellation_of_a_distant_owner_that_it_has_passed(shop, link, is_due):
+    numbers = []
+    handle = add_pages(shop, link, numbers.append)
+    while 8 not in numbers:
+        (delivery,) = shop.claim()
+        shop.settle(delivery, shop.executor.run(delivery))
+    if is_due:
+        shop.store.end_delays([handle.id])
+    shop.store.cancel([handle.id])  # the caller dies here
+    shop.run()
+    assert max(numbers) == 8
+
+
 @on_memory
 def test_steps_do_not_read_their_owners_record_because_its_parent_has_finished(shop, monkeypatch):
     @shop.app.task(name="starter")
