@@ -66,7 +66,7 @@ local function put(workflow, field, n)
   workflow.command[position] = int_text(n)
 end
 
--- Return the stage of a step.
+-- Return the stage of a step, or nil if it is missing or damaged.
 local function stage_of(workflow, number)
   for i = 1, #workflow.stages do
     local stage = workflow.stages[i]
@@ -74,10 +74,21 @@ local function stage_of(workflow, number)
   end
   local text = redis.call('ZRANGEBYSCORE', shared_prefix .. 'stages:' .. workflow.id, int_text(number), '+inf', 'LIMIT',
     '0', '1')[1]
-  local first, last, opens = match(text, '^(%d+):(%d+):(.*)$')
+  local first, last, opens = match(text or '', '^(%d+):(%d+):(.*)$')
+  if not first or tonumber(first) > number then return nil end
   local stage = {first = tonumber(first), last = tonumber(last), opens = opens, field = first}
   workflow.stages[#workflow.stages + 1] = stage
   return stage
+end
+
+-- Return whether the stages that a step's end changes can be read. A damaged workflow must not fail the whole call.
+local function is_countable(workflow, number)
+  local stage = stage_of(workflow, number)
+  if not (stage and get(workflow, stage.field)) then return false end
+  for first in gmatch(stage.opens, '%d+') do
+    if not get(workflow, first) then return false end
+  end
+  return true
 end
 
 local function fulfils(kind, succeeded) return kind == 'e' or (kind == 'o') == succeeded end
@@ -208,8 +219,15 @@ local function write_left(workflow)
   if redis.call('EXISTS', shared_prefix .. 'steporders:' .. workflow.id) == 1 then set_fanout(workflow.id, true) end
 end
 
+-- Open the steps of a stage that has become runnable.
+local function open_stage(workflow, first)
+  local stage = stage_of(workflow, first)
+  if stage then open_steps(workflow, first, stage.last) end
+end
+
 -- Count a finished step. Appends to `turns` the first steps of the stages that become runnable.
 local function end_step(workflow, number, succeeded, turns)
+  if not is_countable(workflow, number) then return end
   local stage = stage_of(workflow, number)
   for kind, first in gmatch(stage.opens, '(%a)(%d+)') do
     local waits = get(workflow, first)
@@ -220,7 +238,8 @@ local function end_step(workflow, number, succeeded, turns)
         turns[#turns + 1] = tonumber(first)
       end
     elseif waits > 0 and not workflow.blocks then -- Ledger.blocks
-      workflow.blocks = stage_of(workflow, tonumber(first)).opens ~= ''
+      local follower = stage_of(workflow, tonumber(first))
+      workflow.blocks = follower and follower.opens ~= ''
     end
   end
   if get(workflow, stage.field) > 0 then -- cancelled before it was runnable, so it was not counted as live
@@ -259,7 +278,7 @@ function steps.count_ends()
       end
     end
     for workflow, firsts in pairs(turns) do
-      for i = 1, #firsts do open_steps(workflow, firsts[i], stage_of(workflow, firsts[i]).last) end
+      for i = 1, #firsts do open_stage(workflow, firsts[i]) end
       open_root(workflow)
       write_left(workflow)
       if workflow.blocks and get(workflow, '0') > 0 then
@@ -274,6 +293,7 @@ local function count_all(workflow, numbers)
   local ended, decrements = {}, {['0'] = #numbers}
   for i = 1, #numbers do
     local stage = stage_of(workflow, numbers[i])
+    if not stage then return false end
     ended[stage] = (ended[stage] or 0) + 1
   end
   for stage, n in pairs(ended) do
@@ -283,7 +303,7 @@ local function count_all(workflow, numbers)
     end
   end
   for field, n in pairs(decrements) do
-    if get(workflow, field) <= n then return false end
+    if (get(workflow, field) or 0) <= n then return false end
   end
   for field, n in pairs(decrements) do put(workflow, field, get(workflow, field) - n) end
   return true
@@ -359,7 +379,7 @@ function steps.unblock(id, ARGV, from)
     elseif (get(workflow, word) or 0) > 0 then
       put(workflow, word, 0)
       put(workflow, '0', get(workflow, '0') + get(workflow, 's' .. word))
-      open_steps(workflow, tonumber(word), stage_of(workflow, tonumber(word)).last)
+      open_stage(workflow, tonumber(word))
     end
   end
   write_left(workflow)
@@ -368,7 +388,7 @@ end
 -- Undo the counts of a failed step that will run again.
 local function take_back(id)
   local workflow, number = split(id)
-  if number == 0 or not get(workflow, '0') then return end
+  if number == 0 or not (get(workflow, '0') and is_countable(workflow, number)) then return end
   put(workflow, '0', get(workflow, '0') + 1)
   for kind, first in gmatch(stage_of(workflow, number).opens, '(%a)(%d+)') do
     local waits = get(workflow, first)
@@ -423,7 +443,7 @@ function steps.count_notes(id, opened_since, ARGV, from)
       end_step(workflow, number, kind == 'g', turns)
     end
   end
-  for i = 1, #turns do open_steps(workflow, turns[i], stage_of(workflow, turns[i]).last) end
+  for i = 1, #turns do open_stage(workflow, turns[i]) end
   unopened = unopened .. texts_of(workflow.left)
   write('HSET', workflow.key, 'left', unopened)
   local root = get(workflow, '0') == 0 and redis.call('HGET', workflow.key, 'root') or ''
