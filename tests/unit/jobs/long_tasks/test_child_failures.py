@@ -58,7 +58,8 @@ def test_parent_of_a_retried_child_is_shown_as_waiting_for_that_child():
 
 
 @pytest.mark.parametrize("state", ["CANCELLED", "FAILED"])
-def test_parent_wakes_if_its_child_ends_just_after_the_read_of_its_record(monkeypatch, state):
+@pytest.mark.parametrize("has_sibling", [False, True])  # with a sibling, the parent reads the reports again
+def test_parent_wakes_if_its_child_ends_just_after_the_read_of_its_record(monkeypatch, state, has_sibling):
     with App("memory://") as app:
         child_ids, get = [], app.store.get
 
@@ -75,6 +76,8 @@ def test_parent_wakes_if_its_child_ends_just_after_the_read_of_its_record(monkey
 
         @app.task
         def parent():
+            if has_sibling:
+                current().spawn("mail", app.ref("mail", queue="unserved").message())
             child = current().spawn("charge", app.ref("charge", queue="remote").message())
             if current().epoch == 1:
                 child_ids.append(child.id)
