@@ -101,6 +101,19 @@ def test_start_check_sends_as_many_redis_commands_at_any_depth(shop, monkeypatch
     assert 0 < counts[40] - counts[39] == counts[6] - counts[5]
 
 
+@pytest.mark.parametrize("shop", ["redis"], indirect=True)
+def test_start_check_forgets_the_finished_owners_on_redis(shop, monkeypatch):
+    monkeypatch.setattr("taskmq._stores.redis.endings.MAX_RETRY_ENTRIES", 50)
+    handle = add_pages(shop, "awaited child", lambda number: None)
+    for _ in range(3):
+        for _ in range(41):
+            shop.run()
+            shop.poll()
+        assert handle.state() is TaskState.SUCCEEDED
+        handle = shop.app.handlers["page"].enqueue(0)
+    assert 0 < len(shop.store._retry_entries) <= 50 + 40
+
+
 @pytest.mark.parametrize("link", ["step", "awaited child"])
 @pytest.mark.parametrize("is_due", [False, True])
 def test_start_check_notices_the_cancellation_of_a_distant_owner_that_it_has_passed(shop, link, is_due):
