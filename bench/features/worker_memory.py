@@ -18,7 +18,7 @@ from bench.support.stores import NAMES, each_store, new_url
 from bench.support.worker_processes import ROOT, own_memory
 from taskmq import App, current
 
-CUSTOMERS, ROUNDS_AT_ONCE, TASKS_PER_ROUND = 1000, 50, 10
+CUSTOMERS, CONCURRENT_ROUNDS, TASKS_PER_ROUND = 1000, 50, 10
 RETENTION = "10s"
 
 
@@ -69,9 +69,9 @@ def measure(store: str, rounds: int) -> None:
     command = [sys.executable, "-m", "taskmq", "worker", "bench.features.worker_memory:app", "--log-level", "error"]
     with make_app(url) as app, subprocess.Popen(command, cwd=ROOT, env={**os.environ, "URL": url}) as worker:
         try:
-            for end in range(ROUNDS_AT_ONCE, rounds + 1, ROUNDS_AT_ONCE):
-                run_rounds(app, range(end - ROUNDS_AT_ONCE, end))
-                if end * 10 % rounds < ROUNDS_AT_ONCE * 10:
+            for end in range(CONCURRENT_ROUNDS, rounds + 1, CONCURRENT_ROUNDS):
+                run_rounds(app, range(end - CONCURRENT_ROUNDS, end))
+                if end * 10 % rounds < CONCURRENT_ROUNDS * 10:
                     row = f"after {end * TASKS_PER_ROUND:,} tasks"
                     report(row, NAMES[store], Median([own_memory(worker.pid)]), memory)
         finally:
