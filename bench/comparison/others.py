@@ -44,8 +44,8 @@ def rate(store: str, mode: str, tasks: int, peer: Peer) -> float:
     """Return a library's tasks per second."""
     url = fresh_url(store, mode, peer)
     if mode == "work":
-        return peer.working(url, tasks // peer.pace, partial(settle_down, store))
-    return peer.publishing(mode, url, tasks // (peer.pace if mode == "hundred" else 10))
+        return peer.worker_rate(url, tasks // peer.pace, partial(settle_down, store))
+    return peer.enqueue_rate(mode, url, tasks // (peer.pace if mode == "hundred" else 10))
 
 
 def measure(store: str, tasks: int, peer_names: set[str]) -> None:

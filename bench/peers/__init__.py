@@ -59,7 +59,7 @@ class Peer:
         code = f"from importlib.metadata import version; print(version({self.name!r}))"
         return self._run([self.python(), "-c", code]).strip()
 
-    def publishing(self, mode: str, url: str, tasks: int) -> Rate:
+    def enqueue_rate(self, mode: str, url: str, tasks: int) -> Rate:
         """Return the tasks per second of enqueueing in one of the modes of ``peer.py``."""
         environment = environment_with(URL=url, TASKS=str(tasks))
         with subprocess.Popen(
@@ -72,7 +72,7 @@ class Peer:
                 raise RuntimeError(f"the producer of {self.name} has failed")
             return Rate(float(line), load.cores)
 
-    def working(self, url: str, tasks: int, settle_down: Callable[[], None]) -> Rate:
+    def worker_rate(self, url: str, tasks: int, settle_down: Callable[[], None]) -> Rate:
         """Return the worker's tasks per second, excluding the first tenth of the tasks."""
         with tempfile.NamedTemporaryFile() as marks:
             environment = environment_with(URL=url, TASKS=str(tasks), MARKS=marks.name)

@@ -18,15 +18,15 @@ def tree_cpu_time(pid: int) -> float:
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         threads = os.listdir(f"/proc/{pid}/task")
-        own = processor(pid)
+        own_seconds = processor(pid)
     except OSError:  # the process has just exited
         return 0.0
     children = []
     for thread in threads:
         with suppress(OSError):  # the thread has just ended
             children += Path(f"/proc/{pid}/task/{thread}/children").read_text().split()
-    exited = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
-    return own + exited + sum(tree_cpu_time(int(child)) for child in children)
+    exited_seconds = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+    return own_seconds + exited_seconds + sum(tree_cpu_time(int(child)) for child in children)
 
 
 class Rate(float):

@@ -6,7 +6,7 @@ DBOS polls its queues every 20 ms. Its counterpart of a step or a child is a wor
 # mypy: ignore-errors
 import os
 
-from bench.features.programs.meter import SETTINGS, SIZE, TIMEOUT, is_wanted, measured
+from bench.features.programs.meter import SETTINGS, SIZE, TIMEOUT, is_wanted, measurement
 
 JOBS = {
     "30 chains of 10 steps": ("chain", 10, 30, True),
@@ -28,7 +28,7 @@ def measure_jobs(start, wait, handlers):
     for row, (name, units, count, is_concurrent) in JOBS.items():
         if is_wanted(row) and name in handlers:
             assert wait(start(handlers[name], 2)) == 2
-            with measured(row, count * units):
+            with measurement(row, count * units):
                 handles = (start(handlers[name], units) for _ in range(count))
                 assert list(map(wait, list(handles) if is_concurrent else handles)) == [units] * count
 

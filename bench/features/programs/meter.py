@@ -33,7 +33,7 @@ def _request(message: object) -> None:
 
 
 @contextmanager
-def measured(row: str, count: int = 1) -> Iterator[dict[str, float]]:
+def measurement(row: str, count: int = 1) -> Iterator[dict[str, float]]:
     """Report the block's costs, divided by ``count``. The block can add its own figures to the dictionary."""
     figures: dict[str, float] = {}
     _request(None)
@@ -51,8 +51,8 @@ def until(condition: Callable[[], object]) -> None:
 
 
 @contextmanager
-def running(command: str, **variables: str) -> Iterator[None]:
-    """Run ``python -m`` with these words in the background."""
+def background_process(command: str, **variables: str) -> Iterator[None]:
+    """Run ``python -m`` with these arguments in the background."""
     environment = os.environ | {"TASKMQ_URL": SETTINGS["worker_url"]} | variables
     program, null = [sys.executable, "-m", *command.split()], subprocess.DEVNULL
     with subprocess.Popen(program, env=environment, stdin=null, stdout=null) as process:
@@ -93,5 +93,5 @@ def measure_arrivals(row: str, enqueue: Callable[[int, dict[str, Any]], object],
 
     if is_wanted(row):
         run(20)
-        with measured(row, SIZE):
+        with measurement(row, SIZE):
             run(SIZE)

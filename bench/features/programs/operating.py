@@ -8,7 +8,7 @@ from functools import partial
 from itertools import islice
 
 from bench.features.programs import shop
-from bench.features.programs.meter import SIZE, finished_count, is_wanted, measured, sale, until
+from bench.features.programs.meter import SIZE, finished_count, is_wanted, measurement, sale, until
 from bench.features.programs.shop import app
 from taskmq import Limit
 from taskmq.web import Access, Dashboard
@@ -61,13 +61,13 @@ for task_count, queue_count, workflow in zip((30, SIZE), (3, 20), workflows, str
         if is_wanted(row := f"{task_count:,} tasks: {title}"):
             if workflow is workflows[0]:
                 call()  # imports modules and prepares statements
-            with measured(row):
+            with measurement(row):
                 call()
 if is_wanted("schedules"):
-    with measured("schedules: creating one", SCHEDULES):
+    with measurement("schedules: creating one", SCHEDULES):
         for number in range(SCHEDULES):
             app.schedule(f"report-{number}", shop.recorded.message(), every="2s")
     with shop.worker():
         until(lambda: finished_count() >= SCHEDULES)
-        with measured("schedules: a tick with its task", SCHEDULES):
+        with measurement("schedules: a tick with its task", SCHEDULES):
             until(lambda: finished_count() >= 2 * SCHEDULES)

@@ -9,7 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from bench.features.programs import shop
-from bench.features.programs.meter import SIZE, TIMEOUT, is_wanted, measured
+from bench.features.programs.meter import SIZE, TIMEOUT, is_wanted, measurement
 
 WAITS = {
     "a task of 10 ms": (0.01, 30, 1),
@@ -50,5 +50,5 @@ with shop.worker(f"--pool asyncio --concurrency {2 * max(SIZE, 10)}"):
             if is_wanted(row := f"`{method}()` of {title}"):
                 generator = random.Random(1)
                 task_durations = [generator.uniform(0.5, 1.5) * mean_duration for _ in range(count)]
-                with measured(row, count) as figures:
+                with measurement(row, count) as figures:
                     figures["delay"] = statistics.median(run(task_durations, waiter_count))

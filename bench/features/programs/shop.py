@@ -13,7 +13,7 @@ from typing import Annotated, Any
 
 from pydantic import BaseModel
 
-from bench.features.programs.meter import SETTINGS, record_task, running, until
+from bench.features.programs.meter import SETTINGS, background_process, record_task, until
 from taskmq import App, Debounce, Encrypted, Limit, current
 
 USERS = 40
@@ -25,7 +25,7 @@ observer = App(SETTINGS["url"])
 @contextmanager
 def worker(options: str = "") -> Iterator[None]:
     """Run a worker process. The block begins when it has registered."""
-    with running(f"taskmq worker {__name__}:app --log-level error --queues default {options}"):
+    with background_process(f"taskmq worker {__name__}:app --log-level error --queues default {options}"):
         until(observer.workers)
         yield
 

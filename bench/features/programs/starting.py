@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from bench.features.programs.meter import SIZE, is_wanted, measured
+from bench.features.programs.meter import SIZE, is_wanted, measurement
 
 MAX_RUNS = 5
 APP = "from taskmq import App\napp = App()\n@app.task\ndef send(to: str) -> None: ...\n"
@@ -30,7 +30,7 @@ def cpu_time_of(arguments: list[str]) -> float:
 
 
 Path("mail.py").write_text(APP)
-for row, words in COMMANDS.items():
+for row, arguments in COMMANDS.items():
     if is_wanted(row):
-        with measured(row, runs := min(SIZE, MAX_RUNS)) as figures:
-            figures["cpu"] = min(cpu_time_of(words) for _ in range(runs))
+        with measurement(row, runs := min(SIZE, MAX_RUNS)) as figures:
+            figures["cpu"] = min(cpu_time_of(arguments) for _ in range(runs))

@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from bench.features.programs import shop
-from bench.features.programs.meter import SETTINGS, SIZE, is_wanted, measured, sale, until
+from bench.features.programs.meter import SETTINGS, SIZE, is_wanted, measurement, sale, until
 from taskmq import Limit
 
 SMALL_SALE, LARGE_SALE = sale(), sale(700)
@@ -31,7 +31,7 @@ def measure_calls(row: str, enqueue_all: Callable[[range], object], count: int) 
         enqueue_all(range(count, count + 20))
         until(is_empty)
         queue.pause()
-        with measured(row, count):
+        with measurement(row, count):
             enqueue_all(range(count))
             queue.resume()
             until(is_empty)

@@ -3,7 +3,7 @@
 # mypy: ignore-errors
 import os
 
-from bench.features.programs.meter import SETTINGS, measure_arrivals, record_task, running
+from bench.features.programs.meter import SETTINGS, background_process, measure_arrivals, record_task
 
 if not SETTINGS["is_peer"]:
     import taskmq.celery  # noqa: F401
@@ -22,6 +22,6 @@ if __name__ == "__main__":
     command = f"taskmq worker {__spec__.name}:app --log-level error --concurrency 2"
     if SETTINGS["is_peer"]:
         command = f"celery -q -A {__spec__.name} worker -l error -c 2 --without-mingle --without-gossip"
-    with running(command, C_FORCE_ROOT="1", PYTHONWARNINGS="ignore"):
+    with background_process(command, C_FORCE_ROOT="1", PYTHONWARNINGS="ignore"):
         measure_arrivals("Celery", plain.delay)
         measure_arrivals("Celery, 55 KB", plain.delay, 700)

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection
 from typing import Any
 
-from bench.features.programs.meter import SETTINGS, measure_arrivals, record_task, running, until
+from bench.features.programs.meter import SETTINGS, background_process, measure_arrivals, record_task, until
 from taskmq import App
 
 WORKER = "taskmq worker bench.features.programs.with_server:app --log-level error"
@@ -28,7 +28,7 @@ def create_app() -> App:
 
 
 def measure(row: str, worker_url: str) -> None:
-    with create_app() as caller, running(WORKER, TASKMQ_URL=worker_url):
+    with create_app() as caller, background_process(WORKER, TASKMQ_URL=worker_url):
         measure_arrivals(row, caller.ref("plain").enqueue)
         measure_arrivals(f"{row}, 55 KB", caller.ref("plain").enqueue, 700)
 
@@ -45,9 +45,9 @@ def main() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
     os.environ.update(TASKMQ_DATABASE_URL=SETTINGS["worker_url"], TASKMQ_URL=f"http://{address}")
-    for words in ("migrate up", f"{BOOTSTRAP} --output shop.json --url http://{address}"):
-        subprocess.run([sys.executable, "-m", "taskmq", *words.split()], check=True, stdout=subprocess.DEVNULL)
-    with running(f"taskmq server --http-addr {address}", TASKMQ_LOG_LEVEL="error"):
+    for arguments in ("migrate up", f"{BOOTSTRAP} --output shop.json --url http://{address}"):
+        subprocess.run([sys.executable, "-m", "taskmq", *arguments.split()], check=True, stdout=subprocess.DEVNULL)
+    with background_process(f"taskmq server --http-addr {address}", TASKMQ_LOG_LEVEL="error"):
         until(lambda: is_ready(address))
         measure("the server", f"http://{address}")
 
