@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import traceback
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,17 +16,19 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from taskmq import App, InvalidArgument, LeaseLost, TaskState, current
+from taskmq import App, InvalidArgument, LeaseLost, TaskState, TransportUnavailable, current
 from taskmq import Retry as RetryPolicy
 from taskmq._model.message import Delivery
 from taskmq._stores.base import Extend, Maintain, Renewal, Settle, Settlement
 from taskmq._stores.registry import open_schema, open_store
+from taskmq._stores.sql.operations import completion
 from taskmq.outcome import Dead, Defer, Outcome, Retry
 from taskmq.testing.clock import FakeClock
 from tests.stores.sql.helpers import claim, enqueue_all, message
 from tests.support.mariadb_server import mariadb_server
 from tests.support.signals import TIMEOUT
 from tests.support.sql_servers import postgres_server
+from tests.support.waiting import until
 
 ASYNC_DRIVERS = {
     "sqlite": "sqlite+aiosqlite",
@@ -207,6 +210,26 @@ def test_connection_to_another_postgresql_database_is_rejected(has_tables: bool)
         with pytest.raises(InvalidArgument, match="another database"):
             store.complete_within(claim(store)[0], "7", connection)
         assert connection.scalar(text("SELECT 1")) == 1
+
+
+@pytest.mark.parametrize("db", SERVERS, indirect=True)
+def test_lost_connection_is_not_reported_as_another_database(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    delivery, is_completing, is_mariadb = db.claimed(), completion._is_completing, db.kind == "mariadb"
+
+    def check_after_disconnection(session: Any, task_id: str) -> bool:
+        with db.engine.connect() as administrator:
+            statement = "KILL {}" if is_mariadb else "SELECT pg_terminate_backend({})"
+            administrator.execute(text(statement.format(connection_id)))
+        until(lambda: not is_completing(session, task_id))
+        return False
+
+    monkeypatch.setattr(completion, "_is_completing", check_after_disconnection)
+    with db.engine.connect() as connection:
+        connection_id = connection.scalar(text("SELECT CONNECTION_ID()" if is_mariadb else "SELECT pg_backend_pid()"))
+        with pytest.raises(TransportUnavailable) as raised:
+            db.store.complete_within(delivery, "7", connection)
+        connection.invalidate()
+    assert "another database" not in "".join(traceback.format_exception(raised.value))
 
 
 def test_unsuitable_connection_is_rejected(db: Database) -> None:
