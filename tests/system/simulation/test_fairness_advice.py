@@ -38,7 +38,7 @@ def test_customer_that_holds_the_workers_is_named(orders: int) -> None:
 def test_queue_that_shares_time_gets_only_the_advice_of_a_maximum() -> None:
     explanation, (finding,) = _advice(Shop())
     for text in (explanation, finding):
-        assert "taskmq partition configure default slow --max-running" in text
+        assert "taskmq customer configure slow --max-running" in text
         assert "--share" not in text
 
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 import pytest
 
-from taskmq import App, Limit
+from taskmq import App, Limit, Partition
 from taskmq._app.doctor import facts
 from taskmq._handlers.hooks import Hooks
 from taskmq._jobs.schedules.scheduler import decide_due, declare
@@ -240,6 +240,14 @@ def spent_rate(fault_setup: FaultSetup) -> None:
     store.claim(Claim(queues=["mail"], limit=3, worker="w1"))
 
 
+def spent_rates_of_customers(fault_setup: FaultSetup) -> None:
+    store = fault_setup.store()
+    fault_setup.work(store)
+    for customer, count in [("acme", 2), ("bolt", 3)]:
+        fault_setup.enqueue(store, count=count, partition=Partition(customer, rate="1/h"))
+    store.claim(Claim(queues=["mail"], limit=5, worker="w1"))
+
+
 def blocked_partition(fault_setup: FaultSetup) -> None:
     store = fault_setup.store()
     fault_setup.work(store)
@@ -434,6 +442,13 @@ FAULTS = [
         "rates",
         "2 tasks with the limit stripe must wait for its rate, 1 in 3600 s; .* in 3,[56][0-9]{2} s",
         "a higher rate",
+    ),
+    Fault(
+        spent_rates_of_customers,
+        "warning",
+        "rates",
+        "2 tasks of customer bolt in queue mail must wait for its rate, .* in 3,[56][0-9]{2} s; .* 1 other customer",
+        "taskmq customer configure bolt --rate",
     ),
     Fault(
         block_that_is_over,

@@ -104,6 +104,49 @@ def test_command_of_why_lets_the_task_start(app, name, remedy_number):
     assert not any(info.paused for info in app.customer(NAME).info())
 
 
+@pytest.mark.parametrize("app", ["sqlite", "server"], indirect=True)
+@pytest.mark.parametrize("name", ["customer's maximum", "customer's rate"])
+def test_command_of_why_changes_the_plan_of_the_customer(app, name):
+    handle = SITUATIONS[name](app)
+    assert claim(app) == []
+    (command,) = re.findall(r"taskmq customer configure .*", run(f"taskmq why {handle.id}"))
+    run(command)
+    assert claim(app) == [handle.id]
+
+
+@pytest.mark.parametrize("app", ["sqlite", "server"], indirect=True)
+@pytest.mark.parametrize("subcommand", ["release", "skip"])
+def test_command_for_a_failed_task_lets_its_order_continue(app, subcommand):
+    app.queue("default").configure(on_dead="hold")
+    failed = enqueue(app, ordered_by=NAME)
+    claim(app, Dead("failed", "E: gone"))
+    successor = enqueue(app, ordered_by=NAME)
+    (command,) = re.findall(rf"taskmq partition {subcommand} .*", run(f"taskmq why {failed.id}"))
+    run(command)
+    assert "holds its order" not in app.why(failed.id)
+    assert successor.id in claim(app, Ack()) + claim(app, Ack())
+
+
+@pytest.mark.parametrize("options", [{}, {"ordered_by": NAME}])
+@pytest.mark.parametrize(("rate", "is_reported"), [("1/d", True), ("1/m", False)])
+def test_doctor_reports_a_long_wait_for_the_rate_of_a_customer(app, options, rate, is_reported):
+    def find_rates():
+        return [finding for finding in app.doctor() if finding.check == "rates"]
+
+    app.customer(NAME).configure(rate=rate)
+    enqueue(app, **options)
+    claim(app, Ack())
+    assert find_rates() == []
+    for _ in range(3):
+        enqueue(app, **options)
+    claim(app)
+    assert len(find_rates()) == is_reported
+    for finding in find_rates():
+        assert finding.text.startswith(f"3 tasks of customer {NAME} in queue default must wait for its rate")
+        run(finding.fix[finding.fix.index("taskmq ") :].replace("with a higher rate", "RATE"))
+    assert find_rates() == []
+
+
 def test_raised_rate_of_a_key_says_when_the_next_task_starts(app):
     handle = behind(Ack(), limit=Limit(KEY, rate="1/d"))(app)
     assert claim(app) == []
