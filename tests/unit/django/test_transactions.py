@@ -342,7 +342,9 @@ def test_cancelled_tasks_run_only_after_a_rollback(shop, end):
     assert sorted(shipped) == sorted(["other", "follower", *restored])
     assert all(task.state.terminal for task in app.tasks())
     if end != "rollback":
-        assert app.dead_letters("q").replay_all() == 1
+        assert app.dead_letters("q").replay_all() == 0
+        (skipped,) = app.tasks(state="FAILED")
+        assert app.handle(skipped.id).retry()
         run_ready_tasks(app)
         assert shipped[-1] == "skipped"
 

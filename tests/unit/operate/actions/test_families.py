@@ -225,7 +225,8 @@ def test_operator_can_retry_the_child_of_a_cancelled_parent(shop):
     shop.run("parts")
     handle.cancel()
     shop.broken.clear()
-    shop.app.tasks(state="failed").retry_all()
+    (child,) = shop.app.tasks(state="failed")
+    assert shop.app.handle(child.id).retry()
     shop.run("parts")
     assert shop.calls == ["child"]
 

@@ -190,7 +190,8 @@ def test_failed_child_of_a_replaced_task_is_not_retried(clinic, parent_waits):
     outage.book("send", "moved", "new")
     parent.cancel_key("cancelled")
     handles[-1].cancel()
-    assert app.tasks(state="FAILED").retry_all() == 2
+    assert app.tasks(state="FAILED").retry_all() == (1 if parent_waits else 2)
+    assert sum(app.handle(task.id).retry() for task in list(app.tasks(state="FAILED"))) == (1 if parent_waits else 0)
     assert sorted(clinic.work_off()) == ["cancelled by id", "kept", "new"]
 
 

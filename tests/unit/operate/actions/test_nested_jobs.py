@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from contextlib import closing
 
 import msgspec
@@ -14,13 +15,14 @@ from taskmq._jobs.endings.owners import obstacle_of
 from taskmq._jobs.endings.reactions import react_to_all_pending
 from taskmq._model import envelope
 from taskmq._model.ids import new_id
+from taskmq._operate.actions import bulk
 from taskmq._server.workflows import resolve_deliveries
 from taskmq._stores.base import Enqueue
 from taskmq._stores.redis import purge as redis_purge
 from taskmq._stores.sql.operations import purge as sql_purge
 from taskmq._worker.execution.executor import Executor
 from taskmq._worker.execution.loop import LoopThread
-from taskmq.cli.formatters import replay_outcomes
+from taskmq.cli.formatters import cancel_outcomes, replay_outcomes
 from taskmq.outcome import Ack
 from taskmq.testing import Sandbox
 from taskmq.testing.clock import FakeClock
@@ -445,6 +447,116 @@ def test_refund_and_workflow_without_an_optional_step_can_still_be_retried(shop,
     assert shop.app.handle(step_ids.get(retried, handle.id)).retry()
     shop.finish()
     assert shop.calls == calls
+
+
+# ── bulk retries ──
+
+
+def bulk_preview(shop):
+    """Return the tasks that the dashboard would retry, and the numbers of the others by reason."""
+    batch = bulk.RETRY.select(shop.store, bulk.Batch(list(shop.app.tasks(state="FAILED")), Counter()))
+    return batch.tasks, batch.excluded_counts
+
+
+def skip_failed_task(shop, shape):
+    """Return a task that was skipped, or whose step or child was, after the next task of that order has run."""
+    payment = shop.part.using(queue="default", ordered_by="offer")
+
+    @shop.app.task(name="parent", retry=Retry(max_attempts=1))
+    def parent():
+        current().result(current().spawn("pay", payment.message("leaf")))
+
+    starts = {
+        "task": lambda: payment.enqueue("leaf"),
+        "job": lambda: shop.job.enqueue([STEP, CHILD]),
+        STEP: lambda: shop.app.start(payment.step("leaf")),
+        CHILD: parent.enqueue,
+    }
+    shop.broken.add("leaf")
+    handle = starts[shape]()
+    shop.finish()
+    shop.broken.clear()
+    shop.follow()
+    assert shop.app.partition("default", "!offer").skip_head()
+    shop.finish()
+    assert (handle.state(), shop.calls) == (TaskState.FAILED, ["next"])
+    return handle
+
+
+@pytest.mark.parametrize("shape", ["task", "job", STEP, CHILD])
+def test_bulk_retry_leaves_out_a_skipped_task(shop, caplog, shape):
+    skip_failed_task(shop, shape)
+    tasks, counts = bulk_preview(shop)
+    assert (tasks, set(counts)) == ([], {"skipped"})
+    assert shop.app.tasks().retry_all() == 0
+    assert f"left out: {counts['skipped']} skipped by an operator" in caplog.text
+    shop.finish()
+    assert shop.calls == ["next"]
+
+
+def test_skipped_task_is_retried_by_its_id_and_in_bulk_after_its_next_failure(shop):
+    handle = skip_failed_task(shop, "task")
+    shop.broken.add("leaf")
+    assert handle.retry()
+    shop.finish()
+    shop.broken.clear()
+    assert shop.app.tasks().retry_all() == 1
+    shop.finish()
+    assert shop.calls == ["next", "leaf"]
+
+
+@pytest.mark.parametrize("has_last_step", [True, False])
+def test_bulk_retry_leaves_out_a_job_that_was_cancelled_after_its_failure(shop, has_last_step):
+    @shop.app.task(name="month", ordered_by="offer")
+    def month():
+        booking = shop.level.step([CHILD, STEP])
+        return shop.part.using(after=booking).step("close") if has_last_step else booking
+
+    shop.broken.add("leaf")
+    handle = month.enqueue()
+    shop.follow()
+    shop.finish()
+    shop.broken.clear()
+    retry_effect = "it cannot be retried" if has_last_step else "bulk retries leave it out"
+    message = f"stays FAILED; its job is cancelled; {retry_effect}; its order continues"
+    assert cancel_outcomes(shop.store, [handle.id]) == [(handle.id, 0, message)]
+    assert bulk_preview(shop)[0] == []
+    assert shop.app.tasks().retry_all() == 0
+    shop.finish()
+    assert shop.calls == ["next"]
+
+
+@pytest.mark.parametrize(("link", "calls"), [(CHILD, []), (FORGOTTEN, ["leaf"])])
+def test_bulk_retry_runs_a_child_in_a_cancelled_job_only_if_its_parent_has_succeeded(shop, link, calls):
+    shop.broken.add("leaf")
+    handle = shop.app.start([shop.level.step([link]), shop.part.using(queue="unserved").step("other")])
+    shop.finish()
+    shop.broken.clear()
+    assert handle.cancel() is TaskState.CANCELLED
+    assert shop.app.tasks().retry_all() == len(calls)
+    shop.finish()
+    assert shop.calls == calls
+
+
+@pytest.mark.parametrize("shape", ["task", CHILD])
+def test_bulk_retry_through_a_server_leaves_out_a_skipped_task(served_shop, shape):
+    skip_failed_task(served_shop, shape)
+    assert served_shop.app.tasks().retry_all() == 0
+
+
+def test_bulk_retry_through_a_server_leaves_out_a_cancelled_job(served_shop):
+    handle = fail_job(served_shop, [CHILD, CHILD])
+    message = "stays FAILED; its job is cancelled; bulk retries leave it out"
+    assert cancel_outcomes(served_shop.store, [handle.id]) == [(handle.id, 0, message)]
+    assert served_shop.app.tasks().retry_all() == 0
+
+
+def test_cancellation_of_a_failed_task_without_a_job_changes_nothing(shop):
+    shop.broken.add("next")
+    handle = shop.follow()
+    shop.finish()
+    assert cancel_outcomes(shop.store, [handle.id]) == [(handle.id, 1, "had already ended: FAILED")]
+    assert shop.app.tasks().retry_all() == 1
 
 
 # ── explanations ──
