@@ -411,7 +411,7 @@ def test_commands_take_a_server_s_url(tenant: Running, tmp_path: Path) -> None:
     with App(tenant.url, credentials=str(file)) as app:
         handle = app.ref("shop.double").enqueue(21)
         output, _ = taskmq("why", handle.id).communicate(timeout=60)
-        assert "Queue not served" in output
+        assert "No worker subscribes to its queue default." in output
         worker = taskmq("worker", "shop:app", "--concurrency", "1")
         try:
             assert handle.result(timeout=60) == 42
