@@ -7,7 +7,7 @@ A program has a ``name``, its ``queues`` (order, weight, max_running and share; 
 Times are in milliseconds, ids are symbolic and in the order of enqueueing, and no lease expires.
 
 ["enqueue", {id, queue, priority, partition, weight, delay}]  enqueue a task; ``weight`` is its partition's, if present
-["reserve", {queues, n}, [ids]]                               claim tasks, and expect these ids in this order
+["claim", {queues, n}, [ids]]                                 claim tasks, and expect these ids in this order
 ["ack", id, duration], ["retry", id, delay, duration]         settle a delivery whose handler has run for ``duration``
 ["pause", queue, on], ["advance", ms]                         pause or resume a queue, or advance the clock
 """
@@ -192,6 +192,8 @@ class Queue:
                 self.flows[item.code].is_blocked = False
                 self.update(self.flows[item.code])
             else:
+                if item.code in self.flows:
+                    item.weight = None  # a delayed task supplies its weight only to a new partition
                 self.enter(item)
         self.timers = [timer for timer in self.timers if timer[0] > now]
 
