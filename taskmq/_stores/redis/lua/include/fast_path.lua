@@ -70,6 +70,7 @@
 --     progress                a task has reported progress in an earlier attempt
 --     deleted_record          the record of a task is gone
 --   settle
+--     aging_without_turns     a partition's task in an aging queue without `share`
 --     more_than_1000_results
 --     more_than_500_queues
 --     no_success              an outcome is not a success
