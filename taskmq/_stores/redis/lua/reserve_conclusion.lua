@@ -13,15 +13,17 @@ end
 
 -- @body
 
-local task = load_task(ARGV[4])
-if not task or task.texts.queue ~= ARGV[3] or not as_text.has_steps(task.text, task.body) then return {} end
-local queue, reply = load_queue(ARGV[3]), {}
+local queue_name, task_id, lease, worker, batch = ARGV[3], ARGV[4], tonumber(ARGV[5]), ARGV[6], ARGV[7]
+
+local task = load_task(task_id)
+if not task or task.texts.queue ~= queue_name or not as_text.has_steps(task.text, task.body) then return {} end
+local queue, reply = load_queue(queue_name), {}
 promote(queue)
 finish_operation(queue) -- an order lends the task to its customer
 local partition = task.state == 'W' and get_partition(queue, partition_code(task))
 if partition and waits_only_for_rate(queue, partition, task) then
   running(queue) -- count the leases before this one is added
-  start_task(queue, task, partition, ready_score(queue, task), ARGV[6], ARGV[7] .. '0000000001', now + ARGV[5])
+  start_task(queue, task, partition, ready_score(queue, task), worker, batch .. '0000000001', now + lease)
   update_eligibility(queue, partition)
   finish_operation(queue)
   task.final_record = record(task)
