@@ -89,7 +89,9 @@ class Deployment:
 
 def deploy_both(package_folder: Path, url: str, folder: Path) -> tuple[Deployment, Deployment]:
     """Return the release and this checkout. Their orders belong to customers if the release supports that."""
-    settings = {"WITH_CUSTOMERS": "1"} if any(package_folder.glob("taskmq/_stores/**/customers.py")) else {}
+    store_packages = ("transport", "_stores")  # before and since 2.0
+    has_customers = any(any(package_folder.glob(f"taskmq/{name}/**/customers.py")) for name in store_packages)
+    settings = {"WITH_CUSTOMERS": "1"} if has_customers else {}
     return Deployment("old", package_folder, url, folder, **settings), Deployment("new", ROOT, url, folder, **settings)
 
 

@@ -26,7 +26,7 @@ from tests.support.mariadb_server import mariadb_server
 DAMAGING_PROGRAM = """
 import sys
 from taskmq import App, Dead, Limit
-from taskmq._stores.base import Maintain, Claim
+from taskmq.transport.base import Maintain
 
 def open_app():
     app = App(sys.argv[1])
