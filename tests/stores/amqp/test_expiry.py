@@ -46,22 +46,15 @@ def test_expires_ends_a_scheduled_task(kit: RealTime) -> None:
     assert kit.soon(1) == ["B"]
 
 
-def test_expires_spares_a_retry_without_a_delay(kit: RealTime) -> None:
-    kit.enqueue("A", expires=10)
-    kit.claim()
-    kit.start("A")
-    kit.retry("A")
+def test_expires_spares_only_a_retry_without_a_delay(kit: RealTime) -> None:
+    kit.enqueue("delayed", "immediate", expires=10)
+    assert kit.soon(2) == ["delayed", "immediate"]
+    kit.start("immediate")
+    kit.retry("delayed", delay=0.01)
+    kit.retry("immediate", delay=0)
     kit.advance(20)
-    assert kit.claim() == ["A"]
-
-
-def test_expires_ends_a_delayed_retry(kit: RealTime) -> None:
-    kit.enqueue("A", expires=10)
-    kit.claim()
-    kit.retry("A", delay=0.01)
-    kit.advance(20)
-    kit.enqueue("B", delay=0.2)
-    assert kit.soon(1) == ["B"]
+    kit.enqueue("last", delay=0.2)
+    assert kit.soon(2) == ["immediate", "last"]
 
 
 def test_expires_of_a_crowd_hides_no_work(kit: RealTime) -> None:
