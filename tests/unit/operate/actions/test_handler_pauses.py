@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from taskmq import App, ConfigError, InvalidArgument, Limit, TaskState
+from taskmq import App, ConfigError, InvalidArgument, Limit, TaskState, current
 from taskmq._stores.base import Claim, Settle, Settlement, Wait, WorkerInfo
 from taskmq._stores.redis.store import RedisStore
 from taskmq._stores.sql.statements.queue_ranking import QueueRanker
@@ -224,6 +224,18 @@ def test_pause_covers_aliases(app):
     assert (claim(app), app.handler("shop.renamed").info().waiting) == ([], 1)
     app.handler("shop.former").resume()
     assert len(claim(app)) == 1
+
+
+def test_why_names_the_pause_when_a_sleep_has_ended():
+    app = App("memory://")
+    task = app.task(name="shop.sleep")(lambda: current().sleep("cool-off", "1m"))
+    with Sandbox(app) as sandbox:
+        handle = task.enqueue()
+        sandbox.run("1s")
+        app.handler("shop.sleep").pause()
+        assert "sleeps" in app.why(handle.id)
+        sandbox.run("2m")
+        assert "is paused" in app.why(handle.id)
 
 
 @on_sqlite
