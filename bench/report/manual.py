@@ -58,9 +58,10 @@ The start latency is the median time from `enqueue()` to the handler, at 200 tas
 
 {realistic}
 
-On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, it runs more than pgqueuer, but
-pgqueuer starts them sooner and needs less CPU time, so it can be ahead on slower cores. Single enqueues are faster
-with pgqueuer. On SQLite, they are faster with huey, and as fast with the unrelated taskmq-py if both flush to disk.
+On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, pgqueuer runs more and starts them
+sooner, but it keeps no order. Without keys and orders, taskmq's rate is slightly higher than pgqueuer's. Single
+enqueues are faster with pgqueuer. On SQLite, they are faster with huey, and as fast with the unrelated taskmq-py
+if both flush to disk.
 
 ## Ordered tasks
 
@@ -70,7 +71,7 @@ sequence of tasks. The table has the highest rate (`python -m bench.fleet`).
 {groups}
 
 taskmq is faster than graphile-worker and Procrastinate, and slower than GroupMQ, which runs on Node.js.
-The benchmark's slots cap both figures for Redis, so GroupMQ's lead is larger than the table shows.
+Producers and handlers are coroutines here, so concurrent enqueues share their round trips.
 
 ## See also
 

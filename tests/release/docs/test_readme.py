@@ -53,10 +53,9 @@ def test_links_resolve() -> None:
 
 def test_figures_are_the_published_ones() -> None:
     results = (ROOT / "bench/results.md").read_text()
-    cells = read_cells(results, "A realistic workload") + read_cells(results, "Floods")
+    cells = read_cells(results, "Highest rates") + read_cells(results, "Floods")
     values = {(cell.row, cell.column): cell.value for cell in cells}
-    rate, wait = values["taskmq, PostgreSQL", "throughput"], values["existing backlog: longest wait", "PostgreSQL"]
+    rate = values["plain tasks: highest throughput", "Redis"]
+    wait = values["existing backlog: longest wait", "PostgreSQL"]
     assert f"about {round(rate, -2):,.0f} tasks a second" in README
     assert f"at most {math.ceil(wait * 100) * 10} ms" in README
-    (handler_time,) = re.findall(r"## A realistic workload\s+Handlers wait (\d+ ms)", results)
-    assert f"its handlers wait {handler_time}" in README
