@@ -60,7 +60,7 @@ class Shop:
             "plain": self.report.step([bad, following]),
             "optional": self.report.step([optional(bad), optional(following)]),
             "optional value": [optional(bad)],
-            "late": [bad, self.process.using(after=self.report.step([])).step("7", "next")],
+            "late": [bad, self.process.using(after=self.report.using(delay="1s").step([])).step("7", "next")],
         }
         return self.app.start(values[kind])
 
@@ -68,7 +68,7 @@ class Shop:
         """Run the tasks, and the checks that are due later."""
         for _ in range(2):
             self.run()
-            self.app.store._clock.advance(70)
+            self.app.store._clock.advance(3601)  # the longest interval between two reviews of a workflow
             recover_workflows(self.app.store)
         return self.run()
 
