@@ -5,7 +5,7 @@ python -m bench.fleet [STORE…] [PART…] [MILLISECONDS] [--against REV] [--rou
 The parts are customers, highest, backlog, overload, idle and peers. These run only if they are named: plain,
 highest-customers, share and coroutines. MILLISECONDS is the measured time of each run. With ``--against``, that git
 revision runs too. The ratio in a row that names a revision or a library is the working tree's figure divided by that
-row's. Beside each rate is the CPU time of a task in the producers, the workers and the store. With ``--durable``, the
+row's. After each rate is the CPU time of a task in the producers, the workers and the store. With ``--durable``, the
 servers write to the disk of the temporary directory, and Redis has ``appendonly yes``.
 A figure is marked as an overload if the workers fell behind the offered rate in at least half of its rounds.
 """

@@ -82,7 +82,7 @@ Producers and handlers are coroutines here, so concurrent enqueues share their r
 
 
 def _without_ratio(text: str) -> str:
-    """Return the figure of a cell, and the CPU time beside it."""
+    """Return the figure of a cell, and its CPU time."""
     figure, *remarks = re.split(r", | \(", text)
     return ", ".join([figure, *(remark for remark in remarks if remark.endswith(" CPU"))])
 

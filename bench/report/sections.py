@@ -57,7 +57,7 @@ HIGHEST = Section(
     "Highest rates",
     "At least 24 producers enqueue single tasks into one queue at rising rates, and four workers run handlers of 2 to "
     "20 ms. The stores write to a real disk: PostgreSQL and MariaDB flush each commit, and Redis has `appendonly yes`, "
-    "which flushes once a second. Beside each rate is the CPU time of one task in all processes. Each figure is one "
+    "which flushes once a second. After each rate is the CPU time of one task in all processes. Each figure is one "
     "search, which fails if the slots or the producers were the limit.",
     [f"fleet --durable --rounds=1 {store} highest 3000" for store in SERVERS],
 )

@@ -14,7 +14,7 @@ from bench.features.programs.meter import SIZE, TIMEOUT, is_wanted, measurement
 WAITS = {
     "a task of 10 ms": (0.01, 30, 1),
     "a task of 1 s": (1.0, 30, 10),
-    f"{SIZE} tasks of 2 s at once": (2.0, SIZE, SIZE),
+    f"{SIZE} concurrent tasks of 2 s": (2.0, SIZE, SIZE),
 }
 """The mean duration of the tasks, their number, and the number of waiters."""
 

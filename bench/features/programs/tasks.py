@@ -105,7 +105,7 @@ with runner:
             measure_task(f"{name}, 55 KB", task, convert(**LARGE_SALE), max(1, SIZE // 10))
         measure_async("`aenqueue()`", lambda user: shop.plain.aenqueue(user, sale=SMALL_SALE))
         measure_async("in FastAPI", request)
-        measure_async("in FastAPI, 30 at once", request, 30)
+        measure_async("in FastAPI, 30 concurrently", request, 30)
         measure_task("a coroutine among blocking handlers", shop.coroutine)
         measure("key", lambda user: shop.plain.using(key=f"sale-{user}").enqueue(user, sale=SMALL_SALE))
         measure("replace", replace)
