@@ -19,6 +19,7 @@ from contextlib import closing
 from functools import partial
 from importlib import import_module
 from typing import Annotated, Any
+from unittest.mock import patch
 
 import django
 from sqlalchemy import create_engine
@@ -27,7 +28,7 @@ from sqlalchemy.orm import Session
 from bench.support.stores import new_url, read_words
 from taskmq import App, Debounce, Encrypted, Limit, current
 from taskmq._stores.base import WorkerInfo
-from taskmq._stores.sql.postgresql import listener
+from taskmq._stores.sql.postgresql import commit_watcher, listener
 from taskmq.web import Access, Dashboard, snapshot
 from taskmq.web.http import Request
 from tests.support.counting_proxy import CountingProxy
@@ -36,8 +37,8 @@ STORES = ("redis", "postgresql", "mariadb")
 BUDGETS: dict[str, tuple[int | None, ...]] = {
     "encrypted argument": (1, 1, 1),
     "debounce": (1, 7, 9),
-    "start of a chain": (2, 3, 5),
-    "start of a fan-out": (2, 3, 5),
+    "start of a chain": (2, 2, 4),
+    "start of a fan-out": (2, 2, 4),
     "cancel": (2, 6, 6),
     "send": (4, 5, 5),
     "state": (2, 1, 1),
@@ -90,7 +91,8 @@ def count_in_caller(app: App, proxy: CountingProxy) -> Counts:
     yield from ((name, lowest(proxy, call)) for name, call in calls.items())
     if proxy.url.startswith("postgresql"):
         engine = create_engine(proxy.url.replace("postgresql:", "postgresql+psycopg:"))
-        with Session(engine) as session:
+        # The watcher polls in the background while the transaction is open.
+        with Session(engine) as session, patch.object(commit_watcher.CommitWatcher, "watch"):
             yield "enqueue in a Session", lowest(proxy, task.using(connection=session).enqueue)
         engine.dispose()
 
