@@ -1,7 +1,7 @@
 """Reduce a release's tests to what the compatibility policy promises.
 
-A statement is removed if it uses a private name, directly or through a helper or fixture. Checks of a message's wording
-are removed too, because wording can change.
+A statement is removed if it uses a private name, directly or through a helper, a fixture or a program in a string.
+Checks of a message's wording are removed too, because wording can change.
 """
 
 from __future__ import annotations
@@ -10,11 +10,15 @@ import ast
 import re
 from functools import cache
 from pathlib import Path
+from textwrap import dedent
 
 import taskmq
-from tests.release.public_surface import public_modules
+from tests.release.public_surface import PACKAGE, public_modules
 
-PUBLIC_MODULES = {*public_modules(), "taskmq.cli.main"}
+PUBLIC_MODULES = {*public_modules(), "taskmq.cli.main", "taskmq.outcome", "taskmq.django.framework"}
+"""Hooks receive the classes of ``taskmq.outcome``, and ``taskmq.django.framework`` has only Django's own names."""
+STORE_TEST_MODULES = ("taskmq.testing.conformance", "taskmq.testing.graphs", "taskmq.testing.machine")
+"""The modules for testing a store, which is no longer an extension point."""
 PUBLIC_NAMES = {*taskmq.__all__, "Envelope", "encode", "new_id", "Moment", "SECOND"}
 """The names that are public in any module. Stores need the last five to build a message."""
 WORDING_PARAMETERS = (
@@ -39,7 +43,9 @@ _SENTENCE = re.compile(r"[A-Za-z]{2}[,:;]? [a-z0-9]+[,:;]? \S|^[a-z]+ [a-z]+$| [
 def is_public(module: str, name: str) -> bool:
     """Return whether ``from module import name`` is covered by the policy."""
     if module == "taskmq":
-        return name in taskmq.__all__ or f"taskmq.{name}" in PUBLIC_MODULES
+        return name in (*taskmq.__all__, "*") or f"taskmq.{name}" in PUBLIC_MODULES
+    if module.startswith(STORE_TEST_MODULES) or (PACKAGE.parent / module.replace(".", "/") / f"{name}.py").exists():
+        return False
     return name in PUBLIC_NAMES or (
         not name.startswith("_") and (module in PUBLIC_MODULES or module.startswith("taskmq.testing."))
     )
@@ -78,11 +84,17 @@ def _prune(root: Path, path: Path) -> frozenset[str]:
         for folder in path.relative_to(root).parents:
             removed |= _prune(root, root / folder / "conftest.py")
     tree.body = [node for node in tree.body if _keep_import(root, node, removed)]
-    while private := [node for node in tree.body if _uses_private_name(node, removed)]:
+    while private := [node for node in tree.body if _uses_private_name(root, node, removed)]:
         removed |= {name for node in private for name in _defined_names(node)}
         tree.body = [node for node in tree.body if node not in private]
-    path.write_text(ast.unparse(ast.fix_missing_locations(tree)))
+    write_if_changed(path, ast.fix_missing_locations(tree))
     return frozenset(removed)
+
+
+def write_if_changed(path: Path, tree: ast.Module) -> None:
+    """Write a module. An unchanged one keeps its text, because a test may look for a line of it in a traceback."""
+    if ast.dump(tree) != ast.dump(ast.parse(path.read_text())):
+        path.write_text(ast.unparse(tree))
 
 
 def _keep_import(root: Path, node: ast.stmt, removed: set[str]) -> bool:
@@ -108,7 +120,7 @@ def _private_aliases(node: ast.Import | ast.ImportFrom, root: Path | None = None
     return [alias for alias in node.names if module.startswith("bench")]
 
 
-def _uses_private_name(statement: ast.stmt, removed: set[str]) -> bool:
+def _uses_private_name(root: Path, statement: ast.stmt, removed: set[str]) -> bool:
     for node in ast.walk(statement):
         match node:
             case ast.Name(id=name) | ast.arg(arg=name) if name in removed:
@@ -121,12 +133,31 @@ def _uses_private_name(statement: ast.stmt, removed: set[str]) -> bool:
                 return True
             case ast.Call(func=ast.Attribute(attr="setattr" | "delitem", value=ast.Name(id="monkeypatch"))):
                 return True
+            case ast.Constant(value=str(text)) if "taskmq._" in text or _is_private_program(root, text):
+                return True
     return False
 
 
+def _is_private_program(root: Path, text: str) -> bool:
+    """Return whether a string is a program, such as a worker's module, that uses a private name."""
+    if "import " not in text:
+        return False
+    try:
+        program = ast.parse(dedent(text))
+    except SyntaxError:
+        return False
+    imports = [node for node in program.body if isinstance(node, ast.ImportFrom)]
+    return any(_private_aliases(node, root) for node in imports) or any(
+        _uses_private_name(root, node, set()) for node in program.body
+    )
+
+
 def _may_be_taskmq(owner: ast.expr) -> bool:
-    """Return whether an attribute's owner may be an object of taskmq. ``other_service`` is an app of Celery."""
-    return ast.unparse(owner) not in ("self", "os", "other_service")
+    """Return whether an attribute's owner may be an object of taskmq.
+
+    ``other_service`` is an app of Celery, and ``rig.Rig`` is a class of an example.
+    """
+    return ast.unparse(owner) not in ("self", "os", "other_service", "rig.Rig")
 
 
 def _defined_names(node: ast.stmt) -> set[str]:
