@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from taskmq._model.queue import Limit
+from msgspec.structs import replace
+
+from taskmq._model.queue import Limit, Partition, Rate
 from tests.stores.scenarios.kit import SECOND, Kit, names, needs
 
 
@@ -184,6 +186,17 @@ def stats_measure_what_is_due_while_no_worker_runs(kit: Kit) -> None:
     kit.advance(40)
     assert dict(kit.stats().oldest) == {2: 20 * SECOND, 3: 10 * SECOND, 4: 30 * SECOND}
     assert dict(kit.stats("r").oldest) == {1: 35 * SECOND}
+
+
+@needs("complete")
+def stats_measure_the_first_code_among_blocks_that_end_together(kit: Kit) -> None:
+    """If the rates of several customers open at the same time, the smallest code gives the age (base.py)."""
+    for code, priority in (("b", 1), ("a", 2), ("c", 3)):
+        messages = [kit.message(name, priority=priority) for name in names(code, 2)]
+        kit.enqueue_all([replace(message, partition=Partition(code, rate=Rate.parse("1/m"))) for message in messages])
+    assert len(kit.work_off(n=6)) == 3
+    kit.advance(100)
+    assert dict(kit.stats().oldest) == {2: 40 * SECOND}
 
 
 def stats_show_the_next_start_of_a_rate_only(kit: Kit) -> None:
