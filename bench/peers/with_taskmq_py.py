@@ -7,7 +7,7 @@ from peer import FLUSHED, URL, mark, threads
 
 from taskmq import App, Config
 
-app = App(Config(transport=URL))
+app = App(Config(transport=URL, events="null"))  # by default, events go to the output that has the figures
 
 
 @app.task(name="noop")
