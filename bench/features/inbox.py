@@ -56,7 +56,7 @@ class Inbox(NamedTuple):
     def worker(self) -> Workers:
         """Start a worker that converts all rows, and runs the tasks of the queue ``q``."""
         with patch.dict(os.environ, TASKMQ_INBOX="inbox", TASKMQ_INBOX_URL=self.url):
-            return Workers(self.app, "--queues", "q")
+            return Workers(self.app)
 
     def time_start(self, worker: Workers) -> float:
         """Return the seconds from an insertion to the first line of its handler."""

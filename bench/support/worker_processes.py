@@ -36,7 +36,8 @@ class Workers:
 
     def __init__(self, app: App, *options: str, count: int = 1, every: int = 1) -> None:
         assert app.store.is_shared, "no other process sees this store"
-        command = [sys.executable, "-m", "taskmq", "worker", "bench.support.app", "--log-level", "error", *options]
+        options = ("--queues", "q", "--log-level", "error", *options)
+        command = [sys.executable, "-m", "taskmq", "worker", "bench.support.app", *options]
         environment = {**os.environ, "URL": app.config.url, "EVERY": str(every), "PYTHONPATH": str(ROOT)}
         out, into = os.pipe()
         self._notes = os.fdopen(out)
