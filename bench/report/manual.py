@@ -60,8 +60,8 @@ The start latency is the median time from `enqueue()` to the handler, at 200 tas
 
 On Redis, taskmq runs more tasks than Celery and Dramatiq. On PostgreSQL, pgqueuer runs more and starts them
 sooner, but it keeps no order. Without keys and orders, taskmq's rate is slightly higher than pgqueuer's. Single
-enqueues are faster with pgqueuer. On SQLite, they are faster with huey, and as fast with the unrelated taskmq-py
-if both flush to disk.
+enqueues are faster with pgqueuer, and about as fast with huey on Redis. On SQLite, they are faster with huey
+without a flush to disk, and slightly faster with the unrelated taskmq-py if both flush.
 
 ## Ordered tasks
 

@@ -213,7 +213,8 @@ METHOD = """\
 workers and stores shared {machine}. It ran {versions}. Tasks have 100 bytes of arguments unless a \
 section says otherwise. SQLite flushes each commit to disk. Except for the highest rates, PostgreSQL and MariaDB have \
 their durable settings with their data directories in memory, and Redis has no persistence. \
-Expect lower rates for single calls across a network and on slower disks.
+Expect lower rates for single calls across a network and on slower disks. \
+The speed of a virtual machine can halve within an hour, so compare figures only within one table.
 
 A figure is the median of several rounds, with the lowest and the highest round in brackets. For latencies of single \
 calls, the brackets hold the 1st and the 99th percentile. A figure such as *0.97 ×* is a ratio, and the brackets then \
