@@ -261,6 +261,13 @@ def test_task_of_a_paused_customer_offers_to_resume_the_customer(app):
     assert len(claim(app)) == 1
 
 
+def test_overview_counts_the_paused_tasks_of_all_queues(app):
+    app.enqueue_many(app.ref("job", queue=f"q{number % 12}", partition="acme").message() for number in range(24))
+    app.customer("acme").pause()
+    with opened(app) as visitor:
+        assert "Ready to run 0 and 24 paused" in text(visitor.get("/"))
+
+
 def test_paused_limit_is_neither_a_problem_nor_ready_to_run(app):
     app.limit("llm").pause()
     enqueue(app, limit=Limit("llm", 1))
