@@ -14,6 +14,7 @@ from taskmq._operate.why.explain import why
 from taskmq._stores.common import queue_config
 from taskmq.testing.clock import FakeClock
 from tests.stores.factories import STORES
+from tests.stores.sql.fleet_kit import add_live_worker
 from tests.unit.operate.actions.parcel_shop import Shop
 
 pytestmark = pytest.mark.parametrize("store_name", ["sqlite", "postgresql", "mariadb", "redis", "redis-cluster"])
@@ -81,6 +82,21 @@ def test_replacement_is_rejected_if_the_held_tasks_would_run_before_it(store, cu
     pack.enqueue("7", "pack")
     process.enqueue("7", "ship again")
     assert shop.run() == ["ship", "pack", "ship again"][remedy == "cancel" :]
+
+
+@pytest.mark.parametrize("delay", [None, 1])
+def test_replacement_is_rejected_before_any_claim_has_seen_the_held_task(store, store_name, delay):
+    shop = Shop(store)
+    pack = shop.process.using(key="pack-7", replace=True)
+    pack.enqueue("7", "bad")
+    shop.run()
+    if store_name in ("postgresql", "mariadb"):
+        add_live_worker(store)  # so that an enqueue takes no lock
+    shop.process.using(delay=delay).enqueue("7", "ship")
+    store._clock.advance(2)
+    with pytest.raises(IdempotencyConflict, match="would run before its replacement"):
+        pack.enqueue("7", "pack")
+    assert shop.run() == []
 
 
 @pytest.mark.parametrize(
