@@ -26,10 +26,11 @@ def events() -> Iterator[list[dict[str, Any]]]:
         def capture_envelope(self, envelope: Any) -> None:
             captured_events.extend(event for item in envelope.items if (event := item.get_event()) is not None)
 
-    sentry_sdk.init(dsn="http://key@sentry.invalid/1", transport=RecordingTransport)
+    # The automatic integrations would patch Django, Celery and the drivers for all later tests of this process.
+    sentry_sdk.init(dsn="http://key@sentry.invalid/1", transport=RecordingTransport, auto_enabling_integrations=False)
     yield captured_events
     sentry_sdk.get_client().close()
-    sentry_sdk.init()
+    sentry_sdk.get_global_scope().set_client(None)
 
 
 @pytest.mark.parametrize(("every", "count"), [(False, 1), (True, 2)])
@@ -71,6 +72,7 @@ def test_event_has_nothing_of_another_task(events: list[dict[str, Any]], pool: s
         dsn="http://key@sentry.invalid/1",
         transport=sentry_sdk.get_client().transport,
         integrations=[LoggingIntegration(event_level=logging.ERROR)],
+        auto_enabling_integrations=False,
     )
     with App("memory://") as app:
         instrument(app)

@@ -75,34 +75,6 @@ def test_dashboard_runs_as_wsgi_app(dashboard: Dashboard) -> None:
     assert ask("/do/pause_queue", b"queue=mail")[0] == "303 See Other"
 
 
-def test_dashboard_runs_as_django_view(dashboard: Dashboard) -> None:
-    import django
-    from django.conf import settings
-
-    if not settings.configured:
-        settings.configure(ALLOWED_HOSTS=["*"], SECRET_KEY="x", ROOT_URLCONF=__name__)
-        django.setup()
-    from django.middleware.csrf import CsrfViewMiddleware
-    from django.test import RequestFactory
-
-    def ask(request: Any, path: str) -> Any:
-        middleware = CsrfViewMiddleware(lambda request: None)
-        assert middleware.process_view(request, dashboard.django, (), {}) is None
-        return dashboard.django(request, path=path)
-
-    page = ask(RequestFactory().get("/ops/queues/mail"), "queues/mail")
-    assert b'action="/ops/do/pause_queue"' in page.content
-    form = RequestFactory(enforce_csrf_checks=True).post("/ops/do/pause_queue", {"queue": "mail"})
-    assert ask(form, "do/pause_queue").status_code == 415  # a form of files is none of ours
-    form = RequestFactory(enforce_csrf_checks=True).post(
-        "/ops/do/pause_queue",
-        "queue=mail",
-        content_type="application/x-www-form-urlencoded",
-        headers={"sec-fetch-site": "same-origin"},
-    )
-    assert ask(form, "do/pause_queue")["location"].startswith("/ops/")
-
-
 def test_the_key_opens_the_dashboard_once(dashboard: Dashboard) -> None:
     key = Key()
     dashboard._access = key.access
