@@ -10,7 +10,7 @@ from taskmq import App, Limit, Partition, Retry
 from taskmq._jobs.workflows.runtime import ROOT
 from taskmq._model.envelope import decode
 from taskmq._model.ids import new_workflow
-from taskmq._stores.base import Claim, Settle, Settlement
+from taskmq._stores.base import MAX_COUNTED, MAX_PAGE_SIZE, Claim, Settle, Settlement
 from taskmq._worker.execution.workflows import enqueue as enqueue_workflow
 from taskmq.outcome import Ack, Dead, Defer, DeferLimit
 from taskmq.outcome import Retry as RetryOutcome
@@ -266,6 +266,24 @@ def test_overview_counts_the_paused_tasks_of_all_queues(app):
     app.customer("acme").pause()
     with opened(app) as visitor:
         assert "Ready to run 0 and 24 paused" in text(visitor.get("/"))
+
+
+@pytest.mark.parametrize("order", [None, "parcel"])
+def test_overview_does_not_subtract_a_capped_count_of_paused_tasks(app, order):
+    enqueue(app, MAX_COUNTED + 500, ordered_by=order)
+    app.customer("customer-42").pause()
+    with opened(app) as visitor:
+        page = text(visitor.get("/"))
+    assert "Ready to run 10,500 including at least 10,000 paused" in page
+    assert "paused, with at least 10,000 tasks waiting" in page
+
+
+def test_overview_does_not_subtract_one_page_of_paused_customers(app):
+    for number in range(MAX_PAGE_SIZE + 1):
+        enqueue(app, 1, f"customer-{number}")
+        app.customer(f"customer-{number}").pause()
+    with opened(app) as visitor:
+        assert "Ready to run 201 including at least 200 paused" in text(visitor.get("/"))
 
 
 def test_paused_limit_is_neither_a_problem_nor_ready_to_run(app):
