@@ -92,7 +92,7 @@ client.force_login(User.objects.create_superuser("root"))
 handle = app.ref("send").enqueue()
 for path in ("", "workers", f"tasks/{handle.id}"):
     page = client.get(f"/admin/taskmq/dashboard/{path}").text
-    print(*set(re.findall(r"\\S* ?taskmq worker(?: module:app)?", re.sub("<.*?>", " ", page))))
+    print(*set(re.findall(r"(?:python )?\\S* ?taskmq worker(?: module:app)?", re.sub("<.*?>", " ", page))))
 logging.getLogger("taskmq").addHandler(logging.StreamHandler(sys.stdout))
 for name in ("taskmq.worker", "taskmq.task"):
     logging.getLogger(name).warning("run taskmq why %s, or %s", 7, "taskmq doctor")
@@ -102,7 +102,7 @@ for name in ("taskmq.worker", "taskmq.task"):
 def test_dashboard_and_logs_name_the_commands_of_manage_py(tmp_path):
     project = Project(tmp_path, {"settings": SETTINGS, "urls": URLS}, DJANGO_SETTINGS_MODULE="settings")
     assert project.script(ADVICE).splitlines() == [
-        *["manage.py taskmq worker"] * 3,
-        "run manage.py taskmq why 7, or manage.py taskmq doctor",
+        *["python manage.py taskmq worker"] * 3,
+        "run python manage.py taskmq why 7, or python manage.py taskmq doctor",
         "run taskmq why 7, or taskmq doctor",
     ]

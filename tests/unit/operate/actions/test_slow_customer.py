@@ -112,7 +112,7 @@ def test_why_names_busy_workers_and_not_a_limit_that_has_room() -> None:
             release.set()
 
 
-@pytest.mark.parametrize("program", ["taskmq", "manage.py taskmq"])
+@pytest.mark.parametrize("program", ["taskmq", "python manage.py taskmq"])
 def test_advice_names_the_program_that_the_operator_has_run(program: str, tmp_path: Path) -> None:
     with App(f"sqlite:///{tmp_path}/tasks.db") as app:
         handle = app.ref("ask").enqueue()
@@ -120,6 +120,16 @@ def test_advice_names_the_program_that_the_operator_has_run(program: str, tmp_pa
     for arguments in (["why", handle.id], ["doctor"], ["doctor", "--json"]):
         output = CliRunner().invoke(cli, [*arguments, "--url", app.config.url], prog_name=program).output
         assert re.search(f"(:|run) {program} queue resume default", output)
+
+
+@pytest.mark.parametrize("command", ["why", "doctor"])
+def test_advice_to_resume_a_customer_names_its_scope(command: str, tmp_path: Path) -> None:
+    with App(f"sqlite:///{tmp_path}/tasks.db") as app:
+        handle = app.ref("ask", queue="mail", partition="acme").enqueue()
+        app.customer("acme", queue="mail").pause()
+    arguments = ["why", handle.id] if command == "why" else [command]
+    output = CliRunner().invoke(cli, [*arguments, "--url", app.config.url]).output
+    assert re.search("resume the customer in all its queues(:|, run) taskmq customer resume acme", output)
 
 
 def test_advice_knows_every_command() -> None:
