@@ -19,7 +19,6 @@ from taskmq.celery.worker import load
 from taskmq.cli.main import cli
 from tests.support.waiting import until
 from tests.unit.cli.project import runner
-from tests.unit.django.conftest import site  # noqa: F401  # a fixture
 from tests.unit.server.kit import Running, running
 
 OPTIONS = ("attempts", "limit", "timeout", "customer", "order", "priority")

@@ -1,4 +1,4 @@
-"""The example project, which a process can set up only once."""
+"""Tasks and backends of the example project."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -7,25 +7,7 @@ from typing import Any
 
 import pytest
 
-from taskmq import (
-    App,
-)
-from tests.unit.django.databases import DJANGO
-
-
-@pytest.fixture(scope="session")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """Set up the example with a separate database."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("DATABASE", str(tmp_path_factory.mktemp("site") / "shop.db"))
-        patch.delenv("TASKMQ_URL", raising=False)
-        example = import_module(DJANGO)
-        from django.core.management import call_command
-        from django.db import connections
-
-        call_command("migrate", verbosity=0)
-        yield example
-        connections.close_all()
+from taskmq import App
 
 
 @pytest.fixture
