@@ -23,7 +23,7 @@ def start_server(module, folder):
 
 def start_dashboard(module, folder):
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        module.serve(None, listener, "", None, None)
+        module.serve(None, listener, "", None, None, on_start=print)
 
 
 def import_again(module, folder):

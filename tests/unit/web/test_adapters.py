@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import re
+import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from importlib import import_module
@@ -22,6 +24,7 @@ from taskmq.web import Access, Dashboard
 from taskmq.web.auth_middleware import AuthMiddleware
 from taskmq.web.http import Request, Response
 from taskmq.web.signin import Key, Passwords, Proxy, add_user
+from tests.support.guarded import GuardedProcess
 from tests.unit.web.shop import OWN, Visitor, fill, make_app, text
 
 
@@ -73,6 +76,17 @@ def test_dashboard_runs_as_wsgi_app(dashboard: Dashboard) -> None:
     assert status == "200 OK"
     assert b'action="/ops/do/pause_queue"' in page
     assert ask("/do/pause_queue", b"queue=mail")[0] == "303 See Other"
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_web_stops_cleanly_as_soon_as_it_has_printed_its_address(number: int, tmp_path: Path) -> None:
+    with make_app(f"sqlite:///{tmp_path / 'shop.db'}") as app:
+        fill(app)
+    command = [sys.executable, "-m", "taskmq", "web", "--url", app.config.url, "--listen", "127.0.0.1:0"]
+    with GuardedProcess(command, str(tmp_path), stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline().startswith(b"http://127.0.0.1:")
+        process.send_signal(number)
+        assert process.wait(60) == 0
 
 
 def test_the_key_opens_the_dashboard_once(dashboard: Dashboard) -> None:
