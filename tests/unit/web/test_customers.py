@@ -268,7 +268,7 @@ def test_overview_counts_the_paused_tasks_of_all_queues(app):
         assert "Ready to run 0 and 24 paused" in text(visitor.get("/"))
 
 
-@pytest.mark.parametrize("order", [None, "parcel"])
+@pytest.mark.parametrize("order", [None, "invoice-7"])
 def test_overview_does_not_subtract_a_capped_count_of_paused_tasks(app, order):
     enqueue(app, MAX_COUNTED + 500, ordered_by=order)
     app.customer("customer-42").pause()

@@ -121,7 +121,11 @@ class Reader:
         terminal = Terminal(command, self.folder, self.environment)
         self._terminals.append(terminal)
         deadline = time.monotonic() + 60
-        while not terminal.output.strip() and time.monotonic() < deadline:
+        # The dashboard logs a line before it handles Ctrl-C, and prints its address afterwards.
+        ready_pattern = r"(?m)^https?://" if "taskmq web" in command else r"\S"
+        while terminal.process.poll() is None and time.monotonic() < deadline:
+            if re.search(ready_pattern, terminal.output):
+                break
             time.sleep(0.05)
         return terminal
 

@@ -72,16 +72,9 @@ class Terminal:
             self._reader.join(TIMEOUT)
 
     def interrupt(self) -> None:
-        """Press Ctrl-C, and wait until the command ends.
-
-        A command that is still starting may need a second one, because Python ignores a KeyboardInterrupt that is
-        raised in a finalizer or in a callback of the import system.
-        """
-        for seconds in (TIMEOUT / 4, 0):
-            with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
-                os.killpg(self.process.pid, signal.SIGINT)
-                self.process.wait(seconds)
-                break
+        """Press Ctrl-C, and wait until the command ends."""
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGINT)
         self.wait()
 
 
