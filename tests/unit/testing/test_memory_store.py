@@ -175,7 +175,7 @@ def test_sandbox_lists_replacements_steps_and_ticks(app: App) -> None:
         task.using(key="k", replace=True).enqueue(1)
         app.start(task.step(2))
         app.schedule("hourly", task.message(3), every="1h")
-        tasks.run("61m")
+        tasks.run("1h")
         assert [enqueued.arguments["number"] for enqueued in tasks.enqueued(task)] == [1, 2, 3]
 
 
