@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any
@@ -21,7 +22,7 @@ from tests.support.mariadb_server import mariadb_server
 from tests.support.sql_servers import postgres_server
 
 AGAIN = "run that transaction again"
-LEVELS = {
+BASE_LEVELS = {
     "mariadb": (),  # REPEATABLE READ
     "mariadb, snapshot isolation": ("SET SESSION innodb_snapshot_isolation=ON",),
     "mariadb, serializable": ("SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE",),
@@ -35,7 +36,7 @@ class SharedDatabase:
     """A store, and users' connections to its database at one level."""
 
     def __init__(self, level: str) -> None:
-        self.level, self.settings = level, LEVELS[level]
+        self.level, self.settings = level, BASE_LEVELS[re.sub(", (psycopg2|asyncpg)", "", level)]
         self.kind = level.partition(",")[0]
         self.side: FaultableServer = shared_server(self.kind)
         self.schema_name = self.side.new_location()

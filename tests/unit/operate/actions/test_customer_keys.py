@@ -250,7 +250,7 @@ def test_cancel_key_in_a_task_rejects_the_key_of_another_customer(clinics):
 
 
 def test_schedule_of_another_customer_is_not_replaced(clinics):
-    def schedule(customer, every="1h"):
+    def schedule(customer, every="365d"):
         return clinics.app.schedule("visit", clinics.send.using(partition=customer).message("text"), every=every)
 
     schedule("acme")

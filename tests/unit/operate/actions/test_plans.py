@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -161,7 +162,7 @@ def test_upgrade_reaches_a_schedule_and_steps_in_other_queues() -> None:
         return [call.using(queue=queue).step(n) for n in range(50) for queue in ("default", "api")]
 
     with Sandbox(app) as sandbox:
-        app.schedule("daily", sync.message(), every="24h")
+        app.schedule("later", sync.message(), at=datetime.now(UTC) + timedelta(hours=12))
         sync.enqueue()
         sandbox.run("1m")
         assert len(calls) == 9 + 50
