@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import threading
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -24,6 +26,7 @@ from sqlalchemy.ext.asyncio import (
 )
 
 from taskmq import App, Handle, IdempotencyConflict, InvalidArgument, QueueFull
+from taskmq._utils import loop_bridge
 from taskmq.task import Ref
 from tests.stores.sql.helpers import work_off
 from tests.support.mariadb_server import mariadb_server
@@ -191,6 +194,69 @@ def test_cancelled_enqueue_stores_nothing_and_leaves_the_transaction_usable(shar
     committed_id = asyncio.run(main())
     assert list(work_off(shared_db.app.store)) == [committed_id]
     assert not shared_db.send.using(key="k").enqueue(1).duplicate
+
+
+def cancel_at_driver_call(monkeypatch, task, position, *, after):
+    """Cancel a task before or after one call of its driver, without a grace period."""
+    run, positions = loop_bridge.LoopBridge.run, itertools.count()
+
+    async def cancel():
+        task.cancel()
+        for _ in range(10):  # the bridge needs a few iterations of the loop to interrupt the statement
+            await asyncio.sleep(0)
+
+    async def start_and_cancel(start, opened):
+        is_chosen = next(positions) == position
+        if is_chosen and not after:
+            await cancel()
+        try:
+            return await start(opened)
+        finally:
+            if is_chosen and after:
+                await cancel()
+
+    monkeypatch.setattr(loop_bridge, "CANCELLATION_GRACE", 0)
+    monkeypatch.setattr(loop_bridge.LoopBridge, "run", lambda self, start: run(self, partial(start_and_cancel, start)))
+
+
+@pytest.mark.parametrize("shared_db", ["psycopg", "asyncpg"], indirect=True)
+@pytest.mark.parametrize("after", [False, True], ids=["before", "after"])
+@pytest.mark.parametrize("kind", ["task", "duplicate", "workflow", "rejected"])
+def test_cancellation_at_any_statement_leaves_the_transaction_usable(shared_db, monkeypatch, kind, after):
+    app, step = shared_db.app, shared_db.app.ref("h", queue="workflows").step
+    app.queue("full").configure(max_queued=1)
+    shared_db.send.using(queue="full").enqueue(1)
+
+    async def enqueue_twice(opened):
+        message = shared_db.send.message(1)
+        for _ in range(2):
+            await app.aenqueue_many([message], connection=opened)
+
+    calls = {
+        "task": lambda opened: directly(shared_db, opened, key=uuid.uuid4().hex),
+        "duplicate": enqueue_twice,
+        "workflow": lambda opened: app.astart(step(step()), connection=opened),
+        "rejected": lambda opened: app.astart(shared_db.send.using(queue="full").step(1), connection=opened),
+    }
+
+    async def main():
+        async with driver(shared_db) as opened:
+            await opened.execute("CREATE TEMPORARY TABLE orders (id INTEGER)")
+            for position in itertools.count():
+                await end(opened, "commit")
+                call = asyncio.create_task(calls[kind](opened))
+                with monkeypatch.context() as patches:
+                    cancel_at_driver_call(patches, call, position, after=after)
+                    await asyncio.wait([call])
+                await opened.execute("INSERT INTO orders VALUES (1)")
+                if not call.cancelled():
+                    break
+        return position, call.exception()
+
+    cancellation_count, error = asyncio.run(main())
+    assert isinstance(error, {"duplicate": InvalidArgument, "rejected": QueueFull}.get(kind, type(None)))
+    assert cancellation_count > 1
+    assert app.queue("full").stats().ready == len(work_off(app.store, "full")) == 1
 
 
 @pytest.mark.parametrize("shared_db", ["asyncpg"], indirect=True)
