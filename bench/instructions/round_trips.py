@@ -1,7 +1,6 @@
 """Count the round trips of each feature's call. ``tests/stores/test_round_trips.py`` has the budgets of other calls.
 
 Background work can only add round trips, so a count is the lowest of several calls. A page is not cached.
-On PostgreSQL, the counts omit the rate-limited notification that can follow a call such as the start of a workflow.
 
     python -m bench.instructions.round_trips [redis] [postgresql] [mariadb]
 
@@ -165,8 +164,7 @@ def exceeded_budgets(store: str) -> dict[str, int]:
 
 
 if __name__ == "__main__":
-    listener.BURST_GAP = 0.0  # in a burst, a timer sends the notifications of several calls
-    listener.NOTIFY_INTERVAL = 3600.0  # a separate notification is sent once in each interval, not for each call
+    listener.NOTIFY_INTERVAL = 0.0  # so that each call sends its own notification, as a lone call does
     snapshot.SHARE = 10**6  # so that no cached value expires during a request
     results = [exceeded_budgets(name) for name in read_words(sys.argv[1:], 0, STORES)[0]]
     sys.exit("a count exceeds its budget" if any(results) else None)

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
+from taskmq import App
 from taskmq._stores.base import Enqueue, Receipt, Store, Wait
 from taskmq._stores.registry import open_store
 from taskmq._stores.sql.postgresql.connection import PgEngine
@@ -179,6 +180,20 @@ def test_notifications_are_rate_limited_in_bursts(server, two, monkeypatch) -> N
         heard = [*listener.notifies(timeout=20, stop_after=1), *listener.notifies(timeout=0.5)]
     assert 1 <= len(heard) <= 3 + seconds / 0.025
     assert {notice.payload.partition(" ")[2] for notice in heard} == {"q"}
+
+
+def test_start_of_a_workflow_and_cancellation_each_notify_once(server, monkeypatch):
+    monkeypatch.setattr("taskmq._stores.sql.postgresql.listener.NOTIFY_INTERVAL", 0.0)
+    with App(server.url(server.place(uuid.uuid4().hex))) as app, psycopg.connect(server.dsn()) as listener:
+        task = app.ref("h", queue="q")
+        handle = task.enqueue()
+        listener.execute(f"LISTEN {channel(schema_of(app.store), 'default')}")
+        listener.commit()
+        app.start(task.step(task.step()), queue="q")
+        app.store.cancel([handle.id])
+        app.ref("h", queue="last").enqueue()
+        notices = list(listener.notifies(timeout=TIMEOUT, stop_after=3))
+    assert [notice.payload.partition(" ")[2] for notice in notices[:3]] == ["q", "", "last"]
 
 
 def schema_of(store: Store) -> str:
