@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import quote
 
 import asyncpg
+import psycopg
 import pytest
 import sqlalchemy
 from sqlalchemy.ext.asyncio import (
@@ -25,7 +26,7 @@ from sqlalchemy.ext.asyncio import (
     create_async_engine,
 )
 
-from taskmq import App, Handle, IdempotencyConflict, InvalidArgument, QueueFull
+from taskmq import App, Handle, IdempotencyConflict, InvalidArgument, QueueFull, TransportError
 from taskmq._utils import loop_bridge
 from taskmq.task import Ref
 from tests.stores.sql.helpers import work_off
@@ -257,6 +258,27 @@ def test_cancellation_at_any_statement_leaves_the_transaction_usable(shared_db, 
     assert isinstance(error, {"duplicate": InvalidArgument, "rejected": QueueFull}.get(kind, type(None)))
     assert cancellation_count > 1
     assert app.queue("full").stats().ready == len(work_off(app.store, "full")) == 1
+
+
+@pytest.mark.parametrize("shared_db", ["psycopg"], indirect=True)
+def test_failed_script_after_other_statements_leaves_no_savepoint(shared_db):
+    """A later call could roll back to that savepoint, and undo the caller's writes."""
+    app = shared_db.app
+    finished_task = shared_db.send.using(partition="acme", ordered_by="o", key="done", key_ttl="1d", retention=0)
+    finished_task.enqueue(1)
+    work_off(app.store)
+
+    async def main():
+        async with driver(shared_db) as holder, driver(shared_db) as waiter:
+            await directly(shared_db, holder, key="busy")
+            await waiter.execute("SET LOCAL lock_timeout='50ms'")
+            messages = [finished_task.message(1), shared_db.send.using(key="busy").message(1)]
+            with pytest.raises(TransportError, match="nothing was stored"):
+                await app.aenqueue_many(messages, connection=waiter)
+            with pytest.raises(psycopg.errors.InvalidSavepointSpecification):
+                await waiter.execute("RELEASE SAVEPOINT taskmq")
+
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("shared_db", ["asyncpg"], indirect=True)
