@@ -1,10 +1,10 @@
 # taskmq with the drivers of all stores: taskmq worker, server and web. Build it with: podman build -t taskmq .
-FROM docker.io/library/python:3.13-slim AS build
+FROM docker.io/library/python:3.15-slim AS build
 COPY . /src
 RUN python -m venv /opt/taskmq
 RUN /opt/taskmq/bin/pip install --no-cache-dir '/src[amqp,client,metrics,mysql,postgres,redis,sentry,server,trace,web]'
 
-FROM docker.io/library/python:3.13-slim
+FROM docker.io/library/python:3.15-slim
 RUN useradd --create-home --uid 1000 taskmq
 # The user owns the environment, so that an image that is based on this one can install its dependencies.
 COPY --from=build --chown=taskmq /opt/taskmq /opt/taskmq

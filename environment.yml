@@ -5,7 +5,7 @@ channels:
   - conda-forge
   - nodefaults
 dependencies:
-  - python>=3.11,<3.14
+  - python=3.15
   - make
   - git
   - redis-server
@@ -14,7 +14,7 @@ dependencies:
   - mysql-client
   - rabbitmq-server
   - nginx
-  - nodejs
+  - nodejs=26
   - curl
   - openssl
   - tini

@@ -32,12 +32,8 @@ django.setup()
 from django.contrib.auth.models import User  # noqa: E402
 from django.db import transaction  # noqa: E402
 from django.http import HttpRequest, JsonResponse  # noqa: E402
+from django.tasks import task  # noqa: E402
 from django.urls import path  # noqa: E402
-
-try:
-    from django.tasks import task
-except ImportError:  # before Django 6
-    from django_tasks import task
 
 
 @task(priority=50)

@@ -39,7 +39,7 @@ def create_app() -> Flask:
     def show_task(task_id: str) -> dict[str, str | None]:
         try:
             task = tasks.get(task_id)
-        except (TaskNotFound, InvalidArgument):
+        except TaskNotFound, InvalidArgument:
             abort(404)
         return {"state": task.state, "result": task.result}
 

@@ -23,7 +23,7 @@ from tests.support.servers import RedisServer
 
 TASKS = 300
 BUDGETS = {"plain": 1150, "using": 2000, "functions": 2300}
-"""Bytecodes per enqueue on Python 3.11."""
+"""Bytecodes per enqueue on Python 3.15."""
 
 
 def build_enqueue(app: App, shape: str) -> Callable[[str, str], object]:

@@ -165,7 +165,7 @@ CELERY = Peer("celery", ("celery[redis]",), (*_CELERY_WORKER, "-P", "threads", "
 DRAMATIQ = Peer("dramatiq", ("dramatiq[redis]",), ("dramatiq", "with_dramatiq", "-p", "1", "-t", "8"))
 PGQUEUER = Peer("pgqueuer", ("pgqueuer[asyncpg]", "uvloop"), ("python", "with_pgqueuer.py"), 1)
 DBOS = Peer("dbos", ("dbos",))
-DJANGO_TASKS_DB = Peer("django-tasks-db", ("django<6", "django-tasks-db[compat]", "psycopg[binary]"))
+DJANGO_TASKS_DB = Peer("django-tasks-db", ("django", "django-tasks-db", "psycopg[binary]"))
 PEERS = {
     "redis": (
         CELERY,

@@ -1,4 +1,4 @@
-"""A backend for Django's Tasks framework: ``django.tasks``, or the ``django-tasks`` package before Django 6.
+"""A backend for Django's Tasks framework, ``django.tasks``.
 
 Add it to your settings::
 

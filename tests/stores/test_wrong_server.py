@@ -12,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from taskmq import App
 from taskmq._stores.registry import open_schema, open_store
@@ -23,7 +24,6 @@ from tests.support.mariadb_server import mariadb_server
 from tests.support.servers import redis_server
 from tests.support.silent_proxy import SilentProxy
 from tests.support.sql_servers import postgres_server
-from tests.unit.cli.project import runner
 
 URLS = {
     "Redis or Valkey": "redis://:secret@127.0.0.1:{port}",
@@ -82,7 +82,7 @@ def test_wrong_server_type_raises_an_error_with_its_address(ports: dict[str, int
         assert f"127.0.0.1:{ports[actual_kind]}" in text
         assert "secret" not in text
     url = URLS["Redis or Valkey"].format(port=ports["MySQL or MariaDB"])
-    invocation = runner().invoke(cli, ["status", "--url", url], prog_name="taskmq")
+    invocation = CliRunner().invoke(cli, ["status", "--url", url], prog_name="taskmq")
     assert invocation.exit_code == 4
     assert len(invocation.stderr.splitlines()) == 1
     assert f"127.0.0.1:{ports['MySQL or MariaDB']}" in invocation.stderr

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator
 from contextlib import suppress
 from urllib.parse import parse_qs, urlencode, urlsplit
 
-Parser = Generator[int, bytes, None]
+Parser = Generator[int, bytes]
 """Yields the number of bytes that it needs next, and receives them."""
 
 

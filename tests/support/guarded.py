@@ -43,9 +43,9 @@ class GuardedProcess(subprocess.Popen[bytes]):
 def freeze(process: subprocess.Popen[Any], frozen: bool = True) -> None:
     """Freeze or resume a child process.
 
-    Where the platform has ``waitid``, return when all threads have stopped. The signal wakes only one thread, and the
-    others keep responding until that one is scheduled.
+    Return when all threads have stopped. The signal wakes only one thread, and the others
+    keep responding until that one is scheduled.
     """
     process.send_signal(signal.SIGSTOP if frozen else signal.SIGCONT)
-    if frozen and process.returncode is None and hasattr(os, "waitid"):  # macOS lacks waitid before Python 3.13
+    if frozen and process.returncode is None:
         os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)

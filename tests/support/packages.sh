@@ -16,12 +16,14 @@ needs pgbouncer command -v pgbouncer
 needs nginx command -v nginx
 needs chromium command -v chromium
 needs prometheus command -v promtool
-needs python3-mysqldb test -d /usr/lib/python3/dist-packages/MySQLdb
+needs libmariadb-dev pkg-config --exists libmariadb  # this and the next three compile mysqlclient
+needs pkg-config command -v pkg-config
+needs gcc command -v gcc
+needs libc6-dev test -e /usr/include/stdio.h
 needs lua5.1 command -v luac5.1
 needs tini command -v tini
 needs curl command -v curl
 needs openssl command -v openssl
-needs nodejs command -v node
 ((${#missing[@]})) || exit 0
 
 if [[ $(id -u) != 0 ]] || ! command -v apt-get >/dev/null; then

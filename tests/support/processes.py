@@ -12,6 +12,6 @@ def is_running(pid: int) -> bool:
     """
     try:
         status = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return status.rpartition(")")[2].split()[0] not in ("Z", "X")

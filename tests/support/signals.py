@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 TIMEOUT = PATIENCE = 10.0
 """Seconds after which what has not happened is taken for never happening."""
 
 
-class Record(Generic[T]):
+class Record[T]:
     """What has happened, in order. Any thread adds; a test waits for the n-th."""
 
     def __init__(self) -> None:

@@ -14,18 +14,15 @@ import zlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from random import Random
-from typing import TypeVar
 
 import pytest
-
-T = TypeVar("T")
 
 
 def _current_commit() -> str:
     try:
         command = ["git", "rev-parse", "--short=8", "HEAD"]
         return subprocess.check_output(command, cwd=Path(__file__).parent, stderr=subprocess.DEVNULL, text=True).strip()
-    except (OSError, subprocess.CalledProcessError):  # not a checkout
+    except OSError, subprocess.CalledProcessError:  # not a checkout
         return "0"
 
 
@@ -72,17 +69,17 @@ _VARIANT_STORE = re.compile(r"mariadb|redis-cluster|nolua")
 _VARIANT_SHARE = 3
 
 
-def size(small: T, large: T) -> T:
+def size[T](small: T, large: T) -> T:
     """Return ``large`` under ``make test-all``, and ``small`` otherwise."""
     return large if TEST_ALL else small
 
 
-def sample(name: str, population: Sequence[T], count: int) -> Sequence[T]:
+def sample[T](name: str, population: Sequence[T], count: int) -> Sequence[T]:
     """Return this commit's sample of a population, or everything under ``make test-all``."""
     return size(Random(f"{SAMPLE} {name}").sample(population, count), population)
 
 
-def every_nth(name: str, population: Sequence[T], step: int, seed: str) -> Sequence[T]:
+def every_nth[T](name: str, population: Sequence[T], step: int, seed: str) -> Sequence[T]:
     """Return every n-th item, and at least one, from a position that the seed chooses."""
     return population[_hash(name, seed) % min(step, len(population)) :: step]
 

@@ -2,39 +2,18 @@
 
 from __future__ import annotations
 
-import ast
-import gc
 import os
 import signal
 import sys
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any
 
 import pytest
-
-_parse = ast.parse
 
 
 def pytest_configure() -> None:
     """Restore SIGINT, which a background job ignores. The workers that tests start would inherit that."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    if sys.version_info < (3, 11, 5):
-        ast.parse = _parse_without_collecting
-
-
-def _parse_without_collecting(*args: Any, **kwargs: Any) -> Any:
-    """Call ``ast.parse`` with the garbage collector off, because a nested call raises SystemError before Python 3.11.5.
-
-    An expected failure can leave an asyncio task behind. Its finalizer logs a traceback, which parses source lines.
-    """
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        return _parse(*args, **kwargs)
-    finally:
-        if was_enabled:
-            gc.enable()
 
 
 @pytest.fixture(autouse=True)

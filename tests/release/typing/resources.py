@@ -22,7 +22,7 @@ async def client() -> AsyncIterator[str]:
 
 
 @app.resource
-async def pool() -> AsyncGenerator[bytes, None]:
+async def pool() -> AsyncGenerator[bytes]:
     yield b""
 
 

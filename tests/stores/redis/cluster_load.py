@@ -77,7 +77,7 @@ class Crew:
                     self.log.unsure.add(message.id)
                 try:
                     store.enqueue(Enqueue(messages=[message]))
-                except (TransportUnavailable, OutcomeUnknown):
+                except TransportUnavailable, OutcomeUnknown:
                     continue  # never sent on: the next one of this partition comes after it, if it is there
                 with self.log.mutex:
                     self.log.unsure.discard(message.id)
@@ -87,7 +87,7 @@ class Crew:
         while not self._drained.is_set():
             try:
                 deliveries = store.claim(Claim(queues=QUEUES, limit=6, worker="w", lease=LEASE)).deliveries
-            except (TransportUnavailable, OutcomeUnknown):
+            except TransportUnavailable, OutcomeUnknown:
                 self._drained.wait(PAUSE)
                 continue
             with self.log.mutex:
@@ -101,7 +101,7 @@ class Crew:
         while time.monotonic() < end:
             try:
                 (settled,) = store.settle(Settle(items=[Settlement(delivery, Ack(), 0)]))
-            except (TransportUnavailable, OutcomeUnknown):
+            except TransportUnavailable, OutcomeUnknown:
                 with self.log.mutex:
                     self.log.excused.add(delivery.id)
                 self._drained.wait(PAUSE)

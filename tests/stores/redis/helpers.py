@@ -110,7 +110,10 @@ def certificates(folder: Path) -> dict[str, Path]:
     paths["names"].write_text("subjectAltName=IP:127.0.0.1\n")
     key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
     for arguments in (
-        ("req", "-x509", *key, "-days", "2", "-subj", "/CN=authority", "-keyout", "ca.key", "-out", "ca.crt"),
+        (
+            *("req", "-x509", *key, "-days", "2", "-subj", "/CN=authority", "-keyout", "ca.key", "-out", "ca.crt"),
+            *("-addext", "keyUsage=critical,keyCertSign"),  # Python rejects an authority without it
+        ),
         ("req", *key, "-subj", "/CN=server", "-keyout", "server.key", "-out", "server.csr"),
         (
             *("x509", "-req", "-in", "server.csr", "-CA", "ca.crt", "-CAkey", "ca.key", "-CAcreateserial"),

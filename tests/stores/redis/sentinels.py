@@ -62,8 +62,8 @@ class Watched:
         old_primary = self.primary()
 
         def request() -> bool:
-            with suppress(ResponseError), Redis("127.0.0.1", self.sentinels[0]) as sentinel:
-                return bool(sentinel.sentinel_failover(NAME))
+            with suppress(ResponseError), Redis("127.0.0.1", self.sentinels[0]) as sentinel_client:
+                return bool(sentinel_client.sentinel_failover(NAME))
             return False  # the sentinel has no recent INFO of a replica yet
 
         wait_until(request, "no replica can be promoted", TIMEOUT)
@@ -82,7 +82,7 @@ class Watched:
         self._stack.callback(shutil.rmtree, folder, ignore_errors=True)
         rules = (
             *("port 0", f"{self._port} {port}", "bind 127.0.0.1", f"dir {folder}"),
-            f"sentinel monitor {NAME} 127.0.0.1 {first} {quorum}",
+            f"sentinel sentinel_client {NAME} 127.0.0.1 {first} {quorum}",
             *(f"sentinel down-after-milliseconds {NAME} {DOWN_MS}", f"sentinel failover-timeout {NAME} 3000", *lines),
         )
         (folder / "conf").write_text("\n".join(rules) + "\n")

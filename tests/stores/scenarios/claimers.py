@@ -16,25 +16,23 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from multiprocessing.connection import Connection
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from taskmq._stores.base import Claim, Settle, Settlement, Store
 from taskmq._utils import system
 from taskmq.outcome import Ack
 from tests.stores.scenarios.kit import Kit
 
-T = TypeVar("T")
-
 TIMEOUT = 60.0
 CLAIMERS = 50
 PROCESSES = 8
 
 Job = Callable[[Store, Connection, int], None]
-Work = Callable[[Store, int], T]
+type Work[T] = Callable[[Store, int], T]
 """A function that one claimer runs. It receives the store and the claimer's number."""
 
 
-def run_concurrently(count: int, job: Callable[[int], T]) -> list[T]:
+def run_concurrently[T](count: int, job: Callable[[int], T]) -> list[T]:
     """Run the job in ``count`` threads that start together, and return the results in thread order."""
     barrier = threading.Barrier(count)
 
@@ -96,7 +94,7 @@ def answers(kit: Kit, count: int, job: Job) -> list[Any]:
 # ── fifty claimers ──
 
 
-def run_claimers(kit: Kit, work: Work[T]) -> list[T]:
+def run_claimers[T](kit: Kit, work: Work[T]) -> list[T]:
     """Run ``work`` in 50 threads, in eight processes if store and platform allow, and return the results."""
     if not (kit.store.is_shared and system.FORK.available):
         return run_concurrently(CLAIMERS, lambda number: work(kit.store, number))

@@ -94,9 +94,11 @@ def enqueue_compares_what_a_partition_and_a_limit_are_given(kit: Kit) -> None:
     same: dict[str, Any] = {"partition": "p", "weight": 2, "most": 3, "limit": Limit("k", 4)}
     assert kit.enqueue("B", key="k", **same)[0].duplicate
     for changed in ({"limit": Limit("k", rate="5/s")}, {"limit": None}, {"max_attempts": 9}):
-        assert kit.enqueue("B", key="k", **{**same, **changed})[0].duplicate, changed
+        options: dict[str, Any] = {**same, **changed}
+        assert kit.enqueue("B", key="k", **options)[0].duplicate, changed
     for other in ({"weight": 3}, {"weight": None}, {"most": 4}, {"most": None}):
-        assert _conflict(kit, [kit.message("C", key="k", **{**same, **other})]).task_id == kit.id("A"), other
+        options = {**same, **other}
+        assert _conflict(kit, [kit.message("C", key="k", **options)]).task_id == kit.id("A"), other
 
 
 def enqueue_takes_defaults_for_absent(kit: Kit) -> None:

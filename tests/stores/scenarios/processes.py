@@ -142,7 +142,7 @@ def processes_killed_while_enqueueing_tell_the_truth(kit: Kit) -> None:
         try:
             while pipe.poll(0):
                 results.append(pipe.recv())
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             pass
     stored = {kit.id(name) for name in kit.claim(300)}
     assert set(results) <= stored

@@ -77,7 +77,8 @@ def _from_then(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def _chain(*steps: str) -> Graph:
-    return {name: [("ok", before)] if before else [] for before, name in zip((None, *steps), steps, strict=False)}
+    when: When = "ok"
+    return {name: [(when, before)] if before else [] for before, name in zip((None, *steps), steps, strict=False)}
 
 
 # ── dependencies ──

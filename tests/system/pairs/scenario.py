@@ -122,7 +122,7 @@ class Feature:
     wrapper: str | None = None
     """The name of a handler that creates the task, and is enqueued in its place."""
 
-    def __init__(self, scenario: "Scenario", *, is_on: bool = True) -> None:
+    def __init__(self, scenario: Scenario, *, is_on: bool = True) -> None:
         self.scenario = scenario
         self.is_on = is_on
         self.seen: list[Any] = []
@@ -176,7 +176,7 @@ class Scenario:
 
     def __init__(
         self,
-        backend: "Backend",
+        backend: Backend,
         features: Sequence[type[Feature]],
         *,
         switched_on: bool = True,
@@ -204,7 +204,7 @@ class Scenario:
         self._rejection: BaseException | None = None
         self._release_stack = ExitStack()
 
-    def __enter__(self) -> "Scenario":
+    def __enter__(self) -> Scenario:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from taskmq import App, InvalidArgument, TaskFinished, TaskInfo, TaskNotFound, TaskState, TransportError
 from tests.system.simulation.application import Item, item_of, task_of
@@ -18,7 +18,6 @@ from tests.system.simulation.network import operation
 if TYPE_CHECKING:
     from tests.system.simulation.run import Run
 
-T = TypeVar("T")
 
 APPROVAL = "approved"
 SCHEDULE_WAIT = 3
@@ -27,7 +26,7 @@ SCHEDULE_GRACE = 60
 PASSWORD = "open-sesame"
 
 
-def persist(label: str, call: Callable[[], T]) -> T:
+def persist[T](label: str, call: Callable[[], T]) -> T:
     """Repeat a call until the store responds. Its store calls count under ``label`` for a ``CallFault``."""
     with operation(label):
         while True:

@@ -17,14 +17,13 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from tests.system.torture.history import Event, Journal
 
 if TYPE_CHECKING:
     from taskmq import App, Retry
 
-T = TypeVar("T")
 
 STEPS = 4
 WORK = 0.02
@@ -139,13 +138,13 @@ class Approver:
             self._journal.tell("long", kind="sent", ref=ref)
 
 
-def _until_answered(call: Callable[[], T]) -> T:
+def _until_answered[T](call: Callable[[], T]) -> T:
     from taskmq import OutcomeUnknown, TransportUnavailable
 
     while True:
         try:
             return call()
-        except (OutcomeUnknown, TransportUnavailable):
+        except OutcomeUnknown, TransportUnavailable:
             time.sleep(PAUSE)
 
 

@@ -140,7 +140,7 @@ class Producer:
         while True:
             try:
                 root = self._app.start(value, key=name)
-            except (OutcomeUnknown, TransportUnavailable):
+            except OutcomeUnknown, TransportUnavailable:
                 time.sleep(PAUSE)
             else:
                 break
@@ -166,7 +166,7 @@ class Producer:
         while True:
             try:
                 self._app.enqueue_many(messages)
-            except (OutcomeUnknown, TransportUnavailable):
+            except OutcomeUnknown, TransportUnavailable:
                 time.sleep(PAUSE)
             else:
                 break

@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 from celery import Celery, _state
+from click.testing import CliRunner
 
 from taskmq import App, Limit, Retry, TaskInfo, current
 from taskmq.celery.worker import load
 from taskmq.cli.main import cli
 from tests.support.waiting import until
-from tests.unit.cli.project import runner
 from tests.unit.server.kit import Running, running
 
 OPTIONS = ("attempts", "limit", "timeout", "customer", "order", "priority")
@@ -147,7 +147,7 @@ def command(setting: Setting, *, has_code: bool) -> tuple[App, Send]:
             setting.monkeypatch.setattr(sys.modules[__name__], "command_app", app, raising=False)
             target = ["--app", f"{__name__}:command_app"] if has_code else ["--url", setting.url, "--queue", "initial"]
             passed = flags.get(option, [f"--{option}", "3"]) if is_passed else []
-            if runner().invoke(cli, ["enqueue", option, *target, *passed]).exit_code:
+            if CliRunner().invoke(cli, ["enqueue", option, *target, *passed]).exit_code:
                 raise Rejected
 
     return setting.app(), send

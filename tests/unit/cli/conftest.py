@@ -7,9 +7,10 @@ import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from taskmq.cli.main import cli
-from tests.unit.cli.project import SHOP, Ran, Taskmq, runner
+from tests.unit.cli.project import SHOP, Ran, Taskmq
 
 
 @pytest.fixture
@@ -35,7 +36,7 @@ def taskmq(project: Path) -> Taskmq:
 
     def run(*arguments: str, stdin: bytes | str | None = None) -> Ran:
         forget_modules(project)
-        result = runner().invoke(cli, list(arguments), input=stdin, prog_name="taskmq")
+        result = CliRunner().invoke(cli, list(arguments), input=stdin, prog_name="taskmq")
         return Ran(result.exit_code, result.stdout, result.stderr)
 
     return run

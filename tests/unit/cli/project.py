@@ -8,8 +8,6 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
-from click.testing import CliRunner
-
 from taskmq._stores.base import Claim, Find, Settle, Settlement, Store
 from taskmq._stores.registry import open_store
 from taskmq.outcome import Dead
@@ -38,13 +36,6 @@ def record(case: str, activity: str, at: date | None = None, cost: float = 0.0) 
 def note(text: str) -> None:
     pass
 """
-
-
-def runner() -> CliRunner:
-    """One that keeps standard error apart, which click 8.1 has to be told."""
-    cli_runner = CliRunner()
-    cli_runner.mix_stderr = False
-    return cli_runner
 
 
 @dataclass(frozen=True)

@@ -68,7 +68,7 @@ def process_states(parent):
     for path in Path("/proc").glob("[0-9]*/stat"):
         try:
             state, parent_id = path.read_text().rpartition(")")[2].split()[:2]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if int(parent_id) == parent:
             states[int(path.parent.name)] = state

@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import httpcore2
 import pytest
 
 from taskmq._server.permissions import Grant
@@ -51,14 +52,15 @@ def test_a_client_that_is_closed_while_it_connects_leaves_nothing_open(
     tenant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A call that another thread has just begun gets its answer, and its connection ends with it."""
-    api, connect, sockets = client(tenant), socket.create_connection, []
+    api, connect, sockets = client(tenant), httpcore2.SyncBackend.connect_tcp, []
 
-    def closed_meanwhile(*args: Any, **options: Any) -> socket.socket:
+    def closed_meanwhile(*args: Any, **options: Any) -> httpcore2.NetworkStream:
         api.close()
-        sockets.append(connect(*args, **options))
-        return sockets[-1]
+        stream = connect(*args, **options)
+        sockets.append(stream.get_extra_info("socket"))
+        return stream
 
-    monkeypatch.setattr(socket, "create_connection", closed_meanwhile)
+    monkeypatch.setattr(httpcore2.SyncBackend, "connect_tcp", closed_meanwhile)
     assert api.submit_task("k", queue="initial", handler="h").state == "QUEUED"
     assert [connection.fileno() for connection in sockets] == [-1]
 

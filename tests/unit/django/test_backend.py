@@ -373,7 +373,9 @@ def test_system_check_reports_invalid_options(
     from django.test import override_settings
 
     with override_settings(TASKS={"default": {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": options}}):
-        assert expected_error in next(message.msg for message in run_checks() if message.id == "taskmq.E001")
+        assert expected_error in next(
+            message.msg for message in run_checks(databases=[]) if message.id == "taskmq.E001"
+        )
 
 
 def test_mail_outbox_is_not_taken_for_a_test_run(
@@ -543,9 +545,9 @@ def test_sqlite_transactions_take_the_write_lock_first(tasks: Any, backend: Sett
             assert handle.cancel() is TaskState.CANCELLED
             app.schedule("nightly", app.ref("clean").message(), cron="0 3 * * *").pause()
         assert (handle.state(), app.schedule("nightly").info().status) == (TaskState.CANCELLED, "paused")
-        assert "taskmq.W001" not in [message.id for message in run_checks()]
+        assert "taskmq.W001" not in [message.id for message in run_checks(databases=[])]
         connection.settings_dict["OPTIONS"]["transaction_mode"] = "DEFERRED"
-        assert "taskmq.W001" in [message.id for message in run_checks()]
+        assert "taskmq.W001" in [message.id for message in run_checks(databases=[])]
     connection.close()
 
 

@@ -66,7 +66,7 @@ def shop(request, backend, tmp_path, monkeypatch):
 def messages_of_check():
     from django.core.checks import run_checks
 
-    return [message.msg for message in run_checks() if message.id == "taskmq.I001"]
+    return [message.msg for message in run_checks(databases=[]) if message.id == "taskmq.I001"]
 
 
 @pytest.mark.parametrize("shop", [sqlite, postgresql, mariadb], indirect=True)

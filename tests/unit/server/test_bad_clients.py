@@ -66,7 +66,7 @@ def test_excessive_headers_are_rejected(server: Running, lines: bytes) -> None:
     with line(server) as client_socket:
         try:
             client_socket.sendall(HEAD + lines + b"\r\n")
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass
         raw_response = until_closed(client_socket)  # none, where the refused rest reset the line
         assert not raw_response or raw_response.startswith(b"HTTP/1.1 431")

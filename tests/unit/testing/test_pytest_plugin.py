@@ -35,8 +35,8 @@ def test_documented_examples_pass(pytester: pytest.Pytester) -> None:
 COROUTINES = """
 from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
+from django.tasks import default_task_backend
 from django.test import TestCase
-from django_tasks import default_task_backend
 
 from taskmq.testing import Sandbox
 

@@ -2,7 +2,7 @@
 
 # mypy: ignore-errors
 from django.db import connection
-from django_tasks import task
+from django.tasks import task
 
 from bench.features.programs.meter import record_task
 

@@ -44,8 +44,6 @@ def _simulate() -> None:
         getxattr setxattr listxattr removexattr XATTR_* getresuid getresgid setresuid setresgid unshare setns CLONE_*
         O_DIRECT O_NOATIME O_PATH O_TMPFILE O_LARGEFILE O_RSYNC RWF_* RTLD_DEEPBIND""",
     )
-    if sys.version_info < (3, 13):
-        remove((os, posix), "waitid waitid_result")
     remove((select,), "epoll EPOLL* POLLRDHUP POLLMSG")
     remove((time,), "CLOCK_BOOTTIME CLOCK_TAI pthread_getcpuclockid")
     remove(

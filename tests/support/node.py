@@ -1,0 +1,16 @@
+"""Install the dependencies of programs for Node.js."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+from tests.support.servers import skip_or_fail
+
+
+def install_node_packages(folder: Path, *packages: str) -> None:
+    """Install these packages in a folder, or those of its ``package.json``."""
+    if shutil.which("npm") is None:
+        skip_or_fail("Node.js 26", "micromamba install -c conda-forge nodejs=26")
+    subprocess.run(["npm", "install", "--no-audit", "--no-fund", "--prefix", folder, *packages], check=True)
