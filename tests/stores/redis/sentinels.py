@@ -82,7 +82,7 @@ class Watched:
         self._stack.callback(shutil.rmtree, folder, ignore_errors=True)
         rules = (
             *("port 0", f"{self._port} {port}", "bind 127.0.0.1", f"dir {folder}"),
-            f"sentinel sentinel_client {NAME} 127.0.0.1 {first} {quorum}",
+            f"sentinel monitor {NAME} 127.0.0.1 {first} {quorum}",
             *(f"sentinel down-after-milliseconds {NAME} {DOWN_MS}", f"sentinel failover-timeout {NAME} 3000", *lines),
         )
         (folder / "conf").write_text("\n".join(rules) + "\n")

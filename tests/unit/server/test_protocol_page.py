@@ -27,7 +27,7 @@ def heard_as_shown(documented: Any, heard: Any) -> bool:
             n in heard and heard_as_shown(documented[n], heard[n]) for n in documented
         )
     if isinstance(documented, list):
-        return len(documented) == len(heard) and all(map(heard_as_shown, documented, heard, strict=False))
+        return len(documented) == len(heard) and all(map(heard_as_shown, documented, heard, strict=True))
     return (
         documented == TASK
         or bool(documented == heard)

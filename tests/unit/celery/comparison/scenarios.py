@@ -61,8 +61,7 @@ def failure():
 def base_exception():
     result = project.cancel_coroutine.delay()
     yield
-    # The result backend of Celery 5.3 cannot encode this exception, so the result stays pending with either worker.
-    wait_for(lambda: result.ready() or "CancelledError is not JSON serializable" in Path("output").read_text())
+    wait_for(result.ready)
     return result.state, type(result.result).__name__
 
 
