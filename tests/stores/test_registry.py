@@ -36,7 +36,7 @@ def test_a_missing_driver_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
     (tmp_path / "needs_a_driver.py").write_text("import no_such_driver")
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
     monkeypatch.setitem(registry._STORES, "redis", "needs_a_driver:open_url")
-    with pytest.raises(ConfigError, match=r"'no_such_driver'.*pip install 'redis\[hiredis\]>=6.2,<9'"):
+    with pytest.raises(ConfigError, match=r"'no_such_driver'.*pip install 'redis\[hiredis\]>=8.2,<9'"):
         open_store("redis://127.0.0.1")
 
 
@@ -44,7 +44,7 @@ def test_a_missing_driver_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
     ("url", "driver", "module", "expected_error"),
     [
         ("mysql+mysqldb://me@127.0.0.1/db", mysqldb_driver, "MySQLdb", "pip install mysqlclient, or write mysql://"),
-        ("mariadb://me@127.0.0.1/db", pymysql_driver, "pymysql", r"pip install 'PyMySQL\[rsa\]>=1.1'"),
+        ("mariadb://me@127.0.0.1/db", pymysql_driver, "pymysql", r"pip install 'PyMySQL\[rsa\]>=1.2'"),
     ],
 )
 def test_missing_mysql_driver_error_names_package(

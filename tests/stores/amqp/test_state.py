@@ -214,7 +214,6 @@ def test_success_stands_if_its_acknowledgement_is_lost_and_the_task_runs_again(t
         assert kit.stats().dead == 0
 
 
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize(
     ("app", "query"),
     [("postgresql", "SELECT pg_backend_pid()"), ("mariadb", "SELECT connection_id()")],

@@ -27,9 +27,9 @@ def test_url_that_is_set_after_the_app_was_created_is_rejected(tmp_path, monkeyp
 
 def test_hint_for_a_missing_extra_names_uv_in_its_environments(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
-    assert how_to_install("sentry") == "pip install 'sentry-sdk>=2.0'"
+    assert how_to_install("sentry") == "pip install 'sentry-sdk>=3.1'"
     (tmp_path / "pyvenv.cfg").write_text("home = /usr/bin\nimplementation = CPython\nuv = 0.9.0\n")
-    assert how_to_install("sentry") == "uv add 'sentry-sdk>=2.0'"
+    assert how_to_install("sentry") == "uv add 'sentry-sdk>=3.1'"
 
 
 @pytest.mark.simulated

@@ -76,7 +76,6 @@ def test_a_pattern_finds_queues_that_appear_later(tenant: Running) -> None:
         assert api.get_task(submitted[0].task_id).state == "QUEUED"
 
 
-@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 @pytest.mark.parametrize("kind", [Worker, AsyncWorker])
 def test_signal_to_forked_child_does_not_affect_worker(tenant: Running, kind: Any) -> None:
     """SIGTERM ends a process that a handler has forked; the worker takes its next task, and ends when it is told to."""

@@ -125,7 +125,6 @@ def test_context_variables_are_isolated_per_task(pool: str) -> None:
     assert seen == [None, None, None]
 
 
-@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_forked_child_does_not_report_outcome(tmp_path: Path) -> None:
     app = App(f"sqlite:///{tmp_path}/q.db")
 
@@ -143,7 +142,6 @@ def test_forked_child_does_not_report_outcome(tmp_path: Path) -> None:
     assert handle.result() == "parent"
 
 
-@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 @pytest.mark.parametrize("pool", ["threads", "asyncio"])
 @pytest.mark.parametrize("waits", [False, True])
 def test_child_forked_by_coroutine_exits_on_return_or_await(tmp_path: Path, pool: str, waits: bool) -> None:

@@ -20,7 +20,6 @@ from taskmq.testing import Sandbox
 from tests.stores.factories import URLS
 
 TIMEOUT = 30.0
-forks_with_threads = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 
 
 def double(number: int) -> int:
@@ -124,7 +123,6 @@ def test_eager_mode_and_apply_work_on_both_sides_of_a_fork() -> None:
         check()
 
 
-@forks_with_threads
 def test_fork_waits_for_the_transaction_of_another_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     has_begun, is_forking = threading.Event(), threading.Event()
     close_gate = forks.ForkGate.close

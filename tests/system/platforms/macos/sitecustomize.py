@@ -23,7 +23,7 @@ def _simulate() -> None:
     import types
 
     sysconfig.get_config_vars()  # load now, because the file is named after the real platform
-    import ctypes  # noqa: F401 - on macOS it would read the version of the kernel
+    import ctypes  # on macOS it would read the version of the kernel
 
     def remove(modules: tuple[types.ModuleType, ...], names: str) -> None:
         """Delete attributes from modules. A name that ends in * is a prefix."""
@@ -44,6 +44,7 @@ def _simulate() -> None:
         getxattr setxattr listxattr removexattr XATTR_* getresuid getresgid setresuid setresgid unshare setns CLONE_*
         O_DIRECT O_NOATIME O_PATH O_TMPFILE O_LARGEFILE O_RSYNC RWF_* RTLD_DEEPBIND""",
     )
+    os.process_cpu_count = os.cpu_count  # as on every platform without sched_getaffinity
     remove((select,), "epoll EPOLL* POLLRDHUP POLLMSG")
     remove((time,), "CLOCK_BOOTTIME CLOCK_TAI pthread_getcpuclockid")
     remove(
@@ -149,13 +150,8 @@ def _simulate() -> None:
     proxies._get_proxies = dict
     proxies._get_proxy_settings = lambda: {"exclude_simple": False, "exceptions": ()}
     sys.modules["_scproxy"] = proxies
-    loader = types.ModuleType("ctypes.macholib.dyld")  # ctypes.util imports it, and Debian's Python omits it
-
-    def dyld_find(name):
-        raise ValueError(f"dylib {name} could not be found")
-
-    loader.dyld_find = dyld_find
-    sys.modules[loader.__name__] = loader
+    ctypes.util = sys.modules["ctypes.util"] = types.ModuleType("ctypes.util")  # the real one loads macOS's C library
+    ctypes.util.find_library = lambda name: None
     sys._framework = ""
     sys.platform = "darwin"  # multiprocessing now starts its processes by spawn
     # platform.system() still reports Linux, or truststore would load the Security framework.
