@@ -79,7 +79,7 @@ def test_cancelling_ordered_chains_needs_few_statements(app, work, count_stateme
 
 
 def test_interrupted_retry_can_be_repeated_and_keeps_the_order(app, work, monkeypatch):
-    def die():
+    def die(**_):
         raise Killed
 
     app.queue(work.queue).configure(on_dead="continue")
