@@ -19,24 +19,33 @@ CALLS = {
 }
 
 
-def count_steps(order, size):
-    """Return the hundreds of steps of each call, in a queue with this many customers and as many tasks without one."""
-    with closing(App("memory://")) as app:
-        app.queue("q").configure(order=order)
-        task = app.ref("h", queue="q")
-        app.enqueue_many(task.using(partition=name).message() for n in range(size) for name in (f"c{n}", None))
-        CALLS["claim"](app)
-        steps, counts = count(), {}
-        app.store._engine._connection.set_progress_handler(lambda: next(steps) and 0, 100)
-        for name, call in CALLS.items():
-            before = next(steps)
-            call(app)
-            counts[name] = next(steps) - before
-        app.store._engine._connection.set_progress_handler(None, 0)
-    return counts
+def count_steps(app, call):
+    """Return the hundreds of steps that SQLite takes for a call."""
+    steps, connection = count(), app.store._engine._connection
+    connection.set_progress_handler(lambda: next(steps) and 0, 100)
+    call(app)
+    connection.set_progress_handler(None, 0)
+    return next(steps)
 
 
 @pytest.mark.parametrize("order", ["strict", "aging"])
 def test_calls_cost_the_same_with_ten_times_the_backlog(order):
-    small, large = count_steps(order, 200), count_steps(order, 2000)
+    def count_each_call(size):
+        with closing(App("memory://")) as app:
+            app.queue("q").configure(order=order)
+            task = app.ref("h", queue="q")
+            app.enqueue_many(task.using(partition=name).message() for n in range(size) for name in (f"c{n}", None))
+            CALLS["claim"](app)
+            return {name: count_steps(app, call) for name, call in CALLS.items()}
+
+    small, large = count_each_call(200), count_each_call(2000)
     assert {name: (small[name], large[name]) for name in CALLS if large[name] > 2 * small[name] + 5} == {}
+
+
+def test_reading_a_backlog_costs_the_same_with_ten_times_the_tasks_of_an_order():
+    def count_read(size):
+        with closing(App("memory://")) as app:
+            app.enqueue_many(app.ref("h", queue="q").using(ordered_by="account").message() for _ in range(size))
+            return count_steps(app, lambda app: app.store.queue_backlogs(["q"], reads_startable=True))
+
+    assert count_read(2000) <= 2 * count_read(200) + 5
