@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import socket
 from pathlib import Path
@@ -22,12 +23,14 @@ from sentry_sdk.integrations.logging import LoggingIntegration
 
 class FileTransport(sentry_sdk.Transport):
     def capture_envelope(self, envelope):
+        with open(f"envelopes-{os.environ['INSTRUMENT']}", "ab") as file:
+            file.write(envelope.serialize())
         if event := envelope.get_event():
             with open(f"sentry-{os.environ['INSTRUMENT']}", "a") as file:
                 print(json.dumps(event, default=str), file=file)
 
 def start_sentry(**options):
-    integrations = [LoggingIntegration(event_level=40)]
+    integrations = [LoggingIntegration(event_level=40)]  # besides the default ones
     sentry_sdk.init(dsn="http://key@sentry.invalid/1", transport=FileTransport, integrations=integrations, **options)
 """
 SETTINGS = """
@@ -50,6 +53,8 @@ reports.start_sentry()
 TASKS = """
 import logging, os
 from typing import Annotated
+import sqlalchemy
+from django.db import connection
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProcessor
 import taskmq.sentry, taskmq.trace
@@ -72,6 +77,9 @@ def keep():
 
 @task(retry=once)
 def write(diagnosis: Annotated[str, Encrypted]):
+    with sqlalchemy.create_engine("sqlite://").begin() as clinic, connection.cursor() as cursor:
+        clinic.execute(sqlalchemy.text("SELECT :diagnosis"), {"diagnosis": diagnosis})
+        cursor.execute("SELECT %s", [diagnosis])
     raise ConnectionError("failure 3")
 
 provider = TracerProvider()
@@ -121,8 +129,8 @@ def test_each_outlet_shows_only_the_secrets_that_the_manual_lists(tmp_path):
         "the worker's log, as text": logs["text"],
         "the worker's log, as JSON": logs["json"],
         "spans": (tmp_path / "spans").read_text(),
-        "Sentry with `instrument`": (tmp_path / "sentry-yes").read_text(),
-        "Sentry without `instrument`": (tmp_path / "sentry-no").read_text(),
+        "Sentry with `instrument`": (tmp_path / "envelopes-yes").read_text(),
+        "Sentry without `instrument`": (tmp_path / "envelopes-no").read_text(),
         "Django's mail to the admins, as HTML": "".join(map(Path.read_text, (tmp_path / "mail").iterdir())),
         "commands": project.script(SETUP + COMMANDS),
         "the dashboard": project.script(SETUP + PAGES),
@@ -135,6 +143,82 @@ def test_each_outlet_shows_only_the_secrets_that_the_manual_lists(tmp_path):
     assert "is slow" in logs["json"]
     shown = {outlet: [secret in text for secret in SECRETS.values()] for outlet, text in outputs.items()}
     assert shown == documented_outlets()
+
+
+REPORTING_HANDLERS = """
+import asyncio, logging, os, threading
+from typing import Annotated
+import reports, sentry_sdk, sqlalchemy, taskmq.sentry
+from taskmq import App, Encrypted, Retry, current
+
+reports.start_sentry(traces_sample_rate=1.0, before_send=lambda event, hint: event)
+app = App("sqlite:///tasks.db", retry=Retry(max_attempts=1))
+if os.environ["INSTRUMENT"] == "yes":
+    taskmq.sentry.instrument(app)
+engine = sqlalchemy.create_engine("sqlite:///clinic.db")
+
+def report(value):
+    with sentry_sdk.start_span(name="write the letter"), engine.begin() as connection:
+        connection.execute(sqlalchemy.text(f"SELECT '{value}', :value"), {"value": value})
+        try:
+            connection.execute(sqlalchemy.text("SELECT :value FROM missing"), {"value": value})
+        except sqlalchemy.exc.OperationalError:
+            sentry_sdk.capture_exception()
+    sentry_sdk.capture_message("the template is out of date")
+    sentry_sdk.capture_message(f"no template for {value}")
+    logging.getLogger("clinic").error("cannot print %s", value, extra={"diagnosis": value})
+    logging.getLogger("clinic").warning(f"cannot print {value}")
+    sentry_sdk.logger.info("printing {diagnosis}", diagnosis=value)
+
+def report_and_fail(value):
+    report(value)
+    thread = threading.Thread(target=report, args=[value])
+    thread.start()
+    thread.join()
+    raise KeyError(value)
+
+def look_up() -> Annotated[str, Encrypted]:
+    return os.environ["ENCRYPTED"]
+
+@app.task
+def from_argument(diagnosis: Annotated[str, Encrypted]):
+    report_and_fail(diagnosis)
+
+@app.task
+async def from_checkpoint():
+    report_and_fail(await current().acheckpoint("look up", look_up))
+
+@app.task
+def without_secrets(value: str):
+    report_and_fail(value)
+
+app.enqueue_many([from_argument.message(os.environ["ENCRYPTED"]), from_checkpoint.message()])
+with app.worker(concurrency=1) as worker:
+    worker.drain(60)
+    without_secrets.enqueue(os.environ["VARIABLE"])
+    worker.drain(60)
+sentry_sdk.flush()
+"""
+
+
+@pytest.mark.parametrize("is_instrumented", ["yes", "no"])
+def test_sentry_gets_no_value_of_an_attempt_with_secrets(tmp_path, is_instrumented):
+    key, modules = Fernet.generate_key().decode(), {"reports": REPORTS, "clinic": REPORTING_HANDLERS}
+    project = Project(tmp_path, modules, TASKMQ_ENCRYPTION_KEYS=key, INSTRUMENT=is_instrumented, **SECRETS)
+    project.script("import clinic")
+    envelopes = (tmp_path / f"envelopes-{is_instrumented}").read_text()
+    assert SECRETS["ENCRYPTED"] not in envelopes
+    events = [json.loads(line) for line in project.lines(f"sentry-{is_instrumented}")]
+    filtered_events = [event for event in events if "taskmq.has_encrypted_values" in event.get("tags", ())]
+    assert [event.get("message") for event in filtered_events].count("the template is out of date") == 4
+    assert '"body":"cannot print %s"' in envelopes
+    # The next task of the same thread keeps its variables, breadcrumbs, messages, log lines and spans.
+    value = SECRETS["VARIABLE"]
+    event = next(event for event in events if event.get("message") == f"no template for {value}")
+    assert value in str(event["breadcrumbs"])
+    assert value in str(event["threads"])
+    assert f'"body":"cannot print {value}"' in envelopes
+    assert f'"name":"SELECT \'{value}\', ?"' in envelopes
 
 
 @pytest.mark.parametrize("scheme", ["postgresql", "mysql", "redis", "amqp"])
