@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskmq import App, Dead, InvalidArgument, Partition, QueueConfig, TaskState, current
+from taskmq import App, Dead, Debounce, InvalidArgument, Partition, QueueConfig, TaskState, current
 from taskmq._model.message import Message
 from taskmq.testing import Sandbox
 
@@ -86,6 +86,55 @@ def test_own_order_does_not_replace_the_inherited_customer(app: App) -> None:
         sandbox.run("1m")
         customers = {task.partition: task.customer for task in app.tasks() if task.partition != "shop"}
     assert customers == {"!child": "shop", "!returned": "shop", "!started": "shop", "!items": None}
+
+
+@pytest.mark.parametrize("order", [None, "ledger"])
+@pytest.mark.parametrize("named_by", ["handler", "call"])
+def test_partition_none_stops_the_inheritance_by_every_route(app: App, named_by: str, order: str | None) -> None:
+    declared = app.task(name="book", ordered_by=order, **({"partition": None} if named_by == "handler" else {}))
+    handler = declared(lambda route: None)
+    book = handler if named_by == "handler" else handler.using(partition=None)
+
+    @app.task(partition="acme")
+    def sell() -> list:
+        book.enqueue("call")
+        handler.using(partition="bolt").enqueue("named")
+        current().result(current().spawn("child", book.message("child")))
+        return [book.step("step")]
+
+    with Sandbox(app) as sandbox:
+        sell.enqueue()
+        sandbox.run("1m")
+        customers = {task.args[0]: task.customer if order else task.partition for task in app.tasks(handler="book")}
+    assert customers == {"call": None, "named": "bolt", "child": None, "step": None}
+
+
+@pytest.mark.parametrize("options", [{"debounce": Debounce("7", wait="1s")}, {"key": "7", "key_until": "started"}])
+def test_call_that_only_saves_work_never_inherits_its_customer(app: App, options: dict) -> None:
+    index = app.task(name="index", **options)(lambda: None)
+    shared = app.task(name="shared", queue="shared", partition=None, **options)(lambda: None)
+    computed = app.task(name="computed", queue="computed", partition=lambda name: name, **options)(lambda name: None)
+
+    @app.task(queue="imports", partition="acme")
+    def import_documents() -> None:
+        with pytest.raises(InvalidArgument, match="cannot inherit the customer 'acme'"):
+            index.enqueue()
+        enqueue_all()
+
+    def enqueue_all() -> None:
+        index.using(partition="acme", priority=0).enqueue()
+        shared.enqueue()
+        computed.enqueue(None)
+        computed.enqueue("bolt")
+
+    with Sandbox(app) as sandbox:
+        import_documents.using(priority=9).enqueue()
+        for queue in ("default", "shared", "computed"):
+            app.queue(queue).pause()
+        enqueue_all()  # as in a web request
+        sandbox.run("100ms")
+        assert app.tasks(state="SUCCEEDED").count() == 1
+        assert sorted(task.handler for task in app.tasks(state="QUEUED")) == ["computed", "computed", "index", "shared"]
 
 
 def test_purging_a_customer_cancels_its_orders_and_clears_their_holds() -> None:
