@@ -23,6 +23,14 @@ def add(one: int, other: int = 1) -> int:
     return one + other
 
 
+@task(partition=lambda customer, event: customer, key=lambda customer, event: f"{customer}/{event}")
+def process_event(customer: str, event: str) -> None: ...
+
+
+@task(partition=None)
+def book() -> None: ...
+
+
 @task(priority=100)
 def due(day: date) -> str:
     return day.strftime("%A")

@@ -1,5 +1,6 @@
 """Every write of taskmq follows ``atomic()`` if the store is Django's database, and the sandbox behaves alike."""
 
+import pickle
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +9,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from taskmq import ConfigError, IdempotencyConflict, InvalidArgument, QueueFull, ScheduleNotFound, TaskState, ended
+from taskmq import (
+    ConfigError,
+    Debounce,
+    IdempotencyConflict,
+    InvalidArgument,
+    MessageConflict,
+    QueueFull,
+    ScheduleNotFound,
+    TaskState,
+    ended,
+)
 from taskmq._stores.base import Settle, Settlement
 from taskmq._stores.registry import open_schema
 from taskmq.outcome import Dead, Defer
@@ -100,6 +111,56 @@ def test_check_says_when_tasks_are_enqueued_after_the_commit(backend, tmp_path, 
             connection.cursor().execute("SELECT 1")
         assert handle.state() is TaskState.QUEUED
     connection.close()
+
+
+@pytest.mark.parametrize("options", [{"key": "k"}, {"key": "k", "replace": True}, {"debounce": Debounce("k", wait=60)}])
+def test_id_of_a_deferred_call_that_may_be_a_duplicate_is_unknown_until_the_commit(backend, options):
+    from django.db import transaction
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app:
+        process = app.ref("process", **options)
+        first = process.enqueue("event")
+        with transaction.atomic():
+            again, plain = process.enqueue("event"), app.ref("process").enqueue()
+            workflow = app.start(app.ref("process").step(), key="w")
+            for handle, attribute in [(again, "id"), (again, "duplicate"), (workflow, "id")]:
+                with pytest.raises(InvalidArgument, match="unknown until the transaction commits"):
+                    getattr(handle, attribute)
+            assert "uncommitted" in repr(again)
+            again.send("approval", True)
+            plain_id = plain.id
+        assert (again.id, again.duplicate, plain.id, workflow.duplicate) == (first.id, True, plain_id, False)
+        with pytest.raises(MessageConflict):
+            first.send("approval", False)
+
+
+def test_result_of_a_django_task_with_a_key_has_no_id_until_the_commit_and_can_be_pickled(backend):
+    from django.db import transaction
+
+    from tests.unit.django.django_tasks import process_event
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex):
+        first = process_event.using(priority=50).enqueue("acme", "event")
+        with transaction.atomic():
+            again = process_event.using(priority=50).enqueue("acme", "event")
+            with pytest.raises(InvalidArgument, match="unknown until the transaction commits"):
+                _ = again.id
+        copy = pickle.loads(pickle.dumps(again))
+        assert (copy.id, copy.task.priority, copy.task.partition) == (first.id, 50, process_event.partition)
+
+
+def test_django_task_with_partition_none_inherits_no_customer(backend):
+    from tests.unit.django.django_tasks import add, book
+
+    with backend(url="memory://", namespace=uuid.uuid4().hex) as app, Sandbox(app) as sandbox:
+
+        @app.task(name=f"sell-{uuid.uuid4().hex}", partition="acme")
+        def sell() -> list[str]:
+            return [book.enqueue().id, add.enqueue(1).id]
+
+        handle = sell.enqueue()
+        sandbox.run()
+        assert [app.get(task_id).partition for task_id in handle.result()] == [None, "acme"]
 
 
 def test_duplicates_and_rejections_show_at_the_call(shop):
