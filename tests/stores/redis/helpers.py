@@ -104,7 +104,7 @@ def idle_worker_count(server: RedisServer) -> int:
     return sum(int(seconds) > 2 for seconds in idle_times)
 
 
-def certificates(folder: Path) -> dict[str, Path]:
+def certificates(folder: Path, *, has_key_usage: bool = True) -> dict[str, Path]:
     """An authority, and a server's certificate for 127.0.0.1 that it has signed."""
     paths = {name: folder / name for name in ("ca.key", "ca.crt", "server.key", "server.csr", "server.crt", "names")}
     paths["names"].write_text("subjectAltName=IP:127.0.0.1\n")
@@ -112,7 +112,7 @@ def certificates(folder: Path) -> dict[str, Path]:
     for arguments in (
         (
             *("req", "-x509", *key, "-days", "2", "-subj", "/CN=authority", "-keyout", "ca.key", "-out", "ca.crt"),
-            *("-addext", "keyUsage=critical,keyCertSign"),  # Python rejects an authority without it
+            *(("-addext", "keyUsage=critical,keyCertSign") if has_key_usage else ()),
         ),
         ("req", *key, "-subj", "/CN=server", "-keyout", "server.key", "-out", "server.csr"),
         (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -44,8 +44,8 @@ SECRET = "p@ss:w/o#r%d?&"
 class Doors:
     """A server that can be reached by TCP, TLS and a socket, with a password and a user."""
 
-    def __init__(self, folder: Path) -> None:
-        paths = certificates(folder)
+    def __init__(self, folder: Path, *, has_key_usage: bool = True) -> None:
+        paths = certificates(folder, has_key_usage=has_key_usage)
         port, tls = free_port(), free_port()
         self.server = RedisServer(
             *("--port", str(port), "--tls-port", str(tls), "--tls-auth-clients", "no", "--requirepass", "default-pw"),
@@ -127,6 +127,22 @@ def test_rejected_connection_error_suggests_fix(doors: Doors, pattern: str, expe
     assert "wrong-pw" not in str(caught.value)
     assert doors.admin("DBSIZE") == 0
     store.close()
+
+
+def test_authority_without_key_usage_is_accepted_with_the_option_that_the_error_names(tmp_path: Path) -> None:
+    doors = Doors(tmp_path, has_key_usage=False)
+    try:
+        url = doors.url("rediss://:default-pw@{tls}?ssl_ca_certs={ca}&ssl_min_version=772&ssl_ciphers=HIGH")
+        with closing(open_store(url)) as store, pytest.raises(ConfigError, match=r"add \?ssl_exclude") as caught:
+            enqueue(store)
+        option = str(caught.value).partition("add ?")[2].split()[0]
+        with closing(open_store(f"{url}&{option}")) as store:
+            assert len(enqueue(store, 2)) == 2
+        unverified_url = doors.url("rediss://:default-pw@{tls}?") + option
+        with closing(open_store(unverified_url)) as store, pytest.raises(ConfigError, match="not trusted"):
+            enqueue(store)
+    finally:
+        doors.server.stop()
 
 
 @pytest.mark.parametrize("pattern", ["redis://:default-pw@{tls}", "rediss://:default-pw@{tcp}"])

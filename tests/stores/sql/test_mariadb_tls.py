@@ -98,6 +98,10 @@ def test_url_without_options_uses_its_port_and_tls_if_the_server_offers_it(serve
     assert cipher_of(f"{scheme}{server.replace('HOST', host).partition('?')[0]}")
 
 
+def test_disabled_mode_uses_no_tls_although_the_server_offers_it(server, scheme):
+    assert not cipher_of(f"{scheme}{server.replace('HOST', '127.0.0.1').partition('?')[0]}?ssl_mode=disabled")
+
+
 def test_url_without_options_reaches_a_server_without_tls(scheme):
     plain_server = mariadb_server()
     with closing(Proxy(plain_server.socket)) as proxy:

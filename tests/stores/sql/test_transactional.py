@@ -309,6 +309,23 @@ def test_invalid_connection_is_rejected(shared_db: SharedDatabase, tmp_path: Pat
             shared_db.send.using(connection=other).enqueue()
 
 
+@pytest.mark.parametrize("autocommit", [True, False])
+@pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
+def test_sqlite_connection_with_the_attribute_autocommit(tmp_path: Path, autocommit: bool, ending: str) -> None:
+    with App(f"sqlite:///{tmp_path}/q.db") as app:
+        _ = app.store
+        with closing(sqlite3.connect(tmp_path / "q.db", autocommit=autocommit)) as connection:
+            send = app.ref("h", connection=connection)
+            if autocommit:
+                with pytest.raises(InvalidArgument, match="autocommit"):
+                    send.enqueue()
+                assert not connection.in_transaction
+                connection.execute("BEGIN IMMEDIATE")
+            send.enqueue()
+            connection.execute(ending)
+        assert len(list(app.tasks())) == (ending == "COMMIT")
+
+
 def test_non_sql_store_rejects_connection() -> None:
     with closing(App(Config(url="memory://"))) as app, pytest.raises(InvalidArgument, match="requires a SQL store"):
         app.ref("h").using(connection=object()).enqueue()
