@@ -36,7 +36,7 @@ def prepare(app: App, count: int) -> None:
     """Enqueue the tasks, finish a thousand, hold 50 orders, and leave 100 tasks running."""
     store = app.store
     fields = {"host": "h", "pid": 1, "pool": "threads", "concurrency": 100, "version": "1", "started_at": 0}
-    store.heartbeat(WorkerInfo(id="w", queues=["*"], fairness=True, **fields), HOUR)  # type: ignore[arg-type]
+    store.heartbeat(WorkerInfo(id="w", queues=["*"], **fields), HOUR)  # type: ignore[arg-type]
     templates = [
         app.ref(
             "deliver", partition=Partition(f"customer-{order % CUSTOMERS}", max_running=2), ordered_by=order

@@ -182,3 +182,25 @@ def test_enqueue_form_has_the_parameters_of_the_function_that_a_handler_calls(fu
         assert visitor.post("/do/enqueue", handler="invoice").status == 400
         assert visitor.post("/do/enqueue", handler="invoice", arg_order="7", arg_copies="2").status == 303
         assert [task.kwargs for task in app.tasks()] == [{"order": order, "copies": 2}]
+
+
+def test_dashboard_without_the_code_shows_only_arguments_whose_names_a_worker_has_published(tmp_path):
+    url = f"sqlite:///{tmp_path}/tasks.db"
+    with App(url) as app, App(url) as app_without_code, App(url) as older_app:
+        create_user = app.task(name="create_user")(lambda name, password, *groups: None)
+        older_app.task(name="create_user")(lambda password, name: None)
+        handle = create_user.using(delay="1h").enqueue("kimberly", "correct-horse", "auditors")
+
+        def shown_values():
+            with opened(app_without_code) as visitor:
+                paths = ("/tasks?handler=create_user", f"/tasks/{handle.id}", f"/tasks/{handle.id}/arguments")
+                pages = [visitor.get(path) for path in paths]
+            assert [page.status for page in pages] == [200] * 3
+            values = ("kimberly", "correct-horse", "auditors")
+            return [value for value in values if any(value.encode() in page.body for page in pages)]
+
+        assert shown_values() == []
+        with app.worker():
+            assert shown_values() == ["kimberly", "auditors"]
+            with older_app.worker():
+                assert shown_values() == []

@@ -1,4 +1,4 @@
-"""A worker refuses to start beside a worker before 1.6."""
+"""A worker refuses to start beside a worker before 2.0."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from taskmq import App, ConfigError
@@ -23,7 +22,7 @@ def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
         yield app
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "1.5.0"])
+@pytest.mark.parametrize("version", ["0.1.0", "1.6.0"])
 def test_worker_starts_only_after_the_old_worker_has_stopped(app: App, version: str) -> None:
     @app.task
     def answer() -> int:
@@ -31,7 +30,7 @@ def test_worker_starts_only_after_the_old_worker_has_stopped(app: App, version: 
 
     handle = answer.enqueue()
     app.store.heartbeat(replace(OTHER, version=version), HOUR)
-    with pytest.raises(ConfigError, match=f"worker w1 on web-3 runs taskmq {version}, .*stop all workers before 1.6"):
+    with pytest.raises(ConfigError, match=f"worker w1 on web-3 runs taskmq {version}, .*stop all workers before 2.0"):
         app.worker().start()
     assert [worker.id for worker in app.workers()] == ["w1"]
     assert handle.status().attempt == 0
@@ -40,13 +39,8 @@ def test_worker_starts_only_after_the_old_worker_has_stopped(app: App, version: 
         assert handle.result(timeout=30) == 42
 
 
-@pytest.mark.parametrize("version", ["1.6.0", "1.10.0", "2.0.0", "10.1.0"])
+@pytest.mark.parametrize("version", ["2.0.0", "3.0.0", "10.1.0"])
 def test_later_worker_is_no_obstacle(app: App, version: str) -> None:
     app.store.heartbeat(replace(OTHER, version=version), HOUR)
     with app.worker(queues=["default"]):
         assert len(app.workers()) == 2
-
-
-def test_record_has_the_fields_by_which_1_6_recognizes_an_old_worker() -> None:
-    record = msgspec.to_builtins(OTHER)
-    assert (record["fairness"], record["_obeys_handler_pauses"]) == (True, True)
