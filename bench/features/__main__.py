@@ -85,7 +85,6 @@ def run_program(part: Part, store: str, side: Side, settings: Mapping[str, objec
             "BENCH_SETTINGS": json.dumps(settings),
             "PYTHONPATH": f"{side.folder}:{HERE}",
             "TASKMQ_URL": caller_url,
-            "TASKMQ_DEFAULTS": "1.6",  # for revisions before 2.0
         }
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
         command = [side.peer.python() if side.peer else sys.executable, "-m", f"bench.features.programs.{part.program}"]

@@ -10,6 +10,7 @@ COMMITS = {
     "1.4": "790fb1b7",
     "1.5": "d00460b1",
     "1.6": "47217eac",
+    "2.0": "855f34f9",
 }
 """Two commits had the version 0.1.0. CI checks the checkout against the last entry."""
 

@@ -17,8 +17,6 @@ from tests.release.public_surface import PACKAGE, public_modules
 
 PUBLIC_MODULES = {*public_modules(), "taskmq.cli.main", "taskmq.outcome", "taskmq.django.framework"}
 """Hooks receive the classes of ``taskmq.outcome``, and ``taskmq.django.framework`` has only Django's own names."""
-STORE_TEST_MODULES = ("taskmq.testing.conformance", "taskmq.testing.graphs", "taskmq.testing.machine")
-"""The modules for testing a store, which is no longer an extension point."""
 PUBLIC_NAMES = {*taskmq.__all__, "Envelope", "encode", "new_id", "Moment", "SECOND"}
 """The names that are public in any module. Stores need the last five to build a message."""
 WORDING_PARAMETERS = (
@@ -33,8 +31,15 @@ WORDING_PARAMETERS = (
     "expected_text",
 )
 """The names under which parametrized tests receive the expected wording."""
-SIMULATED_TIME = ("tests/simulation/patches.py", "tests/simulation/runtime.py")
-"""The modules that a release gets from the checkout, so that its tests keep their simulated time."""
+_SERVERS = (
+    *("faulty", "guarded", "mariadb_server", "mysqldb", "pgbouncer", "rabbitmq_server", "redis_cluster", "servers"),
+    *("signals", "silent_proxy", "sql_fill", "sql_servers"),
+)
+SHARED_HELPERS = (
+    *(f"tests/system/simulation/{name}.py" for name in ("patches", "runtime")),
+    *(f"tests/support/{name}.py" for name in _SERVERS),
+)
+"""The modules that a release gets from the checkout, so that its tests keep their servers and simulated time."""
 _started_paths: set[Path] = set()
 """Ends the cycle in which a conftest.py imports a test module."""
 _SENTENCE = re.compile(r"[A-Za-z]{2}[,:;]? [a-z0-9]+[,:;]? \S|^[a-z]+ [a-z]+$| [a-z]+ $")
@@ -44,7 +49,7 @@ def is_public(module: str, name: str) -> bool:
     """Return whether ``from module import name`` is covered by the policy."""
     if module == "taskmq":
         return name in (*taskmq.__all__, "*") or f"taskmq.{name}" in PUBLIC_MODULES
-    if module.startswith(STORE_TEST_MODULES) or (PACKAGE.parent / module.replace(".", "/") / f"{name}.py").exists():
+    if (PACKAGE.parent / module.replace(".", "/") / f"{name}.py").exists():
         return False
     return name in PUBLIC_NAMES or (
         not name.startswith("_") and (module in PUBLIC_MODULES or module.startswith("taskmq.testing."))
@@ -75,7 +80,7 @@ def prune_folder(root: Path) -> None:
 @cache
 def _prune(root: Path, path: Path) -> frozenset[str]:
     """Rewrite one module, and return the names that were removed from it."""
-    if not path.exists() or path in _started_paths or path.relative_to(root).as_posix() in SIMULATED_TIME:
+    if not path.exists() or path in _started_paths or path.relative_to(root).as_posix() in SHARED_HELPERS:
         return frozenset()
     _started_paths.add(path)
     tree = _WithoutWording().visit(ast.parse(path.read_text()))

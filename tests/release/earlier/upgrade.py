@@ -163,7 +163,7 @@ def check_stopped_upgrade(store: str, package_folder: Path, folder: Path) -> Non
         until(upgrade.calls, "the old worker runs no task", TIMEOUT)
         new.run("taskmq", "migrate", "up", "--url", upgrade.url)
         refusal = new.run("taskmq", "worker", "--app", "program:app", "--burst", with_stderr=True, exit_code=2)
-        assert "stop all workers before 1.6" in refusal, refusal
+        assert "stop all workers before 2.0" in refusal, refusal
         upgrade.enqueue(old)
     upgrade.enqueue(old)
     upgrade.enqueue(new)

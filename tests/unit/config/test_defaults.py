@@ -1,20 +1,13 @@
-"""An app without settings behaves as the manual describes. The setting ``defaults`` changes nothing."""
-
-import os
-import subprocess
-import sys
+"""An app without settings behaves as the manual describes."""
 
 import pytest
 
-from taskmq import App, ConfigError, Retry, RetryLater
+from taskmq import App, Retry, RetryLater
 from taskmq.testing import Sandbox
 
-UPGRADE_STEP = 'follow "Apps without defaults" in the changelog of 2.0'
 
-
-@pytest.mark.parametrize("settings", [{}, *({"defaults": version} for version in ("1.3", "1.4", "1.5", "1.6"))])
-def test_task_outlasts_an_outage_and_passes_on_its_customer(settings):
-    app, summaries, is_down = App("memory://", **settings), [], True
+def test_task_outlasts_an_outage_and_passes_on_its_customer():
+    app, summaries, is_down = App("memory://"), [], True
 
     @app.task
     def send_receipt() -> None:
@@ -98,41 +91,3 @@ def test_extra_attempt_adds_to_the_three_in_the_caller():
             raise RetryLater(1, extra_attempt=len(calls) == 1)
 
         assert (poll.enqueue().state(), len(calls)) == ("FAILED", 4)
-
-
-@pytest.mark.parametrize("value", ["1.0", "1.1", "1.2", "2.0", 1.6])
-def test_other_value_is_rejected_with_the_upgrade_step(value):
-    with pytest.raises(ConfigError, match=f"defaults={value!r} .* {UPGRADE_STEP}"):
-        App("memory://", defaults=value)
-
-
-DJANGO = """
-import django.conf
-backend = {"BACKEND": "taskmq.django.TaskmqBackend", "OPTIONS": {"url": "memory://", "defaults": "1.2"}}
-django.conf.settings.configure(TASKS={"default": backend})
-import taskmq.django
-taskmq.django.get_app()
-"""
-CELERY = "import celery, taskmq.celery; taskmq.celery.app_for(celery.Celery(broker='taskmq://'))"
-
-
-@pytest.mark.parametrize(
-    ("source", "arguments"),
-    [
-        pytest.param("variable", ["-c", "import taskmq; taskmq.App()"], id="variable"),
-        pytest.param("file", ["-c", "import taskmq; taskmq.App()"], id="file"),
-        pytest.param("code", ["-c", DJANGO], id="django"),
-        pytest.param("variable", ["-c", CELERY], id="celery"),
-        pytest.param("variable", ["-m", "taskmq", "status", "--url", "sqlite:///tasks.db"], id="command"),
-        pytest.param("variable", ["-m", "taskmq", "server", "--database", "sqlite:///server.db"], id="server"),
-    ],
-)
-def test_every_route_rejects_a_removed_value(source, arguments, tmp_path):
-    if source == "file":
-        (tmp_path / "pyproject.toml").write_text('[tool.taskmq]\ndefaults = "1.2"\n')
-    environment = os.environ | ({"TASKMQ_DEFAULTS": "1.2"} if source == "variable" else {})
-    environment.pop("DJANGO_SETTINGS_MODULE", None)
-    options = {"cwd": tmp_path, "env": environment, "capture_output": True, "text": True, "timeout": 120}
-    process = subprocess.run([sys.executable, *arguments], check=False, **options)
-    assert process.returncode != 0
-    assert UPGRADE_STEP in process.stderr

@@ -31,7 +31,6 @@ VALUES: dict[str, tuple[str, str, Any]] = {
     "task_log": ("1", "true", True),
     "inbox": ("shop_inbox", '"shop_inbox"', "shop_inbox"),
     "inbox_url": ("sqlite:///shop.db", '"sqlite:///shop.db"', "sqlite:///shop.db"),
-    "defaults": ("1.3", '"1.3"', "1.3"),
     "encryption_keys": ("A" * 43 + "=", f'["{"A" * 43}="]', ("A" * 43 + "=",)),
     "apply_config": ("true", "true", True),
     "max_tasks_per_child": ("9", "9", 9),

@@ -17,10 +17,9 @@
 -- parked:<len>:<q>:<spec>:<terms>:<key>
 --                  ZSET of a list's tasks (ready members) by turn.
 --                  Strict: the score is (9 - priority) * 2^49 + tag.
---                  Aging: the score is dispatch_at, and the next two keys do not exist
+--                  Aging: the score is dispatch_at, and the next key does not exist
 -- theirs:<len>:<q>:<spec>:<terms>:<len of key>:<key>:<code>
 --                  ZSET of one lane's tasks, with their ready-list scores
--- tags:<…>         with the same suffix: ZSET of those tasks' seqs by tag, which 1.6 still writes and nothing reads
 -- lanes:<…>        with the suffix of parked:<…>, in an aging queue with `share`: ZSET of the list's tasks by tag
 -- lane:<…>         replaces theirs:<…> in such a queue. Version 1.3 maintains neither of these two sets
 --
@@ -529,7 +528,6 @@ function limits.unpark(queue, task)
   zrem(parked_set(list), waiting_task.member)
   if queue.aging == 0 then
     zrem(lane_set(list, 'theirs', waiting_task.lane), waiting_task.member)
-    zrem(lane_set(list, 'tags', waiting_task.lane), task.seq)
   else
     leave_aging_lane(list, waiting_task.member, waiting_task.lane)
   end
@@ -599,7 +597,6 @@ local function reorder_list(queue, list)
     if task and queue.aging > 0 then
       zadd(parked_set(list), member, ready_score(queue, task))
       zrem(lane_set(list, 'theirs', partition_code(task)), member)
-      zrem(lane_set(list, 'tags', partition_code(task)), seq_in(member))
     elseif task then
       set_tag(list, {member = member, lane = partition_code(task)}, 0)
       zadd(lane_set(list, 'theirs', partition_code(task)), member, ready_score(queue, task))
