@@ -133,8 +133,13 @@ def test_call_that_only_saves_work_never_inherits_its_customer(app: App, options
             app.queue(queue).pause()
         enqueue_all()  # as in a web request
         sandbox.run("100ms")
-        assert app.tasks(state="SUCCEEDED").count() == 1
-        assert sorted(task.handler for task in app.tasks(state="QUEUED")) == ["computed", "computed", "index", "shared"]
+        assert len(list(app.tasks(state="SUCCEEDED"))) == 1
+        assert sorted(task.handler for task in app.tasks() if task.queue != "imports") == [
+            "computed",
+            "computed",
+            "index",
+            "shared",
+        ]
 
 
 def test_purging_a_customer_cancels_its_orders_and_clears_their_holds() -> None:

@@ -5,6 +5,7 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import pytest
@@ -113,7 +114,14 @@ def test_check_says_when_tasks_are_enqueued_after_the_commit(backend, tmp_path, 
     connection.close()
 
 
-@pytest.mark.parametrize("options", [{"key": "k"}, {"key": "k", "replace": True}, {"debounce": Debounce("k", wait=60)}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"key": "k"},
+        {"key": "k", "replace": True, "run_after": datetime(2020, 1, 1, tzinfo=UTC)},
+        {"debounce": Debounce("k", wait=60)},
+    ],
+)
 def test_id_of_a_deferred_call_that_may_be_a_duplicate_is_unknown_until_the_commit(backend, options):
     from django.db import transaction
 
@@ -129,6 +137,7 @@ def test_id_of_a_deferred_call_that_may_be_a_duplicate_is_unknown_until_the_comm
             assert "uncommitted" in repr(again)
             again.send("approval", True)
             plain_id = plain.id
+            assert not app.ref("remind", key="r", replace=True, delay="1h").enqueue().duplicate
         assert (again.id, again.duplicate, plain.id, workflow.duplicate) == (first.id, True, plain_id, False)
         with pytest.raises(MessageConflict):
             first.send("approval", False)
