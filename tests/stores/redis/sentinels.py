@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 import tempfile
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -68,6 +69,15 @@ class Watched:
 
         wait_until(request, "no replica can be promoted", TIMEOUT)
         wait_until(lambda: self.primary() != old_primary, "the failover has not ended", TIMEOUT)
+
+    def restart_replica(self) -> None:
+        """Stop the only replica for longer than the sentinels tolerate, and return when it is in sync again."""
+        primary = self.primary()
+        (replica,) = (server for port, server in self.servers.items() if port != primary)
+        replica.kill()
+        time.sleep(2 + DOWN_MS / 1000)
+        replica.start()
+        wait_until(lambda: self._follow(primary) == 1, "the replica does not come back", TIMEOUT)
 
     def _follow(self, port: int) -> int:
         """How many replicas have all that a server has: only such a one can take over, or confirm for who does."""

@@ -6,6 +6,7 @@ as it must be where nothing may be lost.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 
@@ -107,3 +108,20 @@ def lose_master(cluster: RedisCluster, victim: Node) -> None:
     wait_until(lambda: replica.info("replication")["role"] == "master", "the replica does not take over")
     victim.start()
     wait_until(lambda: victim.info("replication")["role"] == "slave" and cluster.ready(), "the node does not come back")
+
+
+def restart(cluster: RedisCluster, replica: Node) -> None:
+    """Stop a replica for two seconds, and wait until it is in sync again."""
+    replica.kill()
+    time.sleep(2)
+    replica.start()
+    wait_until(cluster.ready, "the replica does not come back")
+
+
+def take_over(master: Node, replica: Node) -> None:
+    """Promote a replica that is slightly behind, without its master's consent."""
+    pipeline = replica.client.pipeline(transaction=False)
+    replica.client.execute_command("CLIENT PAUSE", 30_000, "WRITE")
+    time.sleep(0.3)
+    pipeline.execute_command("CLUSTER FAILOVER", "TAKEOVER").execute_command("CLIENT UNPAUSE").execute()
+    wait_until(lambda: master.info("replication")["role"] == "slave", "the replica does not take over")

@@ -26,7 +26,7 @@ from tests.support.guarded import GuardedProcess
 from tests.system.torture.checker import Verdict
 from tests.system.torture.inbox import inbox
 from tests.system.torture.long_tasks import execute
-from tests.system.torture.planned_work import open_transaction, planned_failover, read_only
+from tests.system.torture.planned_work import failover_after_restart, open_transaction, planned_failover, read_only
 from tests.system.torture.rig import DidNotHappen, wait_for
 from tests.system.torture.stores import Place
 
@@ -274,4 +274,5 @@ INCIDENTS: dict[str, Callable[[Deployment], Verdict]] = {
     "open-transaction": open_transaction,
     "read-only": read_only,
     "planned-failover": planned_failover,
+    "failover-after-restart": failover_after_restart,
 }

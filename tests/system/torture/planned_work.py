@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
+from uuid import uuid4
 
-from taskmq import App, Debounce, Message, TransportUnavailable
+from taskmq import App, Debounce, Message, OutcomeUnknown, TransportUnavailable
 from tests.system.torture.checker import Verdict
 from tests.system.torture.rig import DidNotHappen, wait_for
 
@@ -96,19 +98,50 @@ def read_only(deployment: Deployment) -> Verdict:
 
 
 def planned_failover(deployment: Deployment) -> Verdict:
-    """Run ``SENTINEL FAILOVER`` under load. The outcome of a task may be lost with the old primary, but no task."""
-    assert deployment.place.promote is not None
+    """Promote a replica while busy, quiet and newly started producers enqueue. No accepted task may be lost."""
+    return _fail_over(deployment, lambda: None)
+
+
+def failover_after_restart(deployment: Deployment) -> Verdict:
+    """Restart the replica, as for an update, and promote it as soon as it is in sync."""
+    assert deployment.place.restart_replica is not None
+    return _fail_over(deployment, deployment.place.restart_replica)
+
+
+def _fail_over(deployment: Deployment, prepare: Callable[[], object]) -> Verdict:
+    place, labels, has_ended = deployment.place, list[str](), threading.Event()
+    assert place.promote is not None
     _start_worker(deployment)
-    enqueue, labels = deployment.app.ref("publish", queue="pages"), list[str]()
-    with ThreadPoolExecutor(1) as pool:
-        failover, end = pool.submit(deployment.place.promote), None
-        while end is None or time.monotonic() < end:
-            label = f"task-{time.monotonic_ns()}"
-            with suppress(TransportUnavailable):
-                enqueue.using(delay=15).enqueue(label)  # the old primary accepts writes for ten seconds
-                labels.append(label)
-            end = end or (time.monotonic() + 3 if failover.done() else None)
-            time.sleep(0.01)
-        failover.result()
-    time.sleep(12)
+    deployment.app.queue("pages").pause()  # a task that has run on the old primary would hide its loss
+
+    def enqueue(app: App) -> None:
+        with suppress(TransportUnavailable, OutcomeUnknown):
+            app.ref("publish", queue="pages").enqueue(label := uuid4().hex)
+            labels.append(label)
+
+    def produce(delay: float, interval: float) -> None:
+        with App(place.url) as app:
+            enqueue(app)
+            while not has_ended.wait(delay):
+                enqueue(app)
+                delay = interval
+
+    def start_producers() -> None:
+        while not has_ended.wait(0.1):
+            with App(place.url) as app:
+                enqueue(app)
+
+    schedules = [(0.02, 0.02), (0.05, 0.05), *((number / 10, 1.5) for number in range(15))]
+    with ThreadPoolExecutor(len(schedules) + 1) as pool:
+        producers = [pool.submit(start_producers), *(pool.submit(produce, *schedule) for schedule in schedules)]
+        try:
+            time.sleep(1.5)
+            prepare()
+            place.promote()
+            time.sleep(2)
+        finally:
+            has_ended.set()
+    for producer in producers:
+        producer.result()
+    deployment.app.queue("pages").resume()
     return _compare_runs(deployment, labels, may_repeat=True)

@@ -78,6 +78,7 @@ class Place:
 
     url: str
     restart: Restart | None = None
+    restart_replica: Callable[[], object] | None = field(default=None, kw_only=True)
     promote: Callable[[], None] | None = None
     stall: Callable[[bool], None] | None = None
     alarm: Callable[[Alarm, bool], None] | None = None
@@ -181,10 +182,10 @@ def redis_with_tls(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
 
 @contextmanager
 def redis_with_sentinels(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
-    """Use a primary with two replicas and three sentinels, and clients that wait for a replica."""
-    watched = Watched(2, 3)
+    """Use a primary with three sentinels, and with two replicas unless one is restarted."""
+    watched = Watched(1 if "failover-after-restart" in faults else 2, 3)
     try:
-        yield Place(watched.url(), promote=watched.fail_over)
+        yield Place(watched.url(), promote=watched.fail_over, restart_replica=watched.restart_replica)
     finally:
         watched.stop()
 
@@ -209,8 +210,24 @@ def redis(folder: Path, faults: Sequence[str], **options: str) -> Iterator[Place
 
 
 @contextmanager
+def _cluster_for_takeover(replica_count: int) -> Iterator[Place]:
+    """Use one master with replicas, and clients with default settings."""
+    cluster = RedisCluster(1, replica_count, None, "--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "30000")
+    try:
+        master, replica = cluster.nodes[:2]
+        promote, restart = partial(followers.take_over, master, replica), partial(followers.restart, cluster, replica)
+        yield Place(cluster.url(), promote=promote, restart_replica=restart)
+    finally:
+        cluster.stop()
+
+
+@contextmanager
 def redis_cluster(folder: Path, faults: Sequence[str]) -> Iterator[Place]:
     """Three masters; for a failover each with a replica, and clients that wait for it."""
+    if {"planned-failover", "failover-after-restart"} & set(faults):
+        with _cluster_for_takeover(2 if "planned-failover" in faults else 1) as place:
+            yield place
+        return
     replicas = int("failover" in faults)
     with ExitStack() as stack:
         cluster = RedisCluster(3, replicas, None, *KEEPING)
@@ -357,7 +374,8 @@ ONLY = {
     "few-connections": ("postgresql", "mariadb", "redis", "redis-tls"),
     "open-transaction": ("postgresql", "mariadb"),
     "read-only": ("mariadb",),
-    "planned-failover": ("redis-sentinel",),
+    "planned-failover": ("redis-sentinel", "redis-cluster"),
+    "failover-after-restart": ("redis-sentinel", "redis-cluster"),
     "full-memory": ("redis", "redis-cluster"),
     "inbox": (*_DIRECT_STORES, "pgbouncer"),
     "missing-code": (*_DIRECT_STORES, "server", "rabbitmq"),

@@ -45,6 +45,8 @@ def test_no_fault_loses_repeats_or_reorders_work(tmp_path: Path, store: str, fau
         ("mariadb", "open-transaction"),
         ("mariadb", "read-only"),
         ("redis-sentinel", "planned-failover"),
+        ("redis-sentinel", "failover-after-restart"),
+        ("redis-cluster", "planned-failover"),
         ("redis", "full-memory"),
         ("redis-cluster", "full-memory"),
         ("pgbouncer", "inbox"),
