@@ -174,7 +174,7 @@ def test_values_round_trip_with_their_types(annotation: Any, value: Any) -> None
         (UUID | str, Decimal(1), "Decimal would not keep its type; pass a value of the declared type"),
         (BaseModel, LINE, "Line would arrive as BaseModel"),
         (dict[UUID | str, int], {SOME_ID: 1}, "the key UUID.* would arrive as a string"),
-        (Letter, Letter(SOME_ID), "Letter.* cannot be decoded from JSON: Type unions may not contain"),
+        (Letter, Letter(SOME_ID), "Letter.* UUID would arrive as str"),
     ],
     ids=str,
 )

@@ -506,8 +506,13 @@ def test_a_result_is_encrypted_behind_a_wrapper_and_with_the_wrong_shape(app, an
     task = app.task(look_up)
     with Sandbox(app):
         handle = task.enqueue()
-        assert handle.result() == value
         assert SECRET not in repr(handle.info())
+        if annotation in (list[Secret], Patient | None):
+            with pytest.raises(InvalidArgument, match="does not match its return type: the details are hidden"):
+                handle.result()
+            assert handle.status().result == value
+        else:
+            assert handle.result() == value
 
 
 def test_an_invalid_batch_result_is_not_quoted(app, caplog):

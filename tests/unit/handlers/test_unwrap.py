@@ -134,9 +134,17 @@ def test_injected_arguments_can_be_omitted(function: Any, args: Any, kwargs: Any
 
 def test_only_json_data_can_shift_position() -> None:
     signature = Signature("m.save", with_first(save_first))
-    assert signature.decode(*signature.encode((7,), {})) == ([7], {})
-    with pytest.raises(InvalidArgument, match="puts its own arguments first, pass it by name"):
-        signature.encode((DAY,), {})
+    assert signature.decode(*signature.encode(("text",), {})) == (["text"], {})
+    for value in (DAY, 7):  # a number matches no parameter
+        with pytest.raises(InvalidArgument, match="puts its own arguments first, pass it by name"):
+            signature.encode((value,), {})
+
+
+def test_shifted_argument_is_decoded_by_the_parameter_that_it_matches() -> None:
+    def save_count(session: Counted, day: date, count: int) -> None: ...
+
+    signature = Signature("m.save", with_first(save_count))
+    assert signature.decode(*signature.encode((DAY.isoformat(), 7), {})) == ([DAY, 7], {})
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import date, datetime
 
+import pydantic
 import pytest
 
+from taskmq import ConfigError
 from taskmq.cli.importer.coercion import Cells
 from taskmq.cli.importer.reader import RowError
 
@@ -88,3 +91,58 @@ def test_datetime_with_a_two_digit_year_needs_the_first_year(cell, moment):
     with pytest.raises(RowError, match=r"year has two digits.*--first-year"):
         Cells("book", book, order="day-first").convert(1, {"at": cell})
     assert Cells("book", book, None, "day-first", 1950).convert(1, {"at": cell})["at"] == datetime.fromisoformat(moment)
+
+
+@dataclass
+class Card:
+    number: str
+    is_active: bool = False
+
+
+@dataclass
+class Bank:
+    iban: str
+
+
+def subscribe(
+    active: bool | None,
+    method: Card | Bank | None,
+    attributes: dict,
+    note: str | dict,
+    count: pydantic.PositiveInt,
+    at: date | datetime,
+    amount: Undefined,  # noqa: F821
+) -> None:
+    pass
+
+
+@pytest.mark.parametrize(
+    ("name", "cell", "value"),
+    [
+        ("active", "t", True),
+        ("active", "f", False),
+        ("active", "0", False),
+        ("method", '{"number": "1", "is_active": 1}', Card("1", True)),
+        ("method", "", None),
+        ("attributes", '{"age": 29}', {"age": 29}),
+        ("note", '{"age": 29}', '{"age": 29}'),
+        ("count", "3", 3),
+        ("at", "2027-03-01", date(2027, 3, 1)),
+    ],
+)
+def test_cell_of_a_database_export_is_read_by_its_annotation(name, cell, value):
+    assert repr(Cells("subscribe", subscribe).convert(1, {name: cell})) == repr({name: value})
+
+
+def test_json_row_may_have_numbers_for_booleans_and_json_in_a_string():
+    row = Cells("subscribe", subscribe).fix_row(1, {"active": 1, "method": '{"iban": "DE02"}', "count": 1})
+    assert repr(row) == repr({"active": True, "method": Bank("DE02"), "count": 1})
+
+
+@pytest.mark.parametrize(
+    ("name", "cell", "error"),
+    [("count", "-3", "greater than 0"), ("attributes", '{"age"', "truncated"), ("amount", "10", "lazy import")],
+)
+def test_cell_that_cannot_get_its_type_is_rejected(name, cell, error):
+    with pytest.raises((RowError, ConfigError), match=error):
+        Cells("subscribe", subscribe).convert(1, {name: cell})

@@ -296,7 +296,7 @@ def test_stored_result_that_no_longer_matches_its_type_names_the_checkpoint(app)
     charge.__annotations__["return"] = Payment
     with Sandbox(app) as tasks:
         handle = handler.enqueue()
-        with pytest.raises(InvalidArgument, match="checkpoint 'charge' no longer matches"):
+        with pytest.raises(InvalidArgument, match="checkpoint 'charge' does not match"):
             tasks.run(1)
         assert handle.state() is TaskState.FAILED
 

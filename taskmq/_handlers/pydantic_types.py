@@ -1,0 +1,99 @@
+"""Read pydantic's models, and apply its constraints, such as those of ``PositiveInt``, outside a model."""
+
+import re
+from collections.abc import Callable
+from decimal import Decimal
+from functools import cache, partial
+from importlib.util import find_spec
+from typing import Annotated, Any
+
+import msgspec
+lazy from pydantic import TypeAdapter
+
+from taskmq._handlers.respelling import Shape, parts_by_key, respell, unknown_aliases
+from taskmq._utils.field_types import Member, walk
+
+_CONSTRAINT_MODULES = ("pydantic", "annotated_types")
+_SIMPLE_MODULES = frozenset({"builtins", "datetime", "decimal", "uuid"})
+
+
+def is_pydantic(kind: Any) -> bool:
+    """Return whether pydantic decides how a class or an item of metadata is validated."""
+    return hasattr(kind, "__get_pydantic_core_schema__")
+
+
+@cache
+def adapter_for(kind: Any) -> Any:
+    """Return the TypeAdapter of a class of pydantic."""
+    return TypeAdapter(kind)
+
+
+def read_model(kind: Any, data: msgspec.Raw | bytes) -> Any:
+    """Decode JSON with pydantic. Raise ValueError if it does not match."""
+    return _validate(_reader_for(kind), bytes(data))
+
+
+@cache
+def _reader_for(kind: Any) -> Callable[[bytes], Any]:
+    """Return a reader that avoids two flaws of pydantic 2.14: a Decimal passes through a float, and aliases differ."""
+    validate: Callable[..., Any] = adapter_for(kind).validate_json
+    members, shape = list(walk(kind, in_classes=True)), Shape(kind)
+    aliases = {key: name for member in members for key, name in unknown_aliases(member.origin).items()}
+    if aliases:
+        validate = partial(validate, by_name=True)
+    decimal_keys = {
+        str(key)
+        for member in members
+        for key, hint in parts_by_key(member.annotation, member.origin)[0].items()
+        if _has_decimal(hint, in_classes=False)
+    }
+    has_new_names = any(key != name for key, name in aliases.items())
+    if not (has_new_names or _has_decimal(kind)):
+        return validate
+    if has_new_names or "root" in decimal_keys or not all(key.isascii() and key.isidentifier() for key in decimal_keys):
+        return lambda data: validate(respell(data, shape))
+    # taskmq writes a Decimal as a string, so its own JSON needs no change.
+    find_number = re.compile(rf'"(?:{"|".join(decimal_keys)})"\s*:\s*[^\s"n]'.encode()).search
+    return lambda data: validate(respell(data, shape) if not decimal_keys or find_number(data) else data)
+
+
+def _has_decimal(annotation: Any, *, in_classes: bool = True) -> bool:
+    return any(member.origin is Decimal for member in walk(annotation, in_classes=in_classes))
+
+
+def needs_json_text(kind: Any) -> bool:
+    """Return whether msgspec's hook cannot build a class of pydantic, because it gets floats or checks the class."""
+    return is_pydantic(kind) and (not hasattr(kind, "model_fields") or _has_decimal(kind))
+
+
+def constraints_of(member: Member) -> list[Any]:
+    """Return the metadata that pydantic would apply to a value. A discriminator belongs to the whole union."""
+    return [
+        item
+        for item in member.metadata
+        if (type(item).__module__.startswith(_CONSTRAINT_MODULES) or is_pydantic(item))
+        and getattr(item, "discriminator", None) is None
+        and member.annotation is not type(None)
+    ]
+
+
+def validator_for(member: Member) -> Callable[[Any], Any] | None:
+    """Return a function that applies a member's constraints to a decoded value, or None if it has none."""
+    constraints = constraints_of(member)
+    if not constraints or find_spec("pydantic") is None:  # annotated-types alone checks nothing
+        return None
+    # The value already has its type, so pydantic needs to know only that of a scalar or collection.
+    kind = member.origin if member.origin.__module__ in _SIMPLE_MODULES else Any
+    constrained_type: Any = Annotated[kind, *constraints]
+    return partial(_validate, TypeAdapter(constrained_type).validate_python)
+
+
+def _validate(validate: Callable[[Any], Any], value: Any) -> Any:
+    """Call a validator. Raise its error as a ValueError of one line, with the location of each problem."""
+    try:
+        return validate(value)
+    except Exception as error:  # validators may raise anything
+        if not hasattr(error, "errors"):
+            raise ValueError(f"a validator raised {error!r}") from None
+        problems = [(".".join(map(str, detail["loc"])), detail["msg"]) for detail in error.errors()]
+        raise ValueError("; ".join(f"{place}: {text}" if place else text for place, text in problems)) from None
